@@ -121,7 +121,7 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 	lock := h.enter(options, holds)
 	lock.token = h.ticket.token
 	lock.slot = h.ticket.slot
-	lock.member = h.ticket.member
+	lock.members = h.ticket.members
 	return lock, nil
 }
 
@@ -173,7 +173,7 @@ func (h *hold) onAnswer(err error) {
 		l := h.entries[0]
 		l.token = h.ticket.token
 		l.slot = h.ticket.slot
-		l.member = h.ticket.member
+		l.members = h.ticket.members
 	} else {
 		h.onEnded(err)
 	}

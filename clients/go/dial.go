@@ -26,6 +26,8 @@ const (
 	// The time in which an optional proxy has to open its tunnel, unless the direct way has failed.
 	tunnelTimeout = time.Second
 	userAgent     = "ticketlock-go/0.3.0"
+	// Without a fixed window, gRPC measures the connection with a ping after almost every response.
+	windowBytes = 4 << 20
 )
 
 // dial opens the socket for the session. If gRPC did that itself, it would always choose the first address that accepts one, even if
@@ -70,7 +72,8 @@ func (c *connection) newChannel(l *link, to *route, socket net.Conn) (pb.LockSer
 	}
 	target := url.URL{Scheme: "passthrough", Path: "/" + to.authority}
 	channel, err := grpc.NewClient(target.String(), grpc.WithTransportCredentials(to.security), grpc.WithContextDialer(dialer),
-		grpc.WithUserAgent(c.settings.headers().userAgent))
+		grpc.WithUserAgent(c.settings.headers().userAgent), grpc.WithInitialWindowSize(windowBytes),
+		grpc.WithInitialConnWindowSize(windowBytes))
 	if err != nil {
 		return nil, err
 	}

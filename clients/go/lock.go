@@ -17,7 +17,7 @@ type Lock struct {
 	hold               *hold
 	token              uint64
 	slot               uint32
-	member             string
+	members            []string
 	ctx                context.Context
 	cancel             context.CancelFunc
 	onContended        func(uint64)
@@ -42,8 +42,17 @@ func (l *Lock) FencingToken() uint64 { return l.token }
 // Slot returns a number from 0 to Capacity - 1 that no other holder of permits has.
 func (l *Lock) Slot() uint32 { return l.slot }
 
-// Member returns the name of a member of the key's pool that no other holder has. It is empty without a pool, or without permits.
-func (l *Lock) Member() string { return l.member }
+// Member returns the first of Members. It is empty without a pool, or without permits.
+func (l *Lock) Member() string {
+	if len(l.members) == 0 {
+		return ""
+	}
+	return l.members[0]
+}
+
+// Members returns the names of the members of the key's pool that no other holder has, one for each permit. It is nil without a pool,
+// or without permits. The caller may change the slice.
+func (l *Lock) Members() []string { return append([]string(nil), l.members...) }
 
 // Context ends when the lock is lost, released or detached, and when the client is closed. Pass it to everything that must stop then.
 // It also identifies the holder for LockOptions.Reentrant.

@@ -66,7 +66,7 @@ type LockOptions struct {
 	// Shared lets other shared requests hold the key at the same time.
 	Shared bool
 	// Capacity makes the key a semaphore with this number of permits. Permits is the part to take, by default 1. If the key has a
-	// pool, leave out Capacity.
+	// pool, leave out Capacity; each permit then takes a member, and Lock.Members returns their names.
 	Permits, Capacity uint32
 	// PoolMember takes one member of the pool that an operator has defined for the key, and Lock.Member returns its name. It is the same
 	// as Permits: 1 without a Capacity. If the key has no pool, the request fails with the reason INVALID_PERMITS.

@@ -10,6 +10,10 @@ import (
 	"regexp"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "ticketlock/v1"
 )
 
 func (p *process) operate(arguments ...string) {
@@ -50,6 +54,26 @@ func TestPoolMembersSurviveARestart(t *testing.T) {
 	check(t, receive(w.err), nil)
 	check(t, w.lock.Member(), "b")
 	check(t, must(client.Lock(first.Context(), "k", LockOptions{PoolMember: true, Reentrant: true})).Member(), "a")
+}
+
+func TestMembersAreACopyAndReachAReentry(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	client := newTestClient(t, ClientOptions{Endpoints: server.address})
+	server.operate("pool", "set", "k", "--members", "a,b")
+	lock := must(client.Lock(background, "k", LockOptions{Permits: 2}))
+	lock.Members()[0] = "changed"
+	inner := must(client.Lock(lock.Context(), "k", LockOptions{Permits: 2, Reentrant: true}))
+	check(t, inner.Members(), []string{"a", "b"})
+	check(t, must(client.Lock(background, "other", LockOptions{})).Members(), nil)
+}
+
+func TestTheOneMemberOfAnOlderServerIsTheListOfMembers(t *testing.T) {
+	m := newMachine(t)
+	request := m.request("k", LockOptions{Permits: 2})
+	grant := &pb.Granted{FencingToken: 7, Ttl: durationpb.New(30 * second), Member: "a"}
+	m.answer(m.onlyCall(), &pb.SessionEvent{Event: &pb.SessionEvent_Granted{Granted: grant}})
+	check(t, request.members, []string{"a"})
 }
 
 func TestFreezeIsNamedInARefusal(t *testing.T) {

@@ -156,7 +156,11 @@ func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Dura
 	t.phase = granted
 	t.token = grant.FencingToken
 	t.slot = grant.GetSlot()
-	t.member = grant.Member
+	t.members = grant.Members
+	if len(t.members) == 0 && grant.Member != "" {
+		// An older server only names one member.
+		t.members = []string{grant.Member}
+	}
 	// Only a grant that answers the first attempt needs no acknowledgement.
 	if c != nil && c.firstAttempt {
 		t.confirm(c.sent, length, now)

@@ -66,9 +66,9 @@ type ticket struct {
 	// The run time since which the request has had no server, or never.
 	unservedSince time.Duration
 
-	token  uint64
-	slot   uint32
-	member string
+	token   uint64
+	slot    uint32
+	members []string
 	// The lock is certainly held until the deadline. The server ends the lease a little later, at most at leaseEnd.
 	deadline, leaseEnd time.Duration
 	// The length of the lease that the caller wants, and the length that a renewal gives.

@@ -72,6 +72,9 @@ class Agent:
     async def member(self, name):
         report(name, "member", self.locks[name].member)
 
+    async def members(self, name):
+        report(name, "members", ",".join(self.locks[name].members))
+
     async def release(self, name):
         report(name, "released", str(await self.locks[name].release()).lower())
 

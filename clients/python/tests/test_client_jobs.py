@@ -157,6 +157,19 @@ class JobTest(unittest.TestCase):
             pass
         self.check_runs("FAILURE", "UNSPECIFIED", "SUCCESS")
 
+    def test_a_reentry_that_ends_last_cannot_undo_a_failure(self) -> None:
+        job = self.client.lock("k", once="monday")
+        inner = self.client.lock("k", reentrant=True)
+        job.unlock(success=False)
+        inner.unlock(success=True)
+        self.check_runs("FAILURE")
+
+    def test_the_refusal_of_a_lower_number_names_the_way_out(self) -> None:
+        self.client.lock("k", sequence=7).unlock(success=True)
+        message = "the higher sequence 7 has succeeded at .*ticketlock forget"
+        with self.assertRaisesRegex(ticketlock.NotAcquired, message):
+            self.client.lock("k", sequence=6)
+
     def test_an_unconfirmed_success_is_an_error(self) -> None:
         lock = self.client.lock("lost", once="monday")
         self.client.unlock_token("lost", lock.fencing_token, success=False)

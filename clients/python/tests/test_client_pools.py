@@ -40,7 +40,9 @@ class PoolTest(unittest.TestCase):
         ).stdout
 
     def test_a_lock_names_its_member(self) -> None:
-        self.assertIsNone(self.client.lock("other", capacity=2).member)
+        semaphore = self.client.lock("other", capacity=2)
+        self.assertIsNone(semaphore.member)
+        self.assertEqual(semaphore.members, ())
         self.operate("pool", "set", "k", "--members", "a,b")
         first, second = (
             self.client.lock("k", permits=1),

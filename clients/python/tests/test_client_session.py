@@ -339,6 +339,13 @@ class SessionTest(unittest.TestCase):
         self.assertEqual((self.events(ticket), self.sent()), (["on_lost REVOKED"], []))
         self.assertEqual(self.session.next_deadline(self.now), math.inf)
 
+    def test_the_one_member_of_an_older_server_is_the_list_of_members(self) -> None:
+        ticket = self.request(permits=2)
+        (call,) = self.calls()
+        grant = {"fencing_token": 7, "ttl": {"seconds": 30}, "member": "a"}
+        self.answer(call, granted=grant)
+        self.assertEqual(ticket.members, ("a",))
+
     def test_a_renewal_can_start_without_a_tick_and_ends_no_lock(self) -> None:
         ticket, _ = self.hold()
         self.assertFalse(self.session.renew_if_due(self.now))

@@ -186,6 +186,7 @@ const sessionEvent = message({
       ttl: [4, duration],
       slot: [9, integer],
       member: [10, text],
+      members: [11, repeated(text)],
     }),
   ],
   contended: [5, message({ waiters: [1, integer] })],

@@ -174,6 +174,7 @@ export class Client {
     const entered = isReentrant ? this.reenter(request) : undefined;
     const lock = entered ? entered.lock : await this.acquire(request, options);
     const scope = entered ?? newScope(this, lock, request);
+    const isJob = lock.isJob && !entered;
     scope.users += 1;
     let result: T;
     try {
@@ -184,11 +185,12 @@ export class Client {
       if (scope.users === 0) {
         // The error of the work says more than that of the release.
         await lock.unlock({ success: false }).catch(() => undefined);
+      } else if (isJob) {
+        lock.failJob();
       }
       throw error;
     }
     scope.users -= 1;
-    const isJob = lock.isJob && !entered;
     if (scope.users === 0 && isJob) {
       await lock.unlock({ success: true });
     } else if (scope.users === 0) {
@@ -198,6 +200,7 @@ export class Client {
       // Other callbacks still run, but the lock has ended. If it was lost, this throws the reason.
       await lock.unlock(isJob ? { success: true } : undefined);
     } else if (isJob) {
+      lock.failJob();
       throw new TypeError(
         `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`,
       );

@@ -56,8 +56,10 @@ export class Lock {
   fencingToken = 0;
   /** With permits: a number from 0 to capacity - 1 that no other holder has. */
   slot: number | undefined;
-  /** With permits of a pool: the name of a member that no other holder has. */
+  /** With permits of a pool: the first of `members`. */
   member: string | undefined;
+  /** With permits of a pool: the names of the members that no other holder has, one for each permit. Otherwise, it is empty. */
+  members: readonly string[] = [];
   private readonly owner: Owner;
   private readonly connection: Connection;
   private readonly ticket: Ticket;
@@ -71,6 +73,8 @@ export class Lock {
   private isClosed = false;
   /** The release has reported neither a success nor a failure. */
   private lacksOutcome = false;
+  /** The job's own callback has ended before a re-entry, so the release reports a failure. */
+  private hasJobFailed = false;
   /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
   private controller: AbortController | undefined;
   /** Ends the time for which the listeners of the signal keep the process alive. */
@@ -270,8 +274,16 @@ export class Lock {
     }
   }
 
+  /** @internal Makes the release report a failure, whatever outcome a re-entry passes. */
+  failJob(): void {
+    this.hasJobFailed = true;
+  }
+
   /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
   finish(outcome: Outcome | undefined): Promise<void> {
+    if (this.hasJobFailed) {
+      outcome = { status: "FAILURE", note: outcome?.note };
+    }
     const isJobSuccess = this.isJob && outcome?.status === "SUCCESS";
     if (isJobSuccess && this.lacksOutcome) {
       const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
@@ -359,7 +371,8 @@ export class Lock {
     this.state = "held";
     this.fencingToken = this.ticket.token;
     this.slot = this.ticket.slot;
-    this.member = this.ticket.member;
+    this.member = this.ticket.members[0];
+    this.members = this.ticket.members;
     if (this.options.onContended || this.options.onReleaseRequested) {
       // A listener of the signal keeps the process alive, which these callbacks need, too.
       this.signal.addEventListener("abort", () => undefined);

@@ -49,7 +49,7 @@ export interface LockOptions {
   shared?: boolean;
   /** Makes the key a semaphore with this number of permits. */
   capacity?: number;
-  /** The part of `capacity` to take. Default: 1. Without `capacity`, `permits: 1` takes a member of the key's pool. */
+  /** The part of `capacity` to take. Default: 1. Without `capacity`, each permit takes a member of the key's pool. */
   permits?: number;
   /** The lock blocks others for at least this time, even if it is released earlier. */
   minHoldMs?: number;

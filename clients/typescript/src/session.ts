@@ -453,6 +453,7 @@ export class Session {
       ttl = 0,
       slot,
       member,
+      members,
     }: NonNullable<SessionEvent["granted"]>,
     isImmediate: boolean,
     now: number,
@@ -462,7 +463,8 @@ export class Session {
       ticket.phase = "granted";
       ticket.token = fencingToken;
       ticket.slot = slot;
-      ticket.member = member || undefined;
+      // An older server only names one member.
+      ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
     }
     // If the request has waited, or the program has read the grant late, too little of the lease may be left.

@@ -77,7 +77,7 @@ export class Ticket {
   failingSince: number | undefined;
   token = 0;
   slot: number | undefined;
-  member: string | undefined;
+  members: readonly string[] = [];
   /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
   heldUntil = 0;
   leaseEnd = 0;

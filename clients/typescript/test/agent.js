@@ -147,6 +147,8 @@ const actions = {
     console.log(`${name} lease ${Math.floor(locks.get(name).validForMs)}`),
   member: async (name) =>
     console.log(`${name} member ${locks.get(name).member}`),
+  members: async (name) =>
+    console.log(`${name} members ${locks.get(name).members.join(",")}`),
   async unlock(name, note) {
     await locks.get(name).unlock({ note });
     console.log(`${name} unlocked`);

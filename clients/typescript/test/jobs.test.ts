@@ -118,6 +118,34 @@ test("only the job itself reports its success", async (t) => {
   await assert.rejects(client.lock("k", JOB), AlreadyDone);
 });
 
+test("a re-entry that ends last cannot undo the failure of its job", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  for (const doesJobThrow of [true, false]) {
+    const jobHasEnded = new AbortController();
+    let inner: Promise<void> | undefined;
+    const job = client.withLock("k", JOB, () => {
+      inner = client.withLock("k", { reentrant: true }, async (lock) => {
+        await once(jobHasEnded.signal, "abort");
+        await lock.unlock({ success: true });
+      });
+      assert(!doesJobThrow, "the job has failed");
+    });
+    await assert.rejects(job, doesJobThrow ? /has failed/ : /still re-entered/);
+    jobHasEnded.abort();
+    await inner;
+  }
+  assert(await client.tryLock("k", JOB));
+});
+
+test("the refusal of a lower number names the winner and the way out", async (t) => {
+  const client = connect(t, (await serve(t)).url, { owner: "ann" });
+  await client.withLock("k", { sequence: 7 }, () => undefined);
+  await assert.rejects(client.lock("k", { sequence: 6 }), {
+    reason: "REPLACED",
+    message: /ann: the higher sequence 7 has succeeded at .*ticketlock forget/,
+  });
+});
+
 test("an unconfirmed success is an error", async (t) => {
   const server = await serve(t);
   const [client, closed] = [

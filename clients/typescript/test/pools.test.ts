@@ -32,7 +32,9 @@ async function operate(url: string, command: string): Promise<string> {
 test("a re-entry has the member of its lock, and a semaphore has none", async (t) => {
   const { url } = await serve(t);
   const client = connect(t, url);
-  assert.equal((await client.lock("other", { capacity: 2 })).member, undefined);
+  const semaphore = await client.lock("other", { capacity: 2 });
+  assert.equal(semaphore.member, undefined);
+  assert.deepEqual(semaphore.members, []);
   await operate(url, "pool set k --members a");
   const reentry = { ...MEMBER, reentrant: true };
   await client.withLock("k", MEMBER, async () => {

@@ -475,3 +475,10 @@ test("the end of maxHoldMs is not reported as a failed renewal", () => {
     );
   }
 });
+
+test("the one member of an older server is the list of members", () => {
+  const driver = new Driver();
+  const ticket = driver.request("k", { permits: 2 });
+  driver.answer({ granted: { ...GRANT.granted, member: "a" } });
+  assert.deepEqual(ticket.members, ["a"]);
+});

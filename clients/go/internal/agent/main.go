@@ -143,6 +143,8 @@ func answer(action, name string, parameters []string) {
 		report(name, nil, "lease", lock.ValidFor().Milliseconds())
 	case "member":
 		report(name, nil, "member", lock.Member())
+	case "members":
+		report(name, nil, "members", strings.Join(lock.Members(), ","))
 	case "release":
 		isReleased, err := lock.Release()
 		report(name, err, "released", isReleased)

@@ -42,8 +42,11 @@ class BaseLock:
         self.fencing_token = ticket.token
         # With permits: a number from 0 to capacity - 1 that no other holder has.
         self.slot = ticket.slot
-        # With permits of a pool: the name of a member that no other holder has.
-        self.member = ticket.member
+        # With permits of a pool: the names of the members that no other holder has,
+        # one for each permit. Otherwise, it is empty.
+        self.members = ticket.members
+        # With permits of a pool: the first of `members`.
+        self.member = ticket.members[0] if ticket.members else None
 
     @property
     def is_held(self) -> bool:

@@ -167,6 +167,7 @@ class Granted(Message, Protocol):
     ttl: Duration
     slot: int
     member: str
+    members: Sequence[str]
 
 
 class Contended(Message, Protocol):

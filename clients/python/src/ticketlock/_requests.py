@@ -361,7 +361,10 @@ class Requests:
         ticket.phase = GRANTED
         ticket.token = granted.fencing_token
         ticket.slot = granted.slot if granted.HasField("slot") else None
-        ticket.member = granted.member or None
+        ticket.members = tuple(granted.members)
+        if granted.member and not ticket.members:
+            # An older server only names one member.
+            ticket.members = (granted.member,)
         # Only a grant that answers the first attempt needs no acknowledgement.
         if call and call.attempts == 1:
             self._leases.confirm(ticket, call.sent, length, now)

@@ -108,7 +108,7 @@ class Ticket:
     is_delayed: bool = False
     token: int = 0
     slot: int | None = None
-    member: str | None = None
+    members: tuple[str, ...] = ()
     # What the observer was last told. The server repeats it with each position.
     wait_details: WaitDetails = WaitDetails()
     # The lock is certainly held until the deadline. The server ends the lease a little

@@ -170,7 +170,7 @@ class Client:
                 which ends with the last unlock.
             shared: Other shared requests can hold the key at the same time.
             permits: The part of `capacity` to take. Default: 1. Without `capacity`,
-                `permits=1` takes a member of the key's pool.
+                each permit takes a member of the key's pool.
             capacity: Makes the key a semaphore with this number of permits.
             min_hold: The lock blocks others for at least this time, even if it is
                 released earlier.

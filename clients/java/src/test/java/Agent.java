@@ -189,6 +189,7 @@ final class Agent {
               yield "unlocked";
             }
             case "member" -> "member " + lock.member().orElseThrow();
+            case "members" -> "members " + String.join(",", lock.members());
             case "extend" -> {
               lock.extend(millis(command[2]));
               yield "valid " + lock.validFor().toSeconds();

@@ -2,6 +2,7 @@ package io.ticketlock;
 
 import io.ticketlock.v1.Outcome;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.OptionalInt;
 
@@ -13,14 +14,14 @@ public final class Lock implements AutoCloseable {
   private final Ticket ticket;
   private final long fencingToken;
   private final OptionalInt slot;
-  private final Optional<String> member;
+  private final List<String> members;
 
   Lock(Claim claim, Ticket ticket) {
     this.claim = claim;
     this.ticket = ticket;
     fencingToken = ticket.token;
     slot = ticket.slot;
-    member = ticket.member;
+    members = ticket.members;
   }
 
   /** The name of the lock. */
@@ -41,9 +42,17 @@ public final class Lock implements AutoCloseable {
     return slot;
   }
 
-  /** With permits of a key that has a pool: the name of a member that no other holder has. */
+  /** With permits of a key that has a pool: the first of {@link #members}. */
   public Optional<String> member() {
-    return member;
+    return members.stream().findFirst();
+  }
+
+  /**
+   * With permits of a key that has a pool: the names of the members that no other holder has, one
+   * for each permit. Otherwise, the list is empty. It cannot be changed.
+   */
+  public List<String> members() {
+    return members;
   }
 
   /** True if the lock is certainly held at this moment. */

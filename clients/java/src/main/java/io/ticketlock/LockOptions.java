@@ -101,7 +101,8 @@ public final class LockOptions {
 
   /**
    * Makes the key a semaphore with {@code capacity} permits, and takes some of them. If the key has
-   * a pool, pass a capacity of 0.
+   * a pool, pass a capacity of 0. Each permit then takes a member, and {@link Lock#members} returns
+   * their names.
    */
   public LockOptions permits(int permits, int capacity) {
     return with(

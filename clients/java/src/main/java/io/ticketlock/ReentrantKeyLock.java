@@ -3,6 +3,7 @@ package io.ticketlock;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
@@ -115,6 +116,14 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
    */
   public Optional<String> member() {
     return ownEntries().peek().member();
+  }
+
+  /**
+   * See {@link Lock#members}. Throws {@link IllegalMonitorStateException} if this thread has not
+   * entered the lock.
+   */
+  public List<String> members() {
+    return ownEntries().peek().members();
   }
 
   private void enter(Lock lock) {

@@ -10,6 +10,7 @@ import io.ticketlock.v1.RenewStatus;
 import io.ticketlock.v1.RevokeRequested;
 import io.ticketlock.v1.SessionEvent;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.Queue;
@@ -118,8 +119,11 @@ final class Responses {
     ticket.phase = Phase.GRANTED;
     ticket.token = granted.getFencingToken();
     ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
-    ticket.member =
-        granted.getMember().isEmpty() ? Optional.empty() : Optional.of(granted.getMember());
+    ticket.members = List.copyOf(granted.getMembersList());
+    if (ticket.members.isEmpty() && !granted.getMember().isEmpty()) {
+      // An older server only names one member.
+      ticket.members = List.of(granted.getMember());
+    }
     // Only a grant that answers the first attempt needs no acknowledgement.
     if (call != null && call.attempts == 1) {
       leases.confirm(ticket, call.sent, length, now);

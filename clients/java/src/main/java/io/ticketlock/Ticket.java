@@ -10,7 +10,7 @@ import io.ticketlock.v1.RefusedReason;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
-import java.util.Optional;
+import java.util.List;
 import java.util.OptionalInt;
 import java.util.concurrent.TimeUnit;
 
@@ -93,7 +93,7 @@ final class Ticket {
 
   long token;
   OptionalInt slot = OptionalInt.empty();
-  Optional<String> member = Optional.empty();
+  List<String> members = List.of();
 
   /** The lock is certainly held until this time. The threads of the application read it. */
   volatile long deadline;

@@ -42,6 +42,8 @@ class PoolsIT extends WithServers {
     ReentrantKeyLock again = client.reentrantLock("k", member);
     again.lock();
     assertEquals(Optional.of("a"), again.member());
+    assertEquals(List.of("a"), again.members());
+    assertEquals(List.of(), client.lock("plain").members());
   }
 
   @Test

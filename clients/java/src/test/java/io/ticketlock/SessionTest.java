@@ -276,6 +276,13 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void theOneMemberOfAnOlderServerIsTheListOfMembers() {
+    Ticket ticket = request("k", new LockOptions().permits(2, 0));
+    answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 30 } member: 'a' }");
+    assertEquals(List.of("a"), ticket.members);
+  }
+
+  @Test
   void anIdleSessionHasNoDeadline() {
     Ticket ticket = hold("k", new LockOptions());
     receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
