@@ -4,11 +4,13 @@
 #   lint             checks the formatting, and runs the linters and type checkers. It changes no source files.
 #   fix              formats the code, and applies automatic fixes.
 #   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
+#   action           builds the bundle of the GitHub Action, which contains the TypeScript client. `generate` includes this.
 #
 # Continuous integration (.ci/run) runs `cargo test --workspace`, lint, and these:
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
 #   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
+#   test-pipelines   runs the GitHub Action and the template for GitLab in emulators and in models of the runners. Needs micromamba.
 #   test-crates      compares the public items of the crates with those of the latest release. Needs the whole history.
 #
 # Before a release:
@@ -27,7 +29,7 @@
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
-#   package          builds and tests two Debian packages, a wheel and an archive with the program.
+#   package          builds and tests two Debian packages, a wheel, an archive and a static program.
 #   image            builds the container image without Docker, and tests it.
 #
 # Others:
@@ -44,8 +46,8 @@ CARGO_TEST = cargo test --locked --workspace
 RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-outside models sim journeys soak torture abuse \
   defects package image
 .DEFAULT_GOAL := help
-.PHONY: help run test lint fix generate test-integration test-long test-chart test-crates test-programs release-checks \
-  $(RELEASE_CHECKS) samples bench bench-clients
+.PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
+  release-checks $(RELEASE_CHECKS) samples bench bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -78,6 +80,10 @@ test-clients: test-programs
 test-chart: test-programs
 	scripts/test-chart.sh
 	@echo "make test-chart: passed"
+
+test-pipelines: test-programs
+	scripts/test-pipelines.sh
+	@echo "make test-pipelines: passed"
 
 test-systems:
 	scripts/test-systems.sh
@@ -160,7 +166,11 @@ abuse:
 defects: test-programs
 	scripts/defects.py
 
-generate:
+action:
+	scripts/prepare.sh action
+	npm run build --prefix pipelines/github --silent
+
+generate: action
 	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto --features generate
 	UPDATE_GENERATED=1 cargo test --locked --lib openapi
 	cp proto/generated/descriptors.bin clients/python/src/ticketlock/

@@ -2,13 +2,13 @@
 # format.sh [--check] [LANGUAGE…]: formats the code in these languages, or in all of them. With --check, it changes nothing, and fails if a
 # file is not formatted. `scripts/prepare.sh lint` installs the formatters.
 #
-# It leaves out the files in tools/lint/unchecked.txt, and the programs of earlier releases, which have checksums.
+# It leaves out the files in tools/lint/unchecked.txt, the bundle of the action, and the programs of earlier releases, which have checksums.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/lint
 PATH=$tools/bin:$PWD/tools/lint/node_modules/.bin:$PATH
 files=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard |
-  grep -vxFf tools/lint/unchecked.txt | grep -v '^tests/released/[0-9][^/]*/')
+  grep -vxFf tools/lint/unchecked.txt | grep -vE '^(tests/released/[0-9][^/]*|pipelines/github/generated)/')
 
 if [ "${1:-}" = --check ]; then
   shift

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds two Debian packages, a wheel and an archive in target/package: see docs/install.md. PROFILE=dev is faster.
+# Builds two Debian packages, a wheel, an archive and a static program in target/package: see docs/install.md. PROFILE=dev is faster.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
@@ -59,3 +59,5 @@ install -m 755 packaging/postinst packaging/prerm packaging/postrm "$root/DEBIAN
 echo /etc/ticketlock.toml >"$root/DEBIAN/conffiles"
 deb ticketlock ticketlock-cli "libgcc-s1, passwd" "the service and the command"
 rm -r "$root" "$output/wheel"
+
+scripts/build-static.sh

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Installs the dependencies of `make test`, `test-chart`, `lint`, `verify`, `image` or `bench`, or only the database servers. If they are
-# installed, it does nothing. The goal `check` only says what `make test` needs and this script cannot install.
+# Installs the dependencies of `make test`, `test-chart`, `test-pipelines`, `action`, `lint`, `verify`, `image` or `bench`, or only the
+# database servers. If they are installed, it does nothing. The goal `check` only says what `make test` needs and this script cannot install.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh check|test|servers|chart|systems|lint|verify|crates|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh check|test|servers|chart|pipelines|action|systems|lint|verify|crates|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -209,6 +209,8 @@ case $goal in
     azurite
     clients
     node_packages tests/python
+    node_packages pipelines/github
+    need git git
     need grpc_cpp_plugin protobuf-compiler-grpc
     grpcurl
     prometheus
@@ -223,6 +225,22 @@ case $goal in
     servers
     prometheus
     python scripts/requirements.txt
+    ;;
+  pipelines)
+    # GitHub runs the action with Node.js 24, and gitlab-ci-local does not start with Debian's version.
+    conda pipelines act=0.2.87 actionlint=1.7.12 nodejs=24.16.0
+    need git git
+    need ip iproute2
+    need openssl openssl
+    need rsync rsync
+    need npm npm
+    node_packages tests/pipelines
+    python tests/python/requirements.txt
+    ;;
+  action)
+    need node nodejs
+    need npm npm
+    node_packages pipelines/github
     ;;
   systems)
     conda systems rust=1.94 rust-std-{aarch64-apple-darwin,aarch64-unknown-linux-gnu,x86_64-pc-windows-msvc}=1.94 zig
@@ -275,7 +293,7 @@ case $goal in
     fi
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, systems, lint, verify, crates, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, pipelines, action, systems, lint, verify, crates, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac

@@ -1,0 +1,46 @@
+# The GitHub Action. docs/deployments.md shows how to use it.
+name: Ticketlock
+description: Waits for a lock, holds it for the following steps, and releases it with the result of the job.
+
+inputs:
+  endpoint:
+    description: The URL of the server, or several URLs separated by commas.
+    required: true
+  token:
+    description: The access token, if the server requires one. Store it as a secret.
+  ca:
+    description: The certificates to trust, as PEM text. By default, those of the runner.
+  key:
+    description: The name of the lock. Each job of a matrix needs its own.
+    required: true
+  sequence:
+    description: >-
+      The number of this deployment, which is skipped if a higher one waits, runs or has succeeded. `commit` counts the commits of the
+      checkout, and `none` compares no numbers.
+    default: none
+  once:
+    description: An id, such as the date. The job is skipped if it has already succeeded with this key and id.
+  wait:
+    description: The longest time to wait for the lock, such as 10m. After that, the step fails. By default, there is no limit.
+  ttl:
+    description: The length of the lease, which the action renews. If the runner's machine dies, the lock ends after at most this time.
+    default: 30s
+  pool-member:
+    description: With `true`, the key names a pool, and the job gets one of its members.
+    default: "false"
+  job-status:
+    description: Do not set this. The runner evaluates it again at the end of the job, which tells the action the result.
+    default: ${{ job.status }}
+
+outputs:
+  acquired:
+    description: "`true` if the job has the lock, and `false` if it is skipped. Each step that needs the lock has to check this."
+  fencing-token:
+    description: A number that is higher than that of all earlier holders of the key.
+  member:
+    description: With `pool-member`, the name of the member.
+
+runs:
+  using: node24
+  main: generated/main.js
+  post: generated/post.js

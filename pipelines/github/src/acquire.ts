@@ -1,0 +1,139 @@
+// Waits for the lock with the TypeScript client, and decides which refusals are skips.
+
+import { randomBytes } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+
+import {
+  AlreadyDone,
+  Client,
+  TicketlockError,
+  Unavailable,
+  type Holder,
+  type Lock,
+  type WaitDetails,
+} from "../../../clients/typescript/src/index.js";
+import { invalid, type Inputs } from "./inputs.js";
+import type { Order, Report } from "./messages.js";
+
+const { GITHUB_SERVER_URL, GITHUB_REPOSITORY, GITHUB_RUN_ID } = process.env;
+/** The start of the owners of all jobs in this run. */
+const RUN = `github/${GITHUB_REPOSITORY}/${GITHUB_RUN_ID}/`;
+const RUN_URL = `${GITHUB_SERVER_URL}/${GITHUB_REPOSITORY}/actions/runs/${GITHUB_RUN_ID}`;
+
+/** The inputs that cause these errors of the server. */
+const INPUTS_BY_REASON: Record<string, string> = {
+  UNAUTHENTICATED: "token",
+  PERMISSION_DENIED: "token",
+  INVALID_KEY: "key",
+  INVALID_JOB: "once",
+  INVALID_TTL: "ttl",
+  INVALID_WAIT_TIMEOUT: "wait",
+  INVALID_PERMITS: "pool-member",
+};
+
+export function newClient({ inputs, folder }: Order): Client {
+  let ca: string | undefined;
+  if (inputs.ca) {
+    // Unlike the client's option `tls`, a file leaves the variables for a client certificate in effect.
+    ca = join(folder, "ca.pem");
+    writeFileSync(ca, inputs.ca);
+  }
+  // All jobs of a matrix have the same name.
+  const job = `${process.env.GITHUB_JOB}-${randomBytes(3).toString("hex")}`;
+  return new Client(inputs.endpoint, {
+    owner: RUN + job,
+    token: inputs.token,
+    ca,
+    followPartitions: true,
+  });
+}
+
+export function acquire(
+  client: Client,
+  inputs: Inputs,
+  signal: AbortSignal,
+  show: (text: string) => void,
+): Promise<Lock> {
+  const { key, sequence } = inputs;
+  const number = sequence === undefined ? "" : ` with the sequence ${sequence}`;
+  show(`requesting ${key}${number} as ${client.owner}`);
+  // The chain keeps the lines in the order of the events.
+  let shown = Promise.resolve();
+  return client.lock(key, {
+    signal,
+    sequence,
+    once: inputs.once,
+    waitTimeoutMs: inputs.waitMs,
+    ttlMs: inputs.ttlMs,
+    permits: inputs.takesMember ? 1 : undefined,
+    recordRun: true,
+    metadata: { url: RUN_URL },
+    onQueued(ahead) {
+      shown = shown.then(async () => {
+        const holders = await describeHolders(client, key);
+        show(`waiting for ${key} at position ${ahead + 1}${holders}`);
+      });
+    },
+    onWaitDetails(details) {
+      describeDetails(key, details).forEach(show);
+    },
+  });
+}
+
+/** Returns the report for a request that has ended without a lock. */
+export function toRefusal(error: Error): Report {
+  if (error instanceof AlreadyDone) {
+    return { kind: "skipped", text: error.message };
+  }
+  if (!(error instanceof TicketlockError)) {
+    return { kind: "failed", text: error.message };
+  }
+  if (error.reason === "REPLACED") {
+    // The message names the owner of the other request. Another job of this run is no newer version.
+    if (!error.message.includes(RUN)) {
+      return { kind: "skipped", text: error.message };
+    }
+    const problem = `another job of this run has replaced this one; give each job of a matrix its own key (${error.message})`;
+    return { kind: "failed", text: invalid("key", problem).message };
+  }
+  if (error instanceof Unavailable) {
+    const text = `no server is available; check it, and the inputs \`endpoint\` and \`ca\` (${error.message})`;
+    return { kind: "failed", text };
+  }
+  const name = INPUTS_BY_REASON[error.reason];
+  const named = name ? invalid(name, error.message) : error;
+  return { kind: "failed", text: named.message };
+}
+
+async function describeHolders(client: Client, key: string): Promise<string> {
+  let holders: Holder[];
+  try {
+    ({ holders } = await client.get(key));
+  } catch (error) {
+    // The wait does not need the permission `inspect`.
+    return `; its holder is unknown (${(error as Error).message})`;
+  }
+  const names = holders.map(({ owner, metadata }) =>
+    metadata.url ? `${owner} (${metadata.url})` : owner,
+  );
+  return names.length > 0 ? `; held by ${names.join(", ")}` : "";
+}
+
+function describeDetails(
+  key: string,
+  { freeze, promotion }: WaitDetails,
+): string[] {
+  const lines = [];
+  if (freeze) {
+    const until = freeze.until.toISOString();
+    lines.push(
+      `${freeze.by} has frozen ${key} until ${until}: ${freeze.reason}`,
+    );
+  }
+  if (promotion) {
+    const owner = promotion.owner || "a request";
+    lines.push(`${promotion.by} has promoted ${owner}: ${promotion.reason}`);
+  }
+  return lines;
+}

@@ -1,0 +1,148 @@
+// Reads and checks the inputs of action.yml.
+
+import { execFileSync } from "node:child_process";
+import { X509Certificate } from "node:crypto";
+
+export interface Inputs {
+  endpoint: string;
+  token: string | undefined;
+  /** PEM text. */
+  ca: string | undefined;
+  key: string;
+  sequence: number | undefined;
+  once: string | undefined;
+  waitMs: number | undefined;
+  ttlMs: number | undefined;
+  takesMember: boolean;
+}
+
+const UNITS_MS: Record<string, number> = {
+  ms: 1,
+  s: 1_000,
+  m: 60_000,
+  h: 3_600_000,
+};
+
+export function input(name: string): string {
+  return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
+}
+
+/** Throws for the first input that is wrong. */
+export function readInputs(): Inputs {
+  const inputs = {
+    endpoint: required("endpoint", "a URL such as https://HOST:8476"),
+    token: input("token") || undefined,
+    ca: certificates(),
+    key: required("key", "the name of the lock, such as deploy/web"),
+    sequence: sequence(),
+    once: input("once") || undefined,
+    waitMs: durationMs("wait"),
+    ttlMs: durationMs("ttl"),
+    takesMember: flag("pool-member"),
+  };
+  const isJob = inputs.sequence !== undefined || inputs.once !== undefined;
+  if (inputs.takesMember && isJob) {
+    throw invalid(
+      "pool-member",
+      "a pool has several holders, which `sequence` and `once` do not allow; remove those inputs",
+    );
+  }
+  return inputs;
+}
+
+export function invalid(name: string, problem: string): Error {
+  return new Error(`input \`${name}\`: ${problem}`);
+}
+
+function required(name: string, expected: string): string {
+  const text = input(name);
+  if (!text) {
+    throw invalid(name, `it is missing or empty; set it to ${expected}`);
+  }
+  return text;
+}
+
+function certificates(): string | undefined {
+  const text = input("ca");
+  if (!text) {
+    return undefined;
+  }
+  try {
+    new X509Certificate(text);
+  } catch {
+    throw invalid(
+      "ca",
+      "it is not a certificate; set it to the content of the PEM file, with its line breaks",
+    );
+  }
+  return text;
+}
+
+function flag(name: string): boolean {
+  const text = input(name);
+  if (!["", "true", "false"].includes(text)) {
+    throw invalid(name, `expected true or false, but got "${text}"`);
+  }
+  return text === "true";
+}
+
+function durationMs(name: string): number | undefined {
+  const text = input(name);
+  if (!text) {
+    return undefined;
+  }
+  const [, number, unit = "s"] = /^(\d{1,9})(ms|s|m|h)?$/.exec(text) ?? [];
+  if (number === undefined) {
+    throw invalid(
+      name,
+      `expected a duration such as 30s, 10m or 1h, but got "${text}"`,
+    );
+  }
+  return Number(number) * UNITS_MS[unit];
+}
+
+function sequence(): number | undefined {
+  const text = input("sequence");
+  if (text === "none") {
+    return undefined;
+  }
+  if (text === "commit") {
+    return countCommits();
+  }
+  // An empty text is an error, because it usually comes from an expression with a wrong name.
+  if (!/^\d+$/.test(text) || !Number.isSafeInteger(Number(text))) {
+    throw invalid(
+      "sequence",
+      `expected commit, none, or a whole number below 2^53, but got "${text}"`,
+    );
+  }
+  return Number(text);
+}
+
+function countCommits(): number {
+  if (git("rev-parse", "--is-shallow-repository") !== "false") {
+    throw invalid(
+      "sequence",
+      "the commits of a shallow clone cannot be counted; set `fetch-depth: 0` for actions/checkout",
+    );
+  }
+  return Number(git("rev-list", "--count", "HEAD"));
+}
+
+function git(...command: string[]): string {
+  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
+  // In a job with a container, the workspace belongs to another user.
+  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+  try {
+    return execFileSync("git", [...options, ...command], {
+      encoding: "utf8",
+      stdio: "pipe",
+    }).trim();
+  } catch (error) {
+    const { stderr, message } = error as Error & { stderr?: string };
+    throw invalid(
+      "sequence",
+      `git cannot count the commits (${stderr?.trim() || message}); run actions/checkout with \`fetch-depth: 0\` before this step`,
+    );
+  }
+}

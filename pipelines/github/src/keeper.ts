@@ -1,0 +1,126 @@
+// The keeper: a background process that waits for the lock, renews it during the steps of the job, and releases it.
+//
+// It ends when the post step tells it to, when the main step ends during the wait, when the runner has died, and on SIGTERM. If the keeper
+// itself is killed, the lock ends with its lease.
+
+import { once } from "node:events";
+import { rmSync } from "node:fs";
+import { createServer, type Server, type Socket } from "node:net";
+import { createInterface } from "node:readline";
+
+import {
+  LockLost,
+  type Client,
+  type Lock,
+} from "../../../clients/typescript/src/index.js";
+import { acquire, newClient, toRefusal } from "./acquire.js";
+import {
+  socketIn,
+  type JobEnd,
+  type Order,
+  type Release,
+  type Report,
+} from "./messages.js";
+import { endSteps, isAlive } from "./processes.js";
+
+const RUNNER_POLL_MS = 500;
+
+/** The end of the job. Without a post step, there is nobody to answer. */
+interface Ending {
+  end: JobEnd;
+  post?: Socket;
+}
+
+async function keep(order: Order): Promise<void> {
+  const server = createServer().listen(socketIn(order.folder));
+  const ending = Promise.race([postStep(server), abandonment(order)]);
+  const waiting = new AbortController();
+  const giveUp = () => waiting.abort(new Error("the job has ended"));
+  process.once("disconnect", giveUp);
+  void ending.then(giveUp);
+  if (!process.connected) {
+    giveUp();
+  }
+
+  let client: Client | undefined;
+  let lock: Lock;
+  try {
+    await once(server, "listening");
+    client = newClient(order);
+    lock = await acquire(client, order.inputs, waiting.signal, (text) => {
+      void report({ kind: "progress", text });
+    });
+  } catch (error) {
+    await client?.close();
+    await report(toRefusal(error as Error));
+    return;
+  }
+  const { fencingToken, member } = lock;
+  await report({ kind: "acquired", fencingToken, member });
+
+  const { end, post } = await ending;
+  const result = await release(lock, end);
+  await client.close();
+  if (post) {
+    await new Promise<void>((resolve) => {
+      post.end(JSON.stringify(result), resolve);
+    });
+  }
+}
+
+/** Tells the main step, unless that has ended. */
+function report(message: Report): Promise<void> {
+  return new Promise((resolve) => {
+    process.send?.(message, () => resolve());
+  });
+}
+
+function postStep(server: Server): Promise<Ending> {
+  return new Promise((resolve) => {
+    server.on("connection", (post) => {
+      const lines = createInterface(post);
+      // If the post step is killed, the release still has to finish.
+      lines.on("error", () => undefined);
+      lines.once("line", (line) => resolve({ end: JSON.parse(line), post }));
+    });
+  });
+}
+
+/** Returns when no post step can be expected, and the steps have been ended. */
+async function abandonment({ runner, lockId }: Order): Promise<Ending> {
+  const note = await new Promise<string>((resolve) => {
+    process.on("SIGTERM", () => resolve("the job was terminated"));
+    setInterval(() => {
+      if (runner && !isAlive(runner)) {
+        resolve("the runner has died");
+      }
+    }, RUNNER_POLL_MS);
+  });
+  const haveStepsEnded = await endSteps(lockId);
+  return { end: { isSuccess: false, note, haveStepsEnded } };
+}
+
+async function release(lock: Lock, end: JobEnd): Promise<Release> {
+  try {
+    if (!end.haveStepsEnded) {
+      lock.detach();
+      const text = `${lock.key} stays locked until its lease ends, because a step may still run`;
+      return { hasFailed: false, text };
+    }
+    await lock.unlock({ success: end.isSuccess, note: end.note });
+    return { hasFailed: false, text: `released ${lock.key} (${end.note})` };
+  } catch (error) {
+    const { message } = error as Error;
+    const text =
+      error instanceof LockLost
+        ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message})`
+        : `the server has not confirmed the result of this job; run the job again (${message})`;
+    return { hasFailed: true, text };
+  }
+}
+
+process.once("message", async (order: Order) => {
+  await keep(order);
+  rmSync(order.folder, { recursive: true, force: true });
+  process.exit();
+});

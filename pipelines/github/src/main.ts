@@ -1,0 +1,80 @@
+// The main step of the action. It starts the keeper, which holds the lock beyond this step, and shows what the keeper reports.
+//
+// A cancellation ends this process at once. The keeper notices that, and leaves the queue.
+
+import { fork } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { mkdtempSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+
+import { input, readInputs } from "./inputs.js";
+import type { Order, Report } from "./messages.js";
+import { findRunner, LOCK_IDS } from "./processes.js";
+import * as runner from "./runner.js";
+
+type Result = Exclude<Report, { kind: "progress" }>;
+
+async function main(): Promise<void> {
+  runner.mask(input("token"));
+  runner.setOutput("acquired", "false");
+  const inputs = readInputs();
+  // The path of RUNNER_TEMP can be too long for a socket.
+  const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));
+  const lockId = randomUUID();
+  runner.saveState("folder", folder);
+  runner.saveState("lock_id", lockId);
+
+  const order = { inputs, folder, lockId, runner: findRunner() };
+  const result = await startKeeper(order);
+  if (result.kind === "failed") {
+    throw new Error(result.text);
+  }
+  if (result.kind === "skipped") {
+    runner.annotate("warning", `This job is skipped. ${result.text}`);
+    runner.addSummary("Skipped by Ticketlock", result.text);
+    return;
+  }
+  const lockIds = [process.env[LOCK_IDS], lockId].filter(Boolean);
+  runner.exportVariable(LOCK_IDS, lockIds.join(","));
+  runner.setOutput("fencing-token", String(result.fencingToken));
+  runner.setOutput("member", result.member ?? "");
+  runner.setOutput("acquired", "true");
+  runner.saveState("acquired", "true");
+  const member = result.member ? `, and the member ${result.member}` : "";
+  runner.log(
+    `acquired ${inputs.key} with the fencing token ${result.fencingToken}${member}`,
+  );
+}
+
+/** Returns when the keeper has the lock, or has given up. */
+async function startKeeper(order: Order): Promise<Result> {
+  const keeper = fork(new URL("keeper.js", import.meta.url), {
+    // The keeper must not get the signals of this step, nor keep its output open.
+    detached: true,
+    stdio: ["ignore", "ignore", "ignore", "ipc"],
+    // The keeper of an earlier lock of the job must not take this one for a step.
+    env: { ...process.env, [LOCK_IDS]: undefined },
+  });
+  const result = await new Promise<Result>((resolve, reject) => {
+    keeper.on("message", (report: Report) => {
+      if (report.kind === "progress") {
+        runner.log(report.text);
+      } else {
+        resolve(report);
+      }
+    });
+    keeper.on("error", reject);
+    keeper.on("disconnect", () => {
+      const text =
+        "the process that waits for the lock has ended; run the job again";
+      resolve({ kind: "failed", text });
+    });
+    keeper.send(order);
+  });
+  keeper.channel?.unref();
+  keeper.unref();
+  return result;
+}
+
+runner.runStep(main);

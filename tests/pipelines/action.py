@@ -1,0 +1,175 @@
+"""With the GitHub Action, versions deploy in order and never at once, and a green run has deployed or names the newer one."""
+
+import os
+import re
+import signal
+import tempfile
+import unittest
+from pathlib import Path
+
+import cases
+import yaml
+from agents import TARGET, wait_for
+from cases import PAGE, Changes
+from github_runs import ACTION, ActRun, GithubModelRun, workflow_with
+from manual import blocks
+from project import KEY, Run, output_of
+
+
+class ActTest(cases.EmulatorCases):
+    def start(self, version: str, changes: Changes | None = None) -> Run:
+        return ActRun(self, version, changes or Changes())
+
+    def key_of_matrix(self) -> str:
+        return cases.matrix_key("matrix")
+
+    def check_cleanup(self) -> None:
+        """`act` kills a cancelled step, which therefore cannot clean up."""
+
+    def test_a_job_with_two_locks_releases_both(self) -> None:
+        run = self.start_and_hold("v1", Changes(second_key="database"))
+        self.assertEqual(len(self.tickets("holders", "database")), 1)
+        run.cancel()
+        self.check_red(run, f"(?s)released database.*released {KEY}")
+        wait_for("the end of the keepers", lambda: not run.leftovers())
+        self.check_end()
+
+
+class ModelTest(cases.SignalCases):
+    def start(self, version: str, changes: Changes | None = None) -> GithubModelRun:
+        return GithubModelRun(self, version, changes or Changes())
+
+    def test_a_killed_runner_leaves_nothing_behind(self) -> None:
+        """Only the runner's process dies, so its steps and the keeper could run forever."""
+        first = self.start_and_hold("v1")
+        third = self.start_and_queue("v3")
+        third.process.kill()
+        wait_for("the end of the waiting job", lambda: not third.leftovers())
+        second = self.start_and_queue("v2")
+        first.process.kill()
+        self.check_green(second)
+        self.check_end("v2")
+        self.check_cleanup()
+        wait_for("the end of the deploying job", lambda: not first.leftovers())
+
+    def test_a_step_that_ignores_signals_is_killed_before_the_release(self) -> None:
+        self.set_switch("stubborn-v1")
+        first = self.start_and_hold("v1")
+        second = self.start_and_queue("v2")
+        first.cancel()
+        self.check_green(second)
+        self.check_end("v2")
+
+    def test_a_process_that_is_meant_to_outlive_the_job_is_spared(self) -> None:
+        command = "RUNNER_TRACKING_ID= sleep 600 &>/dev/null & exit 1"
+        run = self.start("v1", Changes(command=command))
+        self.check_red(run, "released")
+        self.assertEqual(len(run.leftovers()), 1)
+
+    def test_without_proc_a_failed_job_leaves_the_lock_to_its_lease(self) -> None:
+        hide = 'mount -t tmpfs none /proc; exec "$@"'
+        # The dynamic loader needs /proc to find the libraries beside Node.js.
+        libraries = f"LD_LIBRARY_PATH={TARGET}/tools/pipelines/lib"
+        prefix = ("unshare", "--mount", "sh", "-ec", hide, "sh", "env", libraries)
+        run = GithubModelRun(
+            self, "v1", Changes({"ttl": "1h"}, command="false"), prefix
+        )
+        self.check_red(run, "stays locked until its lease ends")
+        self.assertEqual(len(self.tickets("holders")), 1)
+
+    def test_a_killed_keeper_is_red(self) -> None:
+        run = self.start_and_hold("v1")
+        for pid in run.leftovers():
+            if "keeper.js" in Path(f"/proc/{pid}/cmdline").read_text():
+                os.kill(pid, signal.SIGKILL)
+        self.clear_switch("hold-v1")
+        self.check_red(run, "::error.*the lock was lost")
+
+    def test_the_lock_outlasts_its_lease(self) -> None:
+        run = self.start("v1", Changes({"ttl": "10s"}, command="sleep 12"))
+        self.check_green(run)
+
+    def test_a_success_that_no_server_confirms_is_red(self) -> None:
+        run = self.start_and_hold("v1", Changes({"ttl": "10s"}))
+        self.server.stop()
+        self.clear_switch("hold-v1")
+        self.check_red(run, "::error.*(has not confirmed|was lost)")
+
+    def test_wrong_inputs_are_named(self) -> None:
+        wrong = [
+            ("endpoint", ""),
+            ("endpoint", "locks.example.com"),
+            ("token", ""),
+            ("token", "wrong-secret"),
+            ("token", "two-secret\nlines-secret"),
+            ("ca", "server.pem"),
+            ("key", ""),
+            ("key", "k" * 600),
+            ("sequence", ""),
+            ("sequence", "-1"),
+            ("sequence", str(2**53)),
+            ("once", "o" * 200),
+            ("wait", "soon"),
+            ("ttl", "1ms"),
+            ("pool-member", "yes"),
+            ("pool-member", "true"),
+        ]
+        for name, value in wrong:
+            with self.subTest(name=name, value=value):
+                run = self.start("v1", Changes({name: value}))
+                self.check_red(run, f"::error title=Ticketlock::(input `)?{name}")
+                self.assertNotIn("-secret", run.log)
+        no_pool = Changes({"pool-member": "true", "sequence": "none"})
+        self.check_red(self.start("v1", no_pool), "input `pool-member`")
+        self.check_red(self.start("v1", Changes({"ca": ""})), "`endpoint` and `ca`")
+        self.check_end()
+
+    def test_the_token_is_masked_for_later_steps(self) -> None:
+        run = self.start("v1", Changes(command=f"echo token {self.token}"))
+        self.check_green(run)
+        self.assertIn("token ***", run.log)
+
+    def test_a_token_without_inspect_can_wait(self) -> None:
+        first = self.start_and_hold("v1")
+        second = self.start("v2", Changes(token=self.token_without_inspect))
+        second.expect("at position 1; its holder is unknown")
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_green(second)
+
+    def test_texts_of_the_server_are_no_commands(self) -> None:
+        text = "::stop-commands::x ##[error]y %0A::error::z <img src=x>"
+        script = f"""ticketlock lock {KEY} --detach --ttl 1h --newest --sequence 2 --owner "$TEXT" --metadata "url=a\r\n$TEXT"
+            ticketlock freeze {KEY} --for 1h --reason "$TEXT" """
+        self.operator(script, TEXT=text)
+        skipped = self.start("v1")
+        self.check_skipped(skipped)
+        self.assertIn("&#60;img", skipped.summary)
+        waiting = self.start("v3")
+        waiting.expect("has frozen")
+        waiting.expect("at position 1; held by")
+        for line in (skipped.log + waiting.log).splitlines():
+            self.assertRegex(line, "^(Ticketlock: |::warning title=Ticketlock::)")
+            self.assertNotRegex(line, r"##\[|^::.*%0A")
+
+
+class LintTest(unittest.TestCase):
+    def test_actionlint_accepts_the_workflows_and_the_action(self) -> None:
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        output_of("git", "init", folder)
+        (folder / "action").symlink_to(ACTION)
+        workflows = folder / ".github/workflows"
+        workflows.mkdir(parents=True)
+        example = blocks(PAGE, "yaml")[0]
+        inputs = {"key": cases.matrix_key("matrix")}
+        matrix = workflow_with(Changes(inputs, regions=["eu"], command="true"))
+        for name, text in ("example", example), ("matrix", yaml.safe_dump(matrix)):
+            (workflows / f"{name}.yml").write_text(text)
+            # actionlint only checks the inputs and outputs of a local action.
+            local = re.sub(r"YOUR-ORG/\S+", "./action", text)
+            (workflows / f"{name}-local.yml").write_text(local)
+        output_of("actionlint", cwd=folder)
+
+        (workflows / "wrong.yml").write_text(local.replace("acquired", "granted"))
+        with self.assertRaisesRegex(AssertionError, '"granted" is not defined'):
+            output_of("actionlint", cwd=folder)

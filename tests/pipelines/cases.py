@@ -1,0 +1,239 @@
+"""The situations that the action and the template both have to handle, with the examples of docs/deployments.md."""
+
+import re
+from dataclasses import dataclass, field
+
+from agents import ROOT
+from manual import blocks
+from project import KEY, ProjectTest, Run
+
+PAGE = "docs/deployments.md"
+
+
+def command_of_page(start: str) -> str:
+    (command,) = [it for it in blocks(PAGE, "sh") if it.startswith(start)]
+    return command
+
+
+def matrix_key(word: str) -> str:
+    """Returns the key with this word that the page recommends for a matrix."""
+    keys = re.findall(rf"`({KEY}/[^`]+)`", (ROOT / PAGE).read_text())
+    (key,) = [it for it in keys if word in it]
+    return key
+
+
+@dataclass
+class Changes:
+    """How a run differs from a push with the first example for its CI system."""
+
+    # Inputs of the action. Each stands for the corresponding variable of the template, too.
+    inputs: dict[str, str] = field(default_factory=dict)
+    # The run is started by hand, as for a rollback.
+    is_manual: bool = False
+    # The file of the workflow, or the job of the pipeline.
+    name: str = "deploy"
+    # The number that the CI system gives to the run.
+    number: int = 500
+    regions: list[str] = field(default_factory=list)
+    is_shallow: bool = False
+    # Replaces the command that deploys.
+    command: str | None = None
+    token: str | None = None
+    # The action takes this lock, too, in a second step.
+    second_key: str | None = None
+
+
+class Cases(ProjectTest):
+    """Subclasses start the runs in an emulator or a model."""
+
+    def start(self, version: str, changes: Changes | None = None) -> Run:
+        raise NotImplementedError
+
+    def start_and_hold(self, version: str, changes: Changes | None = None) -> Run:
+        """Returns while the version is being deployed. That lasts until the switch `hold-VERSION` is cleared."""
+        self.set_switch(f"hold-{version}")
+        run = self.start(version, changes)
+        self.wait_for_event(run, f"{version} starts")
+        return run
+
+    def start_and_queue(self, version: str, changes: Changes | None = None) -> Run:
+        run = self.start(version, changes)
+        self.wait_for_waiter(run)
+        return run
+
+    def failures(self) -> str:
+        return self.operator(f"ticketlock history {KEY} --failed")
+
+
+class SignalCases(Cases):
+    """The cases that depend on how a runner starts and signals scripts. They run in the emulators and in the models."""
+
+    def test_competing_runs(self) -> None:
+        first = self.start_and_hold("v1")
+        (holder,) = self.tickets("holders")
+        self.assertRegex(holder["metadata"]["url"], rf"^https://.*{first.id}")
+        second = self.start_and_queue("v2")
+        second.expect(f"/{first.id}/")
+        third = self.start_and_queue("v3")
+        self.check_skipped(second, newer=third)
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_green(third)
+        self.check_end("v1", "v3")
+        for run in first, second, third:
+            self.assertNotIn(self.token, run.log)
+
+    def test_cancelled_while_waiting(self) -> None:
+        first = self.start_and_hold("v1")
+        second = self.start_and_queue("v2")
+        second.cancel()
+        self.check_red(second)
+        self.assertEqual(self.tickets("waiters"), [])
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_end("v1")
+
+    def test_cancelled_while_deploying(self) -> None:
+        first = self.start_and_hold("v1")
+        second = self.start_and_queue("v2")
+        first.cancel()
+        self.check_red(first)
+        self.check_green(second)
+        self.check_end("v2")
+        self.check_cleanup()
+        self.assertRegex(self.failures(), rf"(?m)^failed .*{first.id}")
+
+    def check_cleanup(self) -> None:
+        expected = ["v1 starts", "v1 cleans up", "v1 has cleaned up", "v2 starts"]
+        self.assertEqual(self.events()[:4], expected)
+
+    def test_a_killed_machine(self) -> None:
+        first = self.start_and_hold("v1", Changes({"ttl": "10s"}))
+        second = self.start_and_queue("v2")
+        second.kill_machine()
+        first.kill_machine()
+        self.check_green(self.start("v3"))
+        self.check_end("v3")
+
+    def test_a_failed_step_and_its_retry(self) -> None:
+        self.set_switch("fail-v2")
+        failed = self.start("v2")
+        self.check_red(failed)
+        self.assertIn(failed.id, self.failures())
+        # A failure does not count as a deployment, so it holds no older version back.
+        self.check_green(self.start("v1"))
+        self.clear_switch("fail-v2")
+        self.check_green(self.start("v2"))
+        self.check_end("v1", "v2")
+
+
+class EmulatorCases(SignalCases):
+    """All cases."""
+
+    def key_of_matrix(self) -> str:
+        raise NotImplementedError
+
+    def test_a_server_restart_in_a_step(self) -> None:
+        first = self.start_and_hold("v1")
+        second = self.start_and_queue("v2")
+        self.server.process.kill()
+        self.server.stop()
+        self.start_server()
+        self.wait_for_waiter(second)
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_green(second)
+        self.check_end("v1", "v2")
+
+    def test_a_renamed_workflow(self) -> None:
+        self.check_green(self.start("v2"))
+        renamed = self.start("v3", Changes(name="release", number=1))
+        self.check_green(renamed)
+        # After slow tests or as a re-run, an older commit has a higher run number.
+        self.check_skipped(self.start("v2", Changes(number=501)), newer=renamed)
+        self.check_end("v2", "v3")
+
+    def test_a_matrix(self) -> None:
+        regions = ["asia", "eu", "us"]
+        for region in regions:
+            self.set_switch(f"hold-v1-{region}")
+        run = self.start("v1", Changes({"key": self.key_of_matrix()}, regions=regions))
+        for region in regions:
+            self.wait_for_event(run, f"v1-{region} starts")
+        for region in regions:
+            self.clear_switch(f"hold-v1-{region}")
+        self.check_green(run)
+        self.assertEqual(sorted(self.deployed()), [f"v1-{it}" for it in regions])
+
+    def test_a_matrix_with_one_key_is_red(self) -> None:
+        self.operator(f"ticketlock freeze {KEY} --for 1h --reason test")
+        run = self.start("v1", Changes(regions=["eu", "us"]))
+        run.expect("give each job of a matrix its own key")
+        self.operator(f"ticketlock thaw {KEY}")
+        self.check_red(run)
+        self.assertEqual(len(self.deployed()), 1)
+
+    def test_a_rollback(self) -> None:
+        faulty = self.start("v2")
+        self.check_green(faulty)
+        self.check_green(self.start("v1", Changes(is_manual=True)))
+        self.check_skipped(self.start("v1"), newer=faulty)
+        self.check_green(self.start("v3"))
+        self.check_end("v2", "v1", "v3")
+
+    def test_a_hotfix_in_a_freeze(self) -> None:
+        self.operator("ticketlock freeze deploy/ --for 1h --reason 'release 4.2'")
+        frozen = self.start_and_queue("v3")
+        frozen.expect("release 4.2")
+        hotfix = self.start("hotfix", Changes(is_manual=True))
+        owner = self.wait_for_waiter(hotfix)["owner"]
+        self.operator(command_of_page("ticketlock promote"), OWNER=owner)
+        self.check_green(hotfix)
+        self.check_red(frozen, "(?i)revoked|removed")
+        self.operator("ticketlock thaw deploy/")
+        self.check_end("hotfix")
+
+    def test_a_key_that_has_used_run_numbers(self) -> None:
+        earlier = self.start("v1", Changes({"sequence": "500"}))
+        self.check_green(earlier)
+        skipped = self.start("v2")
+        self.check_skipped(skipped, newer=earlier)
+        self.assertIn("forget", skipped.log)
+        self.operator(command_of_page("ticketlock forget"))
+        self.check_green(self.start("v2"))
+        self.check_end("v1", "v2")
+
+    def test_a_shallow_clone_is_refused(self) -> None:
+        self.check_red(self.start("v3", Changes(is_shallow=True)), "shallow clone")
+        self.check_end()
+
+    def test_a_job_that_is_done_is_skipped(self) -> None:
+        changes = Changes({"sequence": "none", "once": "2026-12-24"})
+        self.check_green(self.start("v1", changes))
+        self.check_skipped(self.start("v1", changes))
+        self.check_end("v1")
+
+    def test_a_timeout_and_a_freeze_are_red(self) -> None:
+        impatient = Changes({"wait": "1s"})
+        first = self.start_and_hold("v1")
+        self.check_red(self.start("v2", impatient), "(?i)wait.timeout")
+        self.operator("ticketlock freeze deploy/ --for 1h --reason 'release 4.2'")
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_red(self.start("v2", impatient), "release 4.2")
+        self.check_end("v1")
+
+    def test_a_lost_lock_is_red(self) -> None:
+        run = self.start_and_hold("v1")
+        token = self.tickets("holders")[0]["fencing_token"]
+        self.operator(f"ticketlock force-unlock {KEY} --token {token} --reason test")
+        self.clear_switch("hold-v1")
+        self.check_red(run, "(?i)lost")
+
+    def test_a_member_of_a_pool(self) -> None:
+        self.operator(f"ticketlock pool set {KEY} --members blue")
+        command = "printenv TICKETLOCK_MEMBER TICKETLOCK_FENCING_TOKEN | xargs echo got"
+        inputs = {"sequence": "none", "pool-member": "true"}
+        run = self.start("v1", Changes(inputs, command=command))
+        self.check_green(run)
+        self.assertRegex(run.log, r"got blue [1-9]\d*")

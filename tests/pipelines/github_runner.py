@@ -1,0 +1,127 @@
+"""A model of GitHub's runner, for what `act` does differently. It runs the job in FOLDER/job.json, and SIGINT cancels that.
+
+A step is `bash -e FILE`. A cancellation sends SIGINT only to the process of the step, SIGTERM after 7.5 s, and SIGKILL after further 2.5 s.
+The children of that process run on. Only after the post steps does the runner kill all processes with the job's RUNNER_TRACKING_ID.
+"""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+import yaml
+from project import kill_processes_with
+
+CONDITION = "steps.lock.outputs.acquired == 'true'"
+
+
+class Job:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        description = json.loads((folder / "job.json").read_text())
+        self.steps = description["steps"]
+        self.expressions = description["expressions"]
+        self.action_folder = Path(description["action"])
+        self.action = yaml.safe_load((self.action_folder / "action.yml").read_text())
+        self.variables = {**os.environ, "RUNNER_TRACKING_ID": f"github_{folder.name}"}
+        self.status = "success"
+        self.is_cancel_pending = False
+        self.masks: list[str] = []
+
+    def run(self) -> None:
+        lock, *scripts = self.steps
+        files = self.run_action("main", lock, {})
+        self.variables.update(files["GITHUB_ENV"])
+        for step in scripts:
+            assert step["if"] == CONDITION
+            if (
+                self.status == "success"
+                and files["GITHUB_OUTPUT"]["acquired"] == "true"
+            ):
+                (self.folder / "step").write_text(step["run"])
+                self.run_process(["bash", "-e", self.folder / "step"], {})
+        state = {f"STATE_{name}": it for name, it in files["GITHUB_STATE"].items()}
+        self.run_action("post", lock, state)
+        kill_processes_with("RUNNER_TRACKING_ID", self.variables["RUNNER_TRACKING_ID"])
+
+    def cancel(self, *_: Any) -> None:
+        self.is_cancel_pending = True
+
+    def run_action(
+        self, stage: str, step: dict[str, Any], state: dict[str, str]
+    ) -> dict[str, dict[str, str]]:
+        """Returns the values that the action has written to each of the runner's files."""
+        variables = dict(state)
+        expressions = self.expressions | {"job.status": self.status}
+        for name, definition in self.action["inputs"].items():
+            value = step["with"].get(name, definition.get("default", ""))
+            if expression := re.fullmatch(r"\$\{\{ (.*) \}\}", value):
+                value = expressions[expression[1]]
+            variables[f"INPUT_{name.upper()}"] = value
+        names = ["GITHUB_ENV", "GITHUB_OUTPUT", "GITHUB_STATE"]
+        for name in names:
+            (self.folder / name).write_text("")
+            variables[name] = str(self.folder / name)
+        program = self.action_folder / self.action["runs"][stage]
+        self.run_process(["node", program], variables)
+        return {name: values_in(self.folder / name) for name in names}
+
+    def run_process(self, command: list[Any], variables: dict[str, str]) -> None:
+        process = subprocess.Popen(
+            command,
+            env=self.variables | variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        reader = threading.Thread(target=self.copy_log, args=[process], daemon=True)
+        reader.start()
+        while process.poll() is None and not self.is_cancel_pending:
+            wait(process, 0.05)
+        if self.is_cancel_pending:
+            self.is_cancel_pending = False
+            self.status = "cancelled"
+            process.send_signal(signal.SIGINT)
+            wait(process, 7.5)
+            process.terminate()
+            wait(process, 2.5)
+            process.kill()
+        if process.wait() != 0 and self.status == "success":
+            self.status = "failure"
+        # Children can keep the output open.
+        reader.join(5)
+
+    def copy_log(self, process: subprocess.Popen[str]) -> None:
+        assert process.stdout
+        for line in process.stdout:
+            if line.startswith("::add-mask::"):
+                self.masks.append(line.removeprefix("::add-mask::").strip())
+                continue
+            for secret in self.masks:
+                line = line.replace(secret, "***")
+            print(line, end="", flush=True)
+
+
+def wait(process: subprocess.Popen[str], seconds: float) -> None:
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+
+
+def values_in(file: Path) -> dict[str, str]:
+    entries = re.findall(r"(?ms)^(\S+)<<(\S+)\n(.*?)\n\2$", file.read_text())
+    return {name: value for name, _, value in entries}
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(FileNotFoundError):
+        Path("/proc/self/comm").write_text("Runner.Worker")
+    job = Job(Path(sys.argv[1]))
+    signal.signal(signal.SIGINT, job.cancel)
+    job.run()
+    sys.exit(job.status != "success")

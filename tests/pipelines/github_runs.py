@@ -1,0 +1,148 @@
+"""Runs the workflow of docs/deployments.md with `act`, or with the model of GitHub's runner."""
+
+import json
+import shutil
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import yaml
+from agents import ROOT
+from cases import PAGE, Changes
+from manual import blocks
+from project import ProjectTest, Run, output_of
+
+ACTION = ROOT / "pipelines/github"
+# Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.
+CHECKOUT = """
+inputs:
+  ref: {default: ""}
+  fetch-depth: {default: "1"}
+runs:
+  using: composite
+  steps:
+    - shell: sh
+      env: {REF: "${{ inputs.ref }}", DEPTH: "${{ inputs.fetch-depth }}"}
+      run: |
+        [ "$DEPTH" = 0 ] || depth=--depth=$DEPTH
+        git -c advice.detachedHead=false clone --quiet $depth --branch "${REF:-$PUSHED}" "file://$ORIGIN" .
+"""
+
+
+def workflow_with(changes: Changes) -> dict[str, Any]:
+    # The default loader would read the key `on` as true.
+    workflow = yaml.load(blocks(PAGE, "yaml")[0], yaml.BaseLoader)
+    job = workflow["jobs"]["deploy"]
+    checkout, lock, _, deploy = job["steps"]
+    lock["with"].update(changes.inputs)
+    if changes.second_key:
+        inputs = lock["with"] | {"key": changes.second_key}
+        job["steps"].insert(2, {"uses": lock["uses"], "with": inputs})
+    if changes.is_shallow:
+        del checkout["with"]["fetch-depth"]
+    if changes.regions:
+        job["strategy"] = {"fail-fast": False, "matrix": {"region": changes.regions}}
+        deploy["env"] = {"REGION": "${{ matrix.region }}"}
+    if changes.command:
+        deploy["run"] = changes.command
+        deploy["env"] = {
+            "TICKETLOCK_MEMBER": "${{ steps.lock.outputs.member }}",
+            "TICKETLOCK_FENCING_TOKEN": "${{ steps.lock.outputs.fencing-token }}",
+        }
+    checkout["with"]["fetch-depth"] = int(checkout["with"].get("fetch-depth", 1))
+    workflow["on"]["workflow_dispatch"]["inputs"]["version"]["required"] = True
+    return workflow
+
+
+class ActRun(Run):
+    def __init__(self, project: ProjectTest, version: str, changes: Changes) -> None:
+        super().__init__(project)
+        # `act` copies the whole repository of an action. These files are all that the action may need.
+        action = self.folder / "ticketlock/pipelines/github"
+        shutil.copytree(ACTION / "generated", action / "generated")
+        for name in "action.yml", "package.json":
+            shutil.copy(ACTION / name, action)
+        (self.folder / "checkout").mkdir()
+        (self.folder / "checkout/action.yml").write_text(CHECKOUT)
+        workflow = self.folder / f"{changes.name}.yml"
+        workflow.write_text(yaml.safe_dump(workflow_with(changes)))
+        event = ["push", f"--env=PUSHED={version}"]
+        if changes.is_manual:
+            event = ["workflow_dispatch", f"--input=version={version}"]
+        self.variables["ACT_DISABLE_VERSION_CHECK"] = "1"
+        self.start(
+            "act",
+            *event,
+            f"--workflows={workflow}",
+            "--platform=ubuntu-latest=-self-hosted",
+            "--no-cache-server",
+            "--container-daemon-socket=-",
+            "--concurrent-jobs=4",
+            "--no-skip-checkout",
+            f"--local-repository=actions/checkout@v5={self.folder}/checkout",
+            f"--local-repository=YOUR-ORG/ticketlock@main={self.folder}/ticketlock",
+            f"--var=TICKETLOCK_ENDPOINT={project.endpoint}",
+            f"--var=TICKETLOCK_CA={project.ca.read_text()}",
+            f"--secret=TICKETLOCK_TOKEN={changes.token or project.token}",
+            f"--env=ORIGIN={project.repository}",
+            "--env=GITHUB_REPOSITORY=shop/web",
+            f"--env=GITHUB_RUN_ID={self.id}",
+            f"--env=GITHUB_RUN_NUMBER={changes.number}",
+            cwd=project.repository,
+        )
+
+    def has_skip_warning(self) -> bool:
+        return "::warning" in self.log and "Skipped by Ticketlock" in self.log
+
+    def cancel(self) -> None:
+        self.process.send_signal(signal.SIGINT)
+
+
+class GithubModelRun(Run):
+    def __init__(
+        self,
+        project: ProjectTest,
+        version: str,
+        changes: Changes,
+        prefix: tuple[str, ...] = (),
+    ) -> None:
+        super().__init__(project)
+        workspace = self.folder / "workspace"
+        output_of("git", "clone", "--branch", version, project.repository, workspace)
+        token = project.token if changes.token is None else changes.token
+        job = {
+            "action": str(ACTION),
+            # The clone replaces the first step.
+            "steps": workflow_with(changes)["jobs"]["deploy"]["steps"][1:],
+            "expressions": {
+                "vars.TICKETLOCK_ENDPOINT": project.endpoint,
+                "vars.TICKETLOCK_CA": project.ca.read_text(),
+                "secrets.TICKETLOCK_TOKEN": token,
+                "inputs.version && 'none' || 'commit'": "commit",
+            },
+        }
+        (self.folder / "job.json").write_text(json.dumps(job))
+        self.variables.update(
+            PYTHONDONTWRITEBYTECODE="1",
+            PYTHONPATH=str(ROOT / "tests/python"),
+            GITHUB_SERVER_URL="https://github.example.com",
+            GITHUB_REPOSITORY="shop/web",
+            GITHUB_RUN_ID=self.id,
+            GITHUB_JOB="deploy",
+            GITHUB_WORKSPACE=str(workspace),
+            GITHUB_STEP_SUMMARY=str(self.folder / "summary"),
+        )
+        (self.folder / "summary").touch()
+        runner = Path(__file__).with_name("github_runner.py")
+        self.start(*prefix, sys.executable, runner, self.folder, cwd=workspace)
+
+    @property
+    def summary(self) -> str:
+        return (self.folder / "summary").read_text()
+
+    def has_skip_warning(self) -> bool:
+        return "::warning" in self.log and "Skipped by Ticketlock" in self.summary
+
+    def cancel(self) -> None:
+        self.process.send_signal(signal.SIGINT)

@@ -1,0 +1,114 @@
+"""Runs the pipelines of docs/deployments.md with `gitlab-ci-local`, or a job of them as GitLab's runner does."""
+
+import os
+import shlex
+import signal
+from typing import Any
+
+import yaml
+from cases import PAGE, Changes
+from manual import blocks
+from project import ProjectTest, Run, output_of
+
+ONE_JOB, SEVERAL_JOBS = blocks(PAGE, "yaml")[1:]
+
+
+def pipeline_with(changes: Changes, example: str) -> dict[str, Any]:
+    pipeline = yaml.safe_load(example)
+    job = pipeline.pop("deploy")
+    pipeline[changes.name] = job
+    for name, value in changes.inputs.items():
+        job["variables"]["LOCK_" + name.upper().replace("-", "_")] = value
+    if changes.is_shallow:
+        job["variables"]["GIT_DEPTH"] = "1"
+    if changes.regions:
+        job["parallel"] = {"matrix": [{"REGION": changes.regions}]}
+    if changes.command is not None:
+        job["variables"]["LOCK_COMMAND"] = changes.command
+    return pipeline
+
+
+class GitlabRun(Run):
+    """Prepares the clone and the variables."""
+
+    def __init__(
+        self, project: ProjectTest, version: str, changes: Changes, example: str
+    ) -> None:
+        super().__init__(project)
+        self.pipeline = pipeline_with(changes, example)
+        template = yaml.safe_load((project.repository / "ticketlock.yml").read_text())
+        base = template[".ticketlock"]
+        own = self.pipeline[changes.name]
+        self.job = base | own | {"variables": base["variables"] | own["variables"]}
+        self.workspace = self.folder / "workspace"
+        # By default, the clone is shallow.
+        depth = self.job["variables"].get("GIT_DEPTH", "1")
+        options = ["--branch", version] + ([] if depth == "0" else ["--depth", depth])
+        origin = f"file://{project.repository}"
+        output_of("git", "clone", *options, origin, self.workspace)
+        self.settings = project.client_variables()
+        self.variables["PATH"] = self.settings.pop("PATH")
+        self.settings.update(
+            CI_PROJECT_PATH="shop/web",
+            CI_DEFAULT_BRANCH="main",
+            CI_COMMIT_BRANCH="main",
+            CI_PIPELINE_ID=self.id,
+            CI_PIPELINE_IID=str(changes.number),
+            CI_JOB_URL=f"https://gitlab.example.com/shop/web/-/jobs/{self.id}1",
+        )
+        if changes.is_manual:
+            self.settings.update(CI_COMMIT_BRANCH="", LOCK_SEQUENCE="none")
+
+    def cancel(self) -> None:
+        """The shell executor signals the process group of the job."""
+        os.killpg(self.process.pid, signal.SIGTERM)
+
+
+class GitlabCiLocalRun(GitlabRun):
+    def __init__(
+        self,
+        project: ProjectTest,
+        version: str,
+        changes: Changes,
+        example: str = ONE_JOB,
+        options: tuple[str, ...] = (),
+    ) -> None:
+        super().__init__(project, version, changes, example)
+        (self.workspace / ".gitlab-ci.yml").write_text(yaml.safe_dump(self.pipeline))
+        variables = [f"--variable={name}={it}" for name, it in self.settings.items()]
+        self.variables["GCL_IGNORE_PREDEFINED_VARS"] = ",".join(self.settings)
+        self.start("gitlab-ci-local", *options, *variables, cwd=self.workspace)
+
+    def is_green(self) -> bool:
+        # If a job has `allow_failure: exit_codes`, the emulator exits with 0 even after it has reported that job as failed.
+        return super().is_green() and "\n FAIL " not in self.log
+
+    def has_skip_warning(self) -> bool:
+        return "\n WARN " in self.log and "Ticketlock: this job is skipped" in self.log
+
+
+class GitlabModelRun(GitlabRun):
+    """GitLab's runner evaluates the script at the end of a pipe. There, bash turns each failure under `errexit` into status 1."""
+
+    def __init__(
+        self, project: ProjectTest, version: str, changes: Changes, shell: str
+    ) -> None:
+        super().__init__(project, version, changes, ONE_JOB)
+        self.variables.update(self.job["variables"], CI_JOB_ID=f"{self.id}1")
+        self.variables.update(self.settings)
+        lines = [
+            "trap exit 1 TERM",
+            "if set -o | grep pipefail >/dev/null; then set -o pipefail; fi",
+            "set -o errexit",
+            ": | eval " + shlex.quote("\n".join(self.job["script"])),
+            "exit 0",
+        ]
+        script = self.folder / "script"
+        script.write_text("\n".join(lines))
+        self.start(shell, script, cwd=self.workspace)
+
+    def is_green(self) -> bool:
+        return super().is_green() or self.has_skip_warning()
+
+    def has_skip_warning(self) -> bool:
+        return self.process.returncode == self.job["allow_failure"]["exit_codes"]

@@ -1,0 +1,237 @@
+"""What a pipeline works with: a repository with scripts that record what they do, and a server with TLS and tokens."""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from agents import ROOT, wait_for
+from processes import Server, binary, free_port
+
+KEY = "deploy/web"
+# A job can take long to start on a busy machine, and can then wait for a lease.
+JOB_SECONDS = 120
+
+# The file `hold-NAME` keeps a deployment running, and `fail-NAME` lets it fail. Its cleanup after a signal takes a second, during which a
+# deployment that starts too early reports an overlap.
+DEPLOY = """#!/bin/sh
+name=$(cat version)${REGION:+-$REGION}
+record() { echo "$name $1" >>SITE/events; }
+exec 9>"SITE/target-$REGION" >/dev/null 2>&1
+flock --nonblock 9 || record overlaps
+trap 'record "cleans up"; sleep 1; record "has cleaned up"; exit 1' INT TERM
+[ ! -e "SITE/stubborn-$name" ] || trap '' INT TERM
+record starts
+while [ -e "SITE/hold-$name" ]; do sleep 0.1; done
+[ ! -e "SITE/fail-$name" ] || exit 3
+record "is deployed"
+"""
+ACCESS = """
+[[rule]]
+identity = "jobs"
+allow = ["acquire", "inspect"]
+[[rule]]
+identity = "blind"
+allow = ["acquire"]
+"""
+
+
+def output_of(*command: str | Path, **options: Any) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, **options)
+    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+    return done.stdout.strip()
+
+
+def processes_with(variable: str, value: str) -> list[int]:
+    """Returns the processes that have inherited a variable."""
+    pids = []
+    for file in Path("/proc").glob("[0-9]*/environ"):
+        with contextlib.suppress(OSError):
+            if f"{variable}={value}".encode() in file.read_bytes().split(b"\0"):
+                pids.append(int(file.parent.name))
+    return pids
+
+
+def kill_processes_with(variable: str, value: str) -> None:
+    """Kills them as if at once: none of them can react to the end of another."""
+    while pids := processes_with(variable, value):
+        for number in signal.SIGSTOP, signal.SIGKILL:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+
+
+class Run:
+    """A workflow run or a pipeline. All its processes inherit a variable, by which they are found."""
+
+    def __init__(self, project: "ProjectTest") -> None:
+        self.folder = Path(tempfile.mkdtemp(dir=project.folder))
+        project.runs += 1
+        self.id = str(9000 + project.runs)
+        self.variables = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self.folder),
+            "TMPDIR": str(self.folder),
+            "TEST_RUN": str(self.folder),
+        }
+        project.addCleanup(self.kill_machine)
+
+    def start(self, *command: str | Path, **options: Any) -> None:
+        with (self.folder / "log").open("w") as log:
+            self.process = subprocess.Popen(
+                command,
+                env=self.variables,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+                **options,
+            )
+
+    @property
+    def log(self) -> str:
+        return (self.folder / "log").read_text(errors="replace")
+
+    def wait_until(self, expected: str, probe: Callable[[], Any]) -> None:
+        try:
+            wait_for(expected, lambda: probe() or self.process.poll() is not None)
+        finally:
+            assert probe(), f"missing: {expected}\n{self.log}"
+
+    def expect(self, text: str) -> None:
+        self.wait_until(text, lambda: text in self.log)
+
+    def is_green(self) -> bool:
+        """Waits for the end of the run."""
+        return self.process.wait(JOB_SECONDS) == 0
+
+    def has_skip_warning(self) -> bool:
+        raise NotImplementedError
+
+    def cancel(self) -> None:
+        raise NotImplementedError
+
+    def leftovers(self) -> list[int]:
+        return processes_with("TEST_RUN", str(self.folder))
+
+    def kill_machine(self) -> None:
+        kill_processes_with("TEST_RUN", str(self.folder))
+        self.process.wait()
+
+
+class ProjectTest(unittest.TestCase):
+    """Provides a server, and a repository whose branch `main` has the tags v1, v2 and v3. The tag `hotfix` branches off from v1."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.runs = 0
+        (self.folder / "events").touch()
+        self.create_repository()
+        self.create_credentials()
+        port = free_port()
+        self.listen = f"127.0.0.1:{port}"
+        self.endpoint = f"https://localhost:{port}"
+        self.start_server()
+
+    def create_repository(self) -> None:
+        self.repository = self.folder / "repository"
+        self.repository.mkdir()
+        scripts = {
+            "deploy.sh": DEPLOY,
+            "migrate.sh": "#!/bin/sh\ncat version >>SITE/migrations\n",
+        }
+        for name, text in scripts.items():
+            (self.repository / name).write_text(text.replace("SITE", str(self.folder)))
+            (self.repository / name).chmod(0o755)
+        shutil.copy(ROOT / "pipelines/gitlab/ticketlock.yml", self.repository)
+        script = """git init --initial-branch main; git config user.name Ann; git config user.email ann@example.com
+            release() { echo $1 >version; git add .; git commit --message $1; git tag $1; }
+            release v1; release v2; release v3; git switch --create fix v1; release hotfix; git switch main"""
+        output_of("sh", "-ec", script, cwd=self.repository)
+
+    def create_credentials(self) -> None:
+        script = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost \
+            -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE -keyout server.key -out server.pem"""
+        output_of("sh", "-ec", script, cwd=self.folder)
+        self.ca = self.folder / "server.pem"
+        access = self.folder / "access.toml"
+        new_token = [binary("TICKETLOCK_BIN"), "new-token", "--access", access]
+        self.token = output_of(*new_token, "jobs")
+        self.token_without_inspect = output_of(*new_token, "blind")
+        access.write_text(access.read_text() + ACCESS)
+
+    def start_server(self) -> None:
+        flags = [
+            f"--tls-cert={self.ca}",
+            f"--tls-key={self.folder}/server.key",
+            f"--access={self.folder}/access.toml",
+        ]
+        server = Server(*flags, listen=self.listen, store=f"file:{self.folder}/data")
+        self.server = self.enterContext(server)
+
+    def client_variables(self) -> dict[str, str]:
+        program = Path(binary("TICKETLOCK_BIN"))
+        return {
+            "PATH": f"{program.parent}:{os.environ['PATH']}",
+            "TICKETLOCK_ENDPOINT": self.endpoint,
+            "TICKETLOCK_TOKEN": self.token,
+            "TICKETLOCK_CA": str(self.ca),
+        }
+
+    def operator(self, script: str, **variables: str) -> str:
+        """Runs commands on the server's machine."""
+        return output_of("sh", "-ec", script, env=self.client_variables() | variables)
+
+    def tickets(self, kind: str, key: str = KEY) -> list[dict[str, Any]]:
+        """Returns the `holders` or `waiters` of a key."""
+        return json.loads(self.operator(f"ticketlock show {key} -o json"))[kind]
+
+    def events(self) -> list[str]:
+        return (self.folder / "events").read_text().splitlines()
+
+    def deployed(self) -> list[str]:
+        done = [it for it in self.events() if it.endswith("is deployed")]
+        return [it.removesuffix(" is deployed") for it in done]
+
+    def set_switch(self, name: str) -> None:
+        (self.folder / name).touch()
+
+    def clear_switch(self, name: str) -> None:
+        (self.folder / name).unlink()
+
+    def wait_for_event(self, run: Run, event: str) -> None:
+        run.wait_until(event, lambda: event in self.events())
+
+    def wait_for_waiter(self, run: Run) -> dict[str, Any]:
+        def find() -> list[dict[str, Any]]:
+            return [it for it in self.tickets("waiters") if run.id in it["owner"]]
+
+        run.wait_until("a place in the queue", find)
+        return find()[0]
+
+    def check_green(self, run: Run) -> None:
+        self.assertTrue(run.is_green(), run.log)
+        self.assertFalse(run.has_skip_warning(), run.log)
+
+    def check_skipped(self, run: Run, newer: Run | None = None) -> None:
+        self.assertTrue(run.is_green(), run.log)
+        self.assertTrue(run.has_skip_warning(), run.log)
+        if newer:
+            self.assertIn(f"/{newer.id}/", run.log.rpartition("waiting for")[2])
+
+    def check_red(self, run: Run, pattern: str = "") -> None:
+        self.assertFalse(run.is_green(), run.log)
+        self.assertRegex(run.log, pattern or ".")
+
+    def check_end(self, *deployed: str) -> None:
+        """Checks that these versions were deployed in this order without an overlap, and that the key is free."""
+        self.assertEqual(self.deployed(), list(deployed))
+        self.assertEqual([it for it in self.events() if "overlaps" in it], [])
+        self.assertEqual(self.tickets("holders") + self.tickets("waiters"), [])

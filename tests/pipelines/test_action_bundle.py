@@ -1,0 +1,23 @@
+"""The committed bundle of the GitHub Action is what its sources and the TypeScript client build."""
+
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+from agents import ROOT
+
+ACTION = ROOT / "pipelines/github"
+
+
+def files_in(folder: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in folder.iterdir()}
+
+
+class BundleTest(unittest.TestCase):
+    def test_the_bundle_is_up_to_date(self) -> None:
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        command = ["npm", "run", "build", "--silent", "--", f"--outdir={folder}"]
+        subprocess.run(command, cwd=ACTION, check=True)
+        is_current = files_in(folder) == files_in(ACTION / "generated")
+        self.assertTrue(is_current, "the bundle is out of date: run `make action`")
