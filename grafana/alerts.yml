@@ -26,6 +26,17 @@ groups:
         annotations:
           summary: "All servers of {{ $labels.job }} are standbys"
           description: "No lock can be acquired, renewed or released. The servers probably cannot reach their database."
+      # A single server is a standby, too, while it starts or lacks its database. So a standby only counts beside an active server.
+      - alert: TicketlockStandbyLost
+        expr: >-
+          min by (job) (ticketlock_active) == 1
+          and on (job) max_over_time((max by (job) (ticketlock_active) - min by (job) (ticketlock_active))[7d:5m]) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has no standby any more"
+          description: "If the active server fails, no other one takes over. `ticketlock health` shows the role of each address."
       # Each active server reports all partitions that own keys. A partition is served if a server in any job reports itself. The label
       # `server` distinguishes partitions with the same name in different installations.
       - alert: TicketlockPartitionDown
@@ -120,13 +131,32 @@ groups:
         annotations:
           summary: "More than 5% of the locks on {{ $labels.instance }} are lost"
           description: "Clients do not renew their locks in time, or exceed max_hold. They may have continued to work after losing their locks."
+      # The counter misses a failure between a restart and the first scrape, but the stored time does not. The counter still covers servers
+      # that lack the other metric, or whose clock is behind.
       - alert: TicketlockJobFailed
-        expr: sum by (job, instance) (increase(ticketlock_runs_total{outcome=~"failure|lost"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(ticketlock_runs_total{outcome=~"failure|lost"}[15m])) > 0
+          or max by (job, instance) (max_over_time(ticketlock_last_failed_run_timestamp_seconds[15m]) > 0) > time() - 15 * 60
         labels:
           severity: warning
         annotations:
           summary: "A job with a lock of {{ $labels.instance }} has failed"
           description: "`ticketlock history --runs --failed` shows which one."
+      # The first line is the latest success that any server has reported, so a restart or a take-over does not reset it. The second line
+      # adds the keys without a success, once they have been monitored for 25 hours. The last line drops those that are no longer monitored.
+      - alert: TicketlockJobOverdue
+        expr: >-
+          (max by (job, job_key) (max_over_time(ticketlock_job_last_success_timestamp_seconds[25h])) > 0
+          or max by (job, job_key) (last_over_time(ticketlock_job_last_success_timestamp_seconds[1d] offset 25h)))
+          < time() - 25 * 3600
+          and on (job, job_key) last_over_time(ticketlock_job_last_success_timestamp_seconds{job_key=~".+"}[15m])
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The job {{ $labels.job_key }} has not succeeded for 25 hours"
+          description: "`ticketlock history {{ $labels.job_key }}` shows whether it has failed, was skipped, or has not started."
+      # Forgotten ids raise no alert, because each regular job reaches ids-per-key-max in the end.
       - alert: TicketlockJobsForgotten
         expr: sum by (job, instance) (increase(ticketlock_forgotten_job_keys_total[1h])) > 0
         labels:

@@ -1,7 +1,7 @@
 # Unit tests for alerts.yml, which `promtool test rules` runs. Each alert must fire for its fault, and not otherwise.
 rule_files:
   - alerts.yml
-evaluation_interval: 15s
+evaluation_interval: 1m
 tests:
   - name: no alert fires for a healthy server
     interval: 15s
@@ -44,6 +44,7 @@ tests:
       - {eval_time: 15m, alertname: TicketlockDown}
       - {eval_time: 15m, alertname: TicketlockMissing}
       - {eval_time: 15m, alertname: TicketlockNoActiveServer}
+      - {eval_time: 15m, alertname: TicketlockStandbyLost}
       - {eval_time: 15m, alertname: TicketlockDiskFull}
       - {eval_time: 15m, alertname: TicketlockDiskNearlyFull}
       - {eval_time: 15m, alertname: TicketlockHeldTooLong}
@@ -147,6 +148,37 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="TicketlockNoActiveServer"}', value: 1}
+  - name: a standby is lost, and only that raises its alert
+    interval: 1m
+    input_series:
+      # The standby disappears after 20 minutes, and is back after an hour.
+      - series: 'ticketlock_active{job="lost", instance="a"}'
+        values: "1x80"
+      - series: 'ticketlock_active{job="lost", instance="b"}'
+        values: "0x20 stale _x39 0x20"
+      - series: 'ticketlock_active{job="took-over", instance="a"}'
+        values: "1x20 stale"
+      - series: 'ticketlock_active{job="took-over", instance="b"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_active{job="updated", instance="a"}'
+        values: "1x20 stale _x4 0x55"
+      - series: 'ticketlock_active{job="updated", instance="b"}'
+        values: "0x20 1x60"
+      # This server has never had a standby, but was without its database for some time.
+      - series: 'ticketlock_active{job="single", instance="a"}'
+        values: "1x5 0x10 1x65"
+    promql_expr_test:
+      - expr: ALERTS{alertname="TicketlockStandbyLost"}
+        eval_time: 19m
+      - expr: count by (job) (ALERTS{alertname="TicketlockStandbyLost", alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{job="lost"}', value: 1}
+          - {labels: '{job="took-over"}', value: 1}
+      - expr: count by (job) (ALERTS{alertname="TicketlockStandbyLost"})
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{job="took-over"}', value: 1}
   - name: a partition disappears, while another installation has one with the same name
     interval: 15s
     input_series:
@@ -216,6 +248,132 @@ tests:
         exp_samples:
           - {labels: '{alertname="TicketlockJobFailed"}', value: 1}
           - {labels: '{alertname="TicketlockJobsForgotten"}', value: 1}
+  - name: skipped jobs, stopped commands, forgotten ids and freezes are no faults
+    interval: 15s
+    input_series:
+      - series: 'up{job="ticketlock", instance="a"}'
+        values: "1x80"
+      - series: 'ticketlock_acquisitions_total{job="ticketlock", instance="a", mode="exclusive", outcome="already_done"}'
+        values: "0+100x80"
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="a", outcome="stopped"}'
+        values: "0+1x80"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="a"}'
+        values: "0x80"
+      - series: 'ticketlock_forgotten_job_ids_total{job="ticketlock", instance="a"}'
+        values: "0+1x80"
+      - series: 'ticketlock_frozen_waiters{job="ticketlock", instance="a"}'
+        values: "3x80"
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 10m
+  # The clock of a test starts at 0. All servers have had a failure at second 60, and restart or take over after 30 minutes.
+  - name: a failure fires one alert for 15 minutes, also around a restart
+    interval: 1m
+    input_series:
+      # The counter has the same value before and after the restart.
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="during", outcome="failure"}'
+        values: "1x29 stale 1x30"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="during"}'
+        values: "60x29 stale 1850x30"
+      # The server has stopped before the next scrape.
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="before", outcome="failure"}'
+        values: "1x29 stale 0x30"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="before"}'
+        values: "60x29 stale 1790x30"
+      # Both metrics show the failure.
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="after", outcome="failure"}'
+        values: "1x29 stale 0 1x29"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="after"}'
+        values: "60x29 stale 60 1900x29"
+      # A second restart does not interrupt the alert.
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="twice", outcome="failure"}'
+        values: "1x29 stale 1 stale _x5 0x22"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="twice"}'
+        values: "60x29 stale 1850 stale _x5 1850x22"
+      # These only have the old failure. A server reports 0 until it has read its store.
+      - series: 'ticketlock_runs_total{job="ticketlock", instance="old", outcome="failure"}'
+        values: "1x29 stale 0x30"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="old"}'
+        values: "60x29 stale 0 60x29"
+      - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="standby"}'
+        values: "0x30 60x30"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
+        eval_time: 29m
+      - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{instance="during"}', value: 1}
+          - {labels: '{instance="before"}', value: 1}
+          - {labels: '{instance="after"}', value: 1}
+          - {labels: '{instance="twice"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
+        eval_time: 44m
+        exp_samples:
+          - {labels: '{instance="during"}', value: 1}
+          - {labels: '{instance="before"}', value: 1}
+          - {labels: '{instance="after"}', value: 1}
+          - {labels: '{instance="twice"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
+        eval_time: 48m
+  # Unless a comment says otherwise, a job succeeds after 1 hour (second 3600) and after 25 hours (second 90000).
+  - name: a job is overdue after 25 hours without a success
+    interval: 5m
+    input_series:
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="daily"}'
+        values: "0x11 3600x287 90000x60"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="restarted"}'
+        values: "0x11 3600x287 90000x11 stale _x3 90000x44"
+      # The server keeps its data in memory, so it forgets the success in a restart.
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="forgotten"}'
+        values: "0x11 3600x287 90000x11 stale 0x47"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="taken-over"}'
+        values: "0x11 3600x280 stale"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="b", job_key="taken-over"}'
+        values: "_x294 3600x5 90000x60"
+      # These have no second success. The alert stays the same during a take-over.
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="missed"}'
+        values: "0x11 3600x323 stale"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="b", job_key="missed"}'
+        values: "_x337 3600x23"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="late"}'
+        values: "0x11 3600x311 97200x36"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="unnamed"}'
+        values: "0x11 3600x200 stale"
+      # This key is named after 27 hours, and its only success is 26 hours old then.
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="named-overdue"}'
+        values: "_x324 3600x36"
+      # These never succeed. The second one is named after 4 hours.
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="never"}'
+        values: "0x360"
+      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="named-later"}'
+        values: "_x48 0x312"
+    promql_expr_test:
+      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
+        eval_time: 24h55m
+      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
+        eval_time: 25h30m
+        exp_samples:
+          - {labels: '{job_key="never"}', value: 1}
+      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
+        eval_time: 26h30m
+        exp_samples:
+          - {labels: '{job_key="never"}', value: 1}
+          - {labels: '{job_key="missed"}', value: 1}
+          - {labels: '{job_key="late"}', value: 1}
+      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
+        eval_time: 28h4m
+        exp_samples:
+          - {labels: '{job_key="never"}', value: 1}
+          - {labels: '{job_key="missed"}', value: 1}
+          - {labels: '{job_key="named-overdue"}', value: 1}
+      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
+        eval_time: 29h30m
+        exp_samples:
+          - {labels: '{job_key="never"}', value: 1}
+          - {labels: '{job_key="missed"}', value: 1}
+          - {labels: '{job_key="named-overdue"}', value: 1}
+          - {labels: '{job_key="named-later"}', value: 1}
   - name: no server is monitored
     interval: 15s
     input_series:
