@@ -1,5 +1,8 @@
 //! Tests of `ControlService`: what streams see, its limits, and its audit records. `tests/python/test_operators.py` has its permissions.
 
+mod freezes;
+mod pools;
+
 use test_support::calls::{self, expect_error, granted, lock, request};
 use test_support::server::{config, start_server};
 use ticketlock::config::AdminAccess;
@@ -8,7 +11,7 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;
 
-fn freeze(prefix: &str) -> v1::FreezeRequest {
+pub fn freeze(prefix: &str) -> v1::FreezeRequest {
     v1::FreezeRequest {
         prefix: Some(prefix.into()),
         duration: Some(prost_types::Duration {
@@ -21,7 +24,7 @@ fn freeze(prefix: &str) -> v1::FreezeRequest {
     }
 }
 
-fn pool(key: &str, members: usize) -> v1::SetPoolRequest {
+pub fn pool(key: &str, members: usize) -> v1::SetPoolRequest {
     v1::SetPoolRequest {
         key: key.into(),
         members: (0..members).map(|it| format!("device-{it:040}")).collect(),
@@ -76,6 +79,7 @@ async fn clients_see_freezes_and_members() {
     let mut next = lock(&mut locks, request("ci/k", "c")).await.expect("in the queue");
     let (key, ticket) = ("ci/k".to_owned(), calls::queued(&mut next).await.ticket);
     let promote = v1::PromoteRequest {
+        skip_overtaken: false,
         key,
         ticket,
         reason: "hotfix".into(),

@@ -54,8 +54,15 @@ async fn metrics_are_those_of_the_table() {
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .filter(|name| !name.starts_with("process_"))
         .collect();
-    // The memory store has no disk and no partitions.
-    let missing = [names::STORE_FREE, names::PARTITION_INFO, names::PARTITION_PREFIXES].map(|metric| metric.name);
+    // The memory store has no disk and no partitions, and this server monitors no jobs.
+    let missing = [
+        names::STORE_FREE,
+        names::PARTITION_INFO,
+        names::PARTITION_PREFIXES,
+        names::JOB_SUCCESS,
+        names::JOB_FAILURE,
+    ]
+    .map(|metric| metric.name);
     let table = names::ALL
         .iter()
         .map(|metric| metric.name)

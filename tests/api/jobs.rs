@@ -1,5 +1,9 @@
 //! Goal: each way to request a lock reports that its job is done, and no server accepts options that it cannot honour.
 
+mod causes;
+mod forget;
+mod history;
+
 use test_support::calls::{code_and_reason, expect_error, lock, request};
 use test_support::server::{config, start_server};
 use ticketlock::grpc::ErrorReason;
@@ -7,7 +11,32 @@ use ticketlock_client::{Client, Outcome};
 use ticketlock_proto::v1;
 use tonic::Code;
 
+use crate::access::with_token;
 use crate::errors::start_server_with_faults;
+use crate::site::{Site, unlock_with};
+
+fn try_once(key: &str, id: &str) -> v1::TryLockRequest {
+    v1::TryLockRequest {
+        key: key.into(),
+        owner: "ann".into(),
+        once: Some(id.into()),
+        ..Default::default()
+    }
+}
+
+/// Lets a job succeed with the token of an identity.
+async fn succeed_as(site: &Site, identity: &str, key: &str, id: &str) {
+    let mut locks = site.locks().await;
+    let response = locks.try_lock(with_token(Some(identity), try_once(key, id))).await;
+    let Some(v1::try_lock_response::Result::Granted(grant)) = response.expect("answered").into_inner().result else {
+        panic!("the job {id} of {key} was refused");
+    };
+    let unlock = unlock_with(key, &grant, v1::OutcomeStatus::Success);
+    locks
+        .unlock(with_token(Some(identity), unlock))
+        .await
+        .expect("released");
+}
 
 #[tokio::test]
 async fn all_transports_report_a_job_that_is_done() {

@@ -1,4 +1,4 @@
-//! Tests of the API over real sockets, with a server in this process.
+//! Tests of the API over real sockets, with a server in this process, or with the real program (`site`).
 //!
 //! They are one program, because linking is slow, and most of them wait for something. Tests that measure times under load are
 //! in `tests/long`.
@@ -6,6 +6,7 @@
 mod access;
 mod admin_socket;
 mod control;
+mod cycles;
 mod deadlock;
 mod errors;
 mod headers;
@@ -21,4 +22,5 @@ mod proxied;
 mod reflection;
 mod removed_rules;
 mod session;
+mod site;
 mod tls;

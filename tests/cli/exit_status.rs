@@ -61,7 +61,7 @@ fn a_paused_deployment_is_refused_unless_it_has_a_number() {
         let mut job = LockJob::start(&server, &args, "waiting for");
         job.signal("wrapper", Signal::STOP);
         check(&server, &format!("unlock k --token {}", token.trim()), 0);
-        wait_for_history(&server, "withdrawn");
+        wait_for_history(&server, "cause=unconfirmed");
         job.signal("wrapper", Signal::CONT);
         job.expect(if expected == 0 { "deployed" } else { "add --sequence" });
         assert_eq!(status(job), Some(expected), "{option}");
@@ -76,7 +76,7 @@ fn only_a_confirmed_token_is_printed() {
     let mut job = LockJob::start(&server, &[&endpoint, "--detach", "--ttl=3s"], "waiting for");
     proxy.link.send_replace(Link::NoRequests);
     check(&server, &format!("unlock k --token {}", token.trim()), 0);
-    wait_for_history(&server, "withdrawn");
+    wait_for_history(&server, "cause=unconfirmed");
     let latest = check(&server, "history k --limit 1 -o json", 0);
     let latest: Value = serde_json::from_str(latest.lines().next().expect("a line")).expect("JSON");
     proxy.link.send_replace(Link::Open);
@@ -128,7 +128,7 @@ fn the_history_confirms_a_success_whose_response_was_lost() {
     let mut job = LockJob::start(&server, &[&endpoint, "--once=today", JOB[0], JOB[1]], "ready");
     proxy.link.send_replace(Link::NoResponses);
     finish(&mut job);
-    wait_for_history(&server, "SUCCESS");
+    wait_for_history(&server, "\nsucceeded ");
     proxy.cut();
     proxy.link.send_replace(Link::Open);
     assert_eq!(status(job), Some(0));

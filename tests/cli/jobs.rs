@@ -2,14 +2,13 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
-use test_support::databases::setups::wait_for;
 
 /// Runs a command whose arguments contain no spaces. Returns all its output.
 #[track_caller]
@@ -23,7 +22,7 @@ pub fn show(server: &ServerProcess, key: &str) -> Value {
     serde_json::from_str(&check(server, &format!("show {key} -o json"), 0)).expect("JSON")
 }
 
-fn start(options: &[&str]) -> ServerProcess {
+pub fn start(options: &[&str]) -> ServerProcess {
     let mut command = Command::new(binary());
     command.args([
         "serve",
@@ -140,7 +139,11 @@ fn max_hold_counts_as_a_loss_and_as_a_failure() {
     let server = ServerProcess::start();
     check(&server, "lock job --max-hold 200ms sleep 600", 76);
     assert_eq!(metric(&server, r#"ticketlock_losses_total{reason="max_hold"}"#), 1.0);
-    assert!(check(&server, "history job --failed", 0).contains("reason=MAX_HOLD outcome=FAILURE"));
+    let failed = check(&server, "history job --failed", 0);
+    assert!(
+        failed.contains("\nexpired ") && failed.contains("cause=max-hold"),
+        "{failed}"
+    );
     let history = server.run(&["history", "job", "-o", "json"]);
     let run: Value = serde_json::from_slice(&history.stdout).expect("JSON");
     assert_eq!(run["event"], "expired");
@@ -181,54 +184,6 @@ fn wrong_options_are_explained() {
         assert!(
             check(&server, &format!("lock job {options} true"), 64).contains(problem),
             "{options}"
-        );
-    }
-}
-
-/// Goal: output for people fits into 100 columns, and the first waiter has the number 1, as on the web page.
-#[test]
-fn output_fits_into_a_terminal() {
-    let server = start(&[]);
-    let text = |args: &[&str]| String::from_utf8(server.run(args).stdout).expect("text");
-    let lock = [
-        "lock",
-        "deploy/production/web",
-        "--owner=pipeline@runner-12.example.org",
-    ];
-    let mut watch = server
-        .command(&["watch"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("started");
-    text(&[&lock[..], &["--once=2026-12-26", "--", "false"]].concat());
-    text(&[&lock[..], &["--detach", "--ttl=10m"]].concat());
-    let mut events = BufReader::new(watch.stdout.take().expect("a pipe"))
-        .lines()
-        .map_while(Result::ok);
-    let mut watched = events.next().expect("the key");
-    let mut waiter = server
-        .command(&["lock", lock[1], "--", "true"])
-        .spawn()
-        .expect("started");
-    wait_for("a waiter", || text(&["show", lock[1]]).contains("\nwaits 1 "));
-    let (shown, help) = (text(&["show", lock[1]]), text(&["--help"]));
-    waiter.kill().and_then(|()| waiter.wait()).expect("ended");
-    text(&["lock", "last", "--", "true"]);
-    watched.extend(
-        events
-            .take_while(|it| !it.contains(" last "))
-            .map(|it| format!("\n{it}")),
-    );
-    watch.kill().and_then(|()| watch.wait()).expect("ended");
-    for (output, part) in [
-        (shown, "pid="),
-        (text(&["history"]), "once="),
-        (watched, "pid="),
-        (help, "For operators:"),
-    ] {
-        assert!(
-            output.contains(part) && output.lines().all(|it| it.len() <= 100),
-            "{output}"
         );
     }
 }

@@ -432,3 +432,28 @@ fn health_exits_with_0_if_the_server_is_ready() {
     assert_eq!(exit_code(&output), 0);
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("SERVING"));
 }
+
+/// Goal: an address without a server gets its own line, without its password, and does not change the exit status.
+#[test]
+fn health_names_an_address_that_does_not_respond() {
+    let server = ServerProcess::start();
+    let port = free_port();
+    let endpoints = format!("http://ann:Zq7secret@127.0.0.1:{port},{}", server.endpoint);
+    let output = server.run(&["health", "--endpoint", &endpoints]);
+    assert_eq!(exit_code(&output), 0);
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines: Vec<&str> = text.lines().collect();
+    let [active, other] = lines.as_slice() else {
+        panic!("{text}")
+    };
+    assert!(active.starts_with(&format!("SERVING {} ", server.endpoint)), "{text}");
+    assert!(other.starts_with("UNREACHABLE http://ann:"), "{text}");
+    assert!(!text.contains("Zq7secret"), "{text}");
+
+    let output = server.run(&["health", "--endpoint", &endpoints, "-o", "json"]);
+    let health: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let field = |path: &str| health.pointer(path).and_then(|value| value.as_str());
+    assert_eq!(field("/server"), Some(server.endpoint.as_str()));
+    assert_eq!(field("/endpoints/0/role"), Some("UNREACHABLE"));
+    assert_eq!(field("/endpoints/1/role"), Some("ACTIVE"));
+}

@@ -209,3 +209,13 @@ fn a_server_can_wait_for_its_database() {
     kill_process(Pid::from_child(&server), Signal::TERM).expect("it runs");
     assert!(server.wait().expect("it ends").success() && is_waiting);
 }
+
+#[test]
+fn the_log_names_the_web_page() {
+    let mut server = LoggingServer::start("memory:");
+    let page = format!("{}/", server.process.endpoint);
+    assert_eq!(server.wait_for("web page")["url"], page);
+
+    let mut server = LoggingServer::start_with("memory:", &["--advertise=https://locks.test:8476"]);
+    assert_eq!(server.wait_for("web page")["url"], "https://locks.test:8476/");
+}

@@ -2,17 +2,25 @@
 //!
 //! `tests/load`, `tests/long` and `tests/supervisor` have the tests of `bench`, of `verify`, and of the processes of `lock`.
 
+mod background_sync;
 mod configuration;
 mod counter;
+mod deadlocks;
 mod exit_status;
+mod freezes;
+mod help;
 mod interruptions;
 mod jobs;
 mod lock;
 mod logs;
+mod members;
 mod options;
 mod pools;
 mod proxies;
+mod record;
 mod restart;
 mod revoke;
+mod running;
 mod store;
 mod texts;
+mod words;

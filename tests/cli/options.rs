@@ -296,24 +296,16 @@ fn watch_continues_after_a_restart() {
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the command starts");
     let mut lines = BufReader::new(watch.stdout.take().expect("piped")).lines();
     let mut until = |words: &[&str]| {
-        let mut event = String::new();
-        while !words.iter().all(|word| event.contains(word)) {
-            let line = lines.next().expect("a line").expect("text");
-            // An event continues on indented lines.
-            event = if line.starts_with(' ') {
-                format!("{event} {}", line.trim())
-            } else {
-                line
-            };
-        }
+        let has_words = |line: &String| words.iter().all(|word| line.contains(word));
+        lines.by_ref().map_while(Result::ok).find(has_words).expect("a line");
     };
-    until(&["present", "k holders="]);
+    until(&["holding", "k holders="]);
     assert_eq!(exit_code(&server.run(&["lock", "job", "-c", "exit 3"])), 3);
     until(&["granted", "job owner=", "command=", "pid="]);
-    until(&["released", "job owner=", "outcome=FAILURE", "note=\"exit status 3\""]);
+    until(&["failed", "job owner=", "note=\"exit status 3\""]);
 
     let server = server.drain_and_restart(&store);
-    until(&["present", "k holders="]);
+    until(&["holding", "k holders="]);
     let shown = text(&server.run(&["show", "k"]).stdout);
     assert!(
         shown.contains("has not been heard from since the server restarted"),
@@ -330,7 +322,7 @@ fn watch_continues_after_a_restart() {
         "eve",
     ];
     assert_eq!(exit_code(&server.run(&force)), 0);
-    until(&["revoked", "k owner=", "reason=REVOKED", "by=eve", "message=reboot"]);
+    until(&["revoked", "k owner=", "by=eve", "message=reboot"]);
     watch.kill().expect("the process runs");
     watch.wait().expect("the command ends");
 }
@@ -429,7 +421,7 @@ fn options_of_flock_work() {
     }
 }
 
-/// Goal: `why` follows the holders across keys, and names the keys of a deadlock.
+/// Goal: `why` follows the holders across keys, and names the keys of a cycle that only an owner closes as a guess.
 #[test]
 fn why_explains_a_wait_across_keys() {
     let server = ServerProcess::start();
@@ -469,7 +461,7 @@ fn why_explains_a_wait_across_keys() {
     let (mut deadlock, _stderr, _) = start(&server, &["lock", "a", "--owner", "carl", "--", "true"]);
     let why = text(&server.run(&["why", "b"]).stdout);
     assert!(
-        why.contains("deadlock: the holders of b, c, a wait for each other"),
+        why.contains("the holders of b, c, a may wait for each other. This is a guess") && !why.contains("Stop one"),
         "{why}"
     );
     for child in children

@@ -4,6 +4,7 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 mod credentials;
+mod endpoints;
 mod failures;
 mod gateways;
 mod short_leases;

@@ -15,6 +15,7 @@
 //! finish NAME success|failure    the same, with an outcome
 //! lease NAME                     prints `NAME lease MS`, the time for which the lock is certainly held
 //! member NAME                    prints `NAME member TEXT`
+//! members NAME                   prints `NAME members LIST`, with commas
 //! release NAME                   releases the lock; prints `NAME released true|false`
 //! extend NAME TTL_MS             prints `NAME valid SECONDS`
 //! slot NAME                      prints `NAME slot NUMBER`

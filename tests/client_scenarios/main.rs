@@ -222,7 +222,7 @@ fn a_standby_takes_over(language: Language) {
     waiter.expect_grant("waiting");
     let history = standby.run(&["history", "k"]);
     assert!(
-        !String::from_utf8_lossy(&history.stdout).contains("DISCONNECTED"),
+        !String::from_utf8_lossy(&history.stdout).contains("disconnected"),
         "{history:?}"
     );
 }
@@ -283,6 +283,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     an_older_deployment_does_not_follow_a_newer_one,
     the_history_has_the_outcome_of_a_run,
     each_holder_gets_a_member_of_a_pool,
+    a_holder_gets_a_member_for_each_permit,
     a_freeze_stops_grants_but_no_holder,
     a_lease_counts_from_its_request,
     renewals_do_not_exceed_max_hold,

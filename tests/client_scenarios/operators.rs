@@ -36,6 +36,26 @@ pub fn each_holder_gets_a_member_of_a_pool(language: Language) {
     assert_eq!(agent.ask("member fourth", "member"), "blue");
 }
 
+pub fn a_holder_gets_a_member_for_each_permit(language: Language) {
+    let server = ServerProcess::start();
+    let mut agent = Agent::start(language, &server.endpoint);
+    agent.lock("plain", "other");
+    assert_eq!(agent.ask("members plain", "members"), "");
+
+    operate(&server, "pool set k --members red,green,blue");
+    agent.ask("lock first k 30000 - permits=1/0", "granted");
+    agent.ask("lock pair k 30000 - permits=2/0", "granted");
+    assert_eq!(agent.ask("members first", "members"), "red");
+    assert_eq!(agent.ask("members pair", "members"), "green,blue");
+    assert_eq!(agent.ask("member pair", "member"), "green");
+
+    // A grant after a wait has all names, too.
+    agent.ask("lock waiting k 30000 - permits=2/0", "queued");
+    agent.unlock("pair");
+    agent.expect_grant("waiting");
+    assert_eq!(agent.ask("members waiting", "members"), "green,blue");
+}
+
 pub fn a_freeze_stops_grants_but_no_holder(language: Language) {
     let server = ServerProcess::start();
     let mut agent = Agent::start(language, &server.endpoint);

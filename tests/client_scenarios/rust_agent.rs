@@ -291,6 +291,10 @@ async fn answer(connection: &OnceCell<Client>, states: &States, words: &[&str]) 
             let member = read_guard(states, name, |guard| guard.member().map(str::to_owned)).flatten();
             println!("{name} member {}", member.ok_or("no member")?);
         }
+        ["members", name] => {
+            let members = read_guard(states, name, |guard| guard.members().join(","));
+            println!("{name} members {}", members.ok_or("the lock is not held")?);
+        }
         ["detach", name] => println!("{name} detached {}", take_guard(name)?.detach().await?),
         ["renew", name, key, token, ttl] => {
             let ttl = Some(Duration::from_millis(ttl.parse()?));

@@ -27,6 +27,14 @@ fn ask(server: &ServerProcess, line: &str, status: i32) -> String {
     check(&server.run(&Vec::from_iter(line.split(' '))), status)
 }
 
+/// Requests a lock with this key and these options. Returns false if its job is done already.
+fn runs(server: &ServerProcess, request: &str) -> bool {
+    let line = format!("lock {request} --wait 60s echo ran");
+    let output = server.run(&Vec::from_iter(line.split(' ')));
+    check(&output, 0);
+    output.stdout == b"ran\n"
+}
+
 impl<'a> Installation<'a> {
     fn new(database: &'a Database, kind: DatabaseKind, prefix: &str) -> Self {
         let url = match kind {
@@ -123,7 +131,10 @@ fn runs_follow_their_keys() {
         ask(&third, "lock jobs/report --once tuesday true", 0);
         it.run("move jobs/ default", 0);
         ask(&default, "lock jobs/report --once tuesday --wait 60s false", 0);
-        assert_eq!(ask(&default, "history jobs/report", 0).matches("once=").count(), 2);
+        assert_eq!(
+            ask(&default, "history jobs/report --runs", 0).matches("once=").count(),
+            2
+        );
     }
 }
 
@@ -160,6 +171,117 @@ fn freezes_and_pools_follow_their_keys() {
         ask(&default, "lock ci/staging --wait 60s true", 0);
         ask(&default, "pool show ci/staging", 75);
     }
+}
+
+/// A correction survives a take-over. The first partition keeps the uncorrected runs, which must not count when the keys return.
+#[test]
+fn corrections_follow_their_keys() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let (default, second) = (it.serve("default"), it.serve("second"));
+    for id in ["monday", "tuesday", "friday"] {
+        assert!(runs(&default, &format!("jobs/report --once {id}")));
+    }
+    assert!(runs(&default, "jobs/web --newest --sequence 4200"));
+    ask(&default, "forget jobs/report --once monday --reason empty", 0);
+    it.run("move jobs/ second", 0);
+    assert!(!runs(&second, "jobs/report --once tuesday"));
+    assert!(runs(&second, "jobs/report --once monday"));
+    ask(&second, "forget jobs/report --once tuesday --reason empty", 0);
+    ask(&second, "forget jobs/web --lower-to 42 --reason typo", 0);
+
+    let standby = ServerProcess::start_with(&it.store("second"), "127.0.0.1:0");
+    drop(second);
+    wait_for("the take-over", || standby.run(&["show", "jobs/web"]).status.success());
+    assert!(ask(&standby, "history jobs/web", 0).contains("typo"));
+    it.run("move jobs/ default", 0);
+    assert!(!runs(&default, "jobs/report --once monday"));
+    assert!(runs(&default, "jobs/report --once tuesday"));
+    assert!(!runs(&default, "jobs/report --once friday"));
+    assert!(ask(&default, "lock jobs/web --newest --sequence 41 true", 75).contains("sequence 42"));
+    assert!(runs(&default, "jobs/web --newest --sequence 43"));
+}
+
+/// The backup of `jobs` is older than the move, and that of `default` is newer, so neither has the pool.
+#[test]
+fn a_restore_across_a_move_keeps_successes_and_warns() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let [old, new, reversed] =
+        ["old", "new", "reversed"].map(|it| Installation::new(&database, DatabaseKind::Postgres, it));
+    let [default, jobs] = ["default", "jobs"].map(|it| old.serve(it));
+    ask(&default, "pool set jobs/pool --members a,b", 0);
+    assert!(runs(&default, "jobs/report --once monday"));
+    ask(&jobs, &format!("backup {}", old.file("jobs")), 0);
+    old.run("move jobs/ jobs", 0);
+    assert!(!runs(&jobs, "jobs/report --once monday"));
+    ask(&default, &format!("backup {}", old.file("default")), 0);
+    drop((default, jobs));
+
+    for (installation, order) in [(&new, ["default", "jobs"]), (&reversed, ["jobs", "default"])] {
+        let said = order.map(|name| installation.restore(name, name, 0)).concat();
+        assert!(
+            said.contains("older than the move") && said.contains("freezes and pools"),
+            "{said}"
+        );
+        let (_default, jobs) = (installation.serve("default"), installation.serve("jobs"));
+        assert!(!runs(&jobs, "jobs/report --once monday"));
+        assert!(runs(&jobs, "jobs/report --once tuesday"));
+    }
+}
+
+/// `default` has no server during the move, so it still has copies of the freeze and the pool. They are no reason to refuse.
+#[test]
+fn a_recreated_assignment_loses_nothing() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let [default, second] = ["default", "second"].map(|name| it.serve(name));
+    it.run("move jobs/ second", 0);
+    assert!(runs(&second, "jobs/report --once monday"));
+    ask(&default, "pool set ci/staging --members a,b", 0);
+    ask(&default, "freeze ci/db --for 1h --reason release", 0);
+    drop(default);
+    it.run("move ci/ second", 0);
+    wait_for("the copy", || {
+        second.run(&["pool", "show", "ci/staging"]).status.success()
+    });
+    ask(&second, "freeze ci/web --for 1h --reason release", 0);
+    ask(&second, "pool set ci/phones --members a,b", 0);
+    drop(second);
+    database.psql("drop table it_journal_partitions");
+
+    let refusal = it.run("partitions --recreate ci/phones=second", 1);
+    assert!(refusal.contains("the freeze \"ci/web\""), "{refusal}");
+    let refusal = it.run("partitions --recreate ci/web=second", 1);
+    assert!(refusal.contains("the pool \"ci/phones\""), "{refusal}");
+    it.run("partitions --recreate ci/=second", 0);
+    let [default, second] = ["default", "second"].map(|name| it.serve(name));
+    assert!(!runs(&default, "jobs/report --once monday"));
+    assert!(ask(&second, "lock ci/web --no-wait true", 75).contains("release"));
+    ask(&second, "pool show ci/staging", 0);
+}
+
+#[test]
+fn a_thaw_ends_the_parts_that_have_moved() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let it = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let default = it.serve("default");
+    let mut serve = Command::new(binary());
+    serve.args([
+        "serve",
+        "--listen=127.0.0.1:0",
+        "--http=off",
+        "--store",
+        &it.store("shop"),
+    ]);
+    let (shop, mut log) = ServerProcess::spawn_with_log(&mut serve);
+    assert!(log.any(|line| line.expect("text").contains("this partition owns no keys")));
+    ask(&default, "freeze deploy/ --for 1h --reason release", 0);
+    it.run("move deploy/shop/ shop", 0);
+    wait_for("the copy", || {
+        String::from_utf8_lossy(&shop.run(&["lock", "deploy/shop/web", "--no-wait", "true"]).stderr).contains("release")
+    });
+    ask(&shop, "thaw deploy/", 0);
+    assert!(runs(&shop, "deploy/shop/web"));
 }
 
 #[test]

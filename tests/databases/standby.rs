@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
@@ -445,4 +446,26 @@ async fn the_next_address_of_a_name_is_tried() {
         guard.unlock(Outcome::default()).await.expect("answered"),
         Unlocked::Unlocked
     );
+}
+
+/// Goal: `health` tells the role of each named address, and only the active server decides its exit status.
+#[test]
+fn health_shows_the_role_of_each_address() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let pair = ServerPair::start(&database);
+    let wait_for_line = |args: &[&str], role: &str, index: usize| {
+        let line = format!("\n{role} {} ", pair.endpoint(index));
+        wait_for(&line, || {
+            let output = pair.run(args);
+            let text = String::from_utf8_lossy(&output.stdout);
+            output.status.success() && text.starts_with("SERVING ") && text.contains(&line)
+        });
+    };
+    pair.wait_until_served();
+    let standby = 1 - pair.active();
+    wait_for_line(&["health"], "STANDBY", standby);
+    wait_for_line(&["health", "--endpoint", &pair.endpoint(standby)], "STANDBY", standby);
+
+    kill_process(pair.pid(standby), Signal::KILL).expect("the process runs");
+    wait_for_line(&["health"], "UNREACHABLE", standby);
 }

@@ -12,7 +12,8 @@ use test_support::proxy::Link;
 use ticketlock_history::Time;
 
 use crate::clock::{now, pause};
-use crate::plan::{JOB_FAILED, Plan};
+use crate::json::{is_set, texts};
+use crate::plan::{JOB_FAILED, Plan, SKIP_CODE};
 use crate::program::{Line, Program};
 use crate::record::{Answer, Fault, Hold, Journey, Unlock};
 use crate::site::ticketlock;
@@ -28,6 +29,18 @@ const WHILE_HOLDING: [&str; 4] = ["cut_holding", "pause_holding", "terminate", "
 /// `ticketlock lock` prints one of these if it has not released its lock as usual.
 const WARNINGS: [&str; 3] = ["lock was lost", "cannot release", "has not confirmed"];
 const LOST: i32 = 76;
+/// The words in which the command names the reasons for refusals and losses.
+const REFUSALS: [(&str, &str); 5] = [
+    ("has already succeeded", "ALREADY_DONE"),
+    ("a newer request took its place", "REPLACED"),
+    ("because the higher sequence", "REPLACED"),
+    ("an operator removed the ticket", "REVOKED"),
+    ("the wait timeout has passed", "WAIT_TIMEOUT"),
+];
+const LOSSES: [(&str, &str); 2] = [
+    ("took it away", "REVOKED"),
+    ("maximum hold time was reached", "MAX_HOLD"),
+];
 
 pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
     let requested_at = now();
@@ -39,25 +52,17 @@ pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
         lease_questions: VecDeque::new(),
         is_over: false,
         has_program_ended: false,
-        journey: Journey {
-            plan,
-            requested_at,
-            queued_at: None,
-            hold: None,
-            refusal: None,
-            exit_code: None,
-            malfunction: None,
-            outages: Vec::new(),
-            interruptions: Vec::new(),
-            ended_at: requested_at,
-            story: vec![(requested_at, format!("> {request}"))],
-        },
+        journey: Journey::new(plan, requested_at),
     };
+    guide.note(requested_at, format!("> {request}"));
     guide.wait_for_grant();
     if guide.journey.hold.is_some() && guide.has("detach") {
         guide.use_detached_lock(random);
     } else if guide.journey.hold.is_some() {
         guide.use_lock();
+    }
+    if guide.is_command() {
+        guide.read_reasons();
     }
     guide.journey.ended_at = now();
     guide.journey
@@ -98,7 +103,25 @@ impl Guide<'_> {
         let printed: Value = serde_json::from_str(&line.value).unwrap_or_default();
         if let Some(token) = printed.get("fencing_token").unwrap_or(&printed).as_u64() {
             self.on_grant(token, line.at);
-            self.hold().seat = printed.get("member").and_then(Value::as_str).map(str::to_owned);
+            if self.journey.plan.wants_members() && printed.is_object() {
+                self.hold().members = Some(texts(&printed, "/members"));
+            }
+        }
+    }
+
+    /// Finds out from the messages and the status of the command why it has not got its lock, or has lost it.
+    fn read_reasons(&mut self) {
+        let journey = &mut self.journey;
+        let find = |reasons: &[(&str, &str)]| {
+            let told = reasons.iter().find(|(words, _)| journey.was_told(words));
+            told.map(|(_, reason)| (*reason).to_owned())
+        };
+        let (refusal, loss) = (find(&REFUSALS), find(&LOSSES));
+        let is_done = matches!(journey.exit_code, Some(0 | SKIP_CODE)) && journey.plan.has("once");
+        match &mut journey.hold {
+            Some(hold) => hold.loss = loss,
+            None if refusal.is_none() && is_done => journey.refusal = Some("ALREADY_DONE".to_owned()),
+            None => journey.refusal = refusal,
         }
     }
 
@@ -106,20 +129,22 @@ impl Guide<'_> {
         self.journey.hold = Some(Hold {
             token,
             granted_at,
-            seat: None,
-            valid_until: Time::ZERO,
-            lost_at: None,
-            unlock: None,
+            ..Hold::default()
         });
     }
 
     fn use_lock(&mut self) {
-        let is_entered_once = !self.has("reenter") || self.check_reentry();
+        let is_entered_once = !self.journey.plan.reenters() || self.check_reentry();
         self.ask_for_lease();
-        for (option, question) in [("permits", "slot"), ("member", "member")] {
-            if self.has(option) {
-                self.hold().seat = self.ask(question, "", question).map(|line| line.value);
-            }
+        if (self.has("permits") || self.has("member_below"))
+            && let Some(line) = self.ask("slot", "", "slot")
+        {
+            self.hold().slot = Some(line.value.parse().expect("a slot"));
+        }
+        if self.journey.plan.wants_members()
+            && let Some(line) = self.ask("members", "", "members")
+        {
+            self.hold().members = Some(line.value.split_terminator(',').map(str::to_owned).collect());
         }
         self.interrupt(WHILE_HOLDING);
         let work_end = now() + self.journey.plan.work;
@@ -130,13 +155,38 @@ impl Guide<'_> {
         if !self.is_over {
             self.finish();
         }
+        if self.hold().was_stopped {
+            self.note_stop();
+        }
         if let (false, Some(unlock)) = (is_entered_once, &mut self.hold().unlock) {
             // The inner entry may still keep the lock.
             unlock.answer = None;
         }
     }
 
-    /// Returns true if the program has left its inner entry. An entry with another token shows that the lock had ended.
+    /// The command reports the status 0 of a stopped job as a success, unless other hosts would then skip the job.
+    fn note_stop(&mut self) {
+        let outcome = match self.journey.plan.depends_on_runs() {
+            true => "FAILURE",
+            false => "SUCCESS",
+        };
+        let answer = self.confirms_unlock().then(|| (now(), Answer::Unlocked));
+        // The job has had the lock until its last answer, but nobody knows how much later the command has sent the unlock.
+        let sent_at = self.hold().valid_until;
+        self.hold().unlock = Some(Unlock {
+            sent_at,
+            outcome: Some(outcome),
+            answer,
+        });
+    }
+
+    /// Returns true if the command has passed on the status of its job without a warning.
+    fn confirms_unlock(&self) -> bool {
+        let has_own_status = matches!(self.journey.exit_code, Some(0 | JOB_FAILED));
+        has_own_status && !WARNINGS.iter().any(|warning| self.journey.was_told(warning))
+    }
+
+    /// Returns true if the program has left its inner entry, or will report that with its unlock. An entry with another token shows that the lock had ended.
     fn check_reentry(&mut self) -> bool {
         let Some(line) = self.await_line("reentered") else {
             return false;
@@ -189,8 +239,7 @@ impl Guide<'_> {
                 unlock.outcome = None;
             }
             let end = self.await_line("exit");
-            let has_own_status = matches!(self.journey.exit_code, Some(0 | JOB_FAILED));
-            if has_own_status && !WARNINGS.iter().any(|warning| self.journey.was_told(warning)) {
+            if self.confirms_unlock() {
                 unlock.answer = end.map(|line| (line.at, Answer::Unlocked));
             }
         } else {
@@ -274,14 +323,18 @@ impl Guide<'_> {
             false => ("unlock", "SUCCESS"),
         };
         let sent_at = now();
-        let answer = match self.run_step(step) {
-            (Some(0), _) => Some((now(), Answer::Unlocked)),
-            (Some(LOST), _) => Some((now(), Answer::NotHeld)),
+        let (code, printed) = self.run_step(step);
+        let answer = match code {
+            Some(0) => Some((now(), Answer::Unlocked)),
+            Some(LOST) => Some((now(), Answer::NotHeld)),
             _ => None,
         };
+        // See the known faults in the table. The command has to say that it has reported a failure.
+        let printed: Value = serde_json::from_str(&printed).unwrap_or_default();
+        let is_known_fault = self.traveller.interface.is_portable() && is_set(&printed, "/was_connected");
         self.hold().unlock = Some(Unlock {
             sent_at,
-            outcome: Some(outcome),
+            outcome: Some(if is_known_fault { "FAILURE" } else { outcome }),
             answer,
         });
     }
@@ -384,7 +437,15 @@ impl Guide<'_> {
         }
         self.note(line.at, format!("{} {}", line.kind, line.value));
         match (line.kind.as_str(), &mut self.journey.hold) {
-            ("lost", Some(hold)) => drop(hold.lost_at.get_or_insert(line.at)),
+            ("lost", Some(hold)) => {
+                hold.lost_at.get_or_insert(line.at);
+                let reason = line.value.trim_start_matches("LOST_REASON_");
+                hold.loss.get_or_insert_with(|| reason.to_owned());
+            }
+            ("stopping", Some(hold)) => {
+                hold.was_stopped = true;
+                return;
+            }
             ("refused", None) => self.journey.refusal = Some(line.value.clone()),
             ("lost", None) => {}
             ("exit" | "killed" | "crashed", _) => self.on_program_end(line),

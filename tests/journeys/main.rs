@@ -1,8 +1,8 @@
 //! Goal: the guarantees hold for whole journeys, through each interface, with any combination of options, operators and faults.
 //!
 //! Real programs use real servers in rounds. In a round, each [`traveller`] makes one [`journey`] after the other on the same five keys,
-//! with options that a [`plan`] draws from the [`table`]. Meanwhile, an [`operator`] acts and the [`site`] has faults. Then the [`judge`]
-//! reads the [`record`].
+//! with options that a [`plan`] draws from the [`table`]. Meanwhile, an [`operator`] acts and the [`site`] has faults. On further keys,
+//! each [`trial`] finds out if "free" is true. Then the [`judge`] reads the [`record`].
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
@@ -14,7 +14,9 @@
 
 mod clock;
 mod coverage;
+mod history;
 mod journey;
+mod json;
 mod judge;
 mod operator;
 mod plan;
@@ -24,6 +26,7 @@ mod site;
 mod summary;
 mod table;
 mod traveller;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -102,13 +105,21 @@ fn play_round(site: &Site, keys: &Keys, end: Duration, random: &mut Rng) -> Roun
                 round.acts.extend(act);
             });
         });
+        let trials_random = random.fork();
+        scope.spawn(move || {
+            repeat(end, 1_000, trials_random, |random| {
+                let key = keys.key(&format!("trial-{}/key", now().as_millis()));
+                let trial = trial::make(site, &key, &mut random.fork());
+                round.lock().trials.extend(trial);
+            });
+        });
         repeat(end, 10_000, random.fork(), |random| {
             let fault = site.cause_fault(random);
             round.lock().faults.push(fault);
         });
     });
     let mut round = round.into_inner();
-    round.history = operator::read_history(site, keys);
+    round.history = history::read(site, keys);
     round
 }
 

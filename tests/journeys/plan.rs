@@ -11,22 +11,34 @@ use crate::traveller::Interface;
 
 /// Each option can occur on each key, but the table makes it more likely on one of them.
 pub const KEY_NAMES: [&str; 5] = ["plain", "job", "deploy", "rollout", "pool"];
-/// The permits of a semaphore, and the most members of the pool.
+/// The permits of a semaphore.
 const CAPACITY: u32 = 3;
+/// The members that the pool can have at different times. All of them can be in use, because a removed one stays with its holder.
+const MEMBER_NAMES: u32 = 5;
+/// The capacity of a request with `member_below`.
+pub const STATED_CAPACITY: u32 = 2;
+/// About this many requests of a round draw the same job id.
+const REQUESTS_PER_ID: u64 = 16;
+/// A mistyped sequence number is too high by this much, so the next deployments are skipped.
+pub const MISTYPED_BY: u64 = 60;
 /// The job of the command. It answers like an agent, for as long as it runs.
 const JOB: &str = r#"
 echo "$TICKETLOCK_OWNER granted $TICKETLOCK_FENCING_TOKEN"
 while read -r question name outcome; do
   case $question in
     slot) echo "$name slot $TICKETLOCK_SLOT" ;;
-    member) echo "$name member $TICKETLOCK_MEMBER" ;;
+    members) echo "$name members $TICKETLOCK_MEMBERS" ;;
     lease) echo "$name lease 0" ;;
     finish) echo "$name finished $outcome"; if [ "$outcome" = success ]; then exit 0; fi; exit 3 ;;
   esac
 done
 exit 4"#;
+/// The start of a job that ends with the status 0 if it gets a signal.
+const TRAPS: &str = r#"
+for signal in TERM HUP USR1; do trap "echo $TICKETLOCK_OWNER stopping $signal; exit 0" $signal; done"#;
 pub const JOB_FAILED: i32 = 3;
 pub const CONFLICT_CODE: i32 = 79;
+pub const SKIP_CODE: i32 = 80;
 
 /// The keys of a round. Each round has its own, so that their history is complete.
 pub struct Keys {
@@ -56,9 +68,9 @@ pub struct Plan {
     pub options: Vec<&'static RequestOption>,
     pub ttl: Duration,
     pub work: Duration,
-    permits: u32,
-    job_id: String,
-    sequence: u64,
+    pub permits: u32,
+    pub job_id: String,
+    pub sequence: u64,
 }
 
 impl Plan {
@@ -73,7 +85,7 @@ impl Plan {
             ttl: Duration::from_millis(if random.bool() { 1_500 } else { 3_000 }),
             work: Duration::from_millis(random.u64(10..200)),
             permits: if random.u32(..4) == 0 { 2 } else { 1 },
-            job_id: format!("id-{}", (number + random.u64(..8)) / 8),
+            job_id: format!("id-{}", (number + random.u64(..REQUESTS_PER_ID)) / REQUESTS_PER_ID),
             sequence: number + random.u64(..20),
         };
         if plan.has("detach") {
@@ -81,6 +93,9 @@ impl Plan {
             plan.ttl = Duration::from_secs(8);
             // The server takes back a grant that is not acknowledged within a second.
             plan.work = Duration::from_millis(if random.u32(..3) == 0 { 50 } else { 1_200 });
+        }
+        if plan.has("mistyped") {
+            plan.sequence += MISTYPED_BY;
         }
         if plan.has("long_work") {
             plan.work = Duration::from_millis(1_700);
@@ -107,14 +122,27 @@ impl Plan {
     }
 
     pub fn is_recorded(&self) -> bool {
-        self.interface == Interface::Command || self.has("record_run") || self.depends_on_runs()
+        let asks_for_record = self.has("record_run") || self.has("reenter_last");
+        self.interface == Interface::Command || asks_for_record || self.depends_on_runs()
+    }
+
+    pub fn is_deployment(&self) -> bool {
+        self.has("newest") || self.has("sequence")
+    }
+
+    pub fn reenters(&self) -> bool {
+        self.has("reenter") || self.has("reenter_last")
+    }
+
+    pub fn wants_members(&self) -> bool {
+        self.has("member") || self.has("member_below")
     }
 
     pub fn mode(&self) -> Mode {
-        if self.has("permits") || self.has("member") {
+        if self.has("permits") || self.wants_members() {
             Mode::Permits {
                 permits: self.permits,
-                capacity: CAPACITY,
+                capacity: if self.wants_members() { MEMBER_NAMES } else { CAPACITY },
             }
         } else if self.has("shared") {
             Mode::Shared
@@ -162,7 +190,11 @@ impl Plan {
             }
             arguments
         };
-        (arguments_with(JOB), arguments_with("JOB").join(" "))
+        let traps = if self.has("exits_on_signal") { TRAPS } else { "" };
+        (
+            arguments_with(&format!("{traps}{JOB}")),
+            arguments_with("JOB").join(" "),
+        )
     }
 }
 

@@ -23,6 +23,8 @@ use crate::traveller::{Interface, Traveller};
 /// Outgoing connections use 127.0.0.1, so none of them can take the port while a server restarts.
 const ANY_PORT: &str = "127.0.0.2:0";
 pub const UNAVAILABLE: i32 = 69;
+/// The owner of the commands that the operator runs.
+pub const OPERATOR: &str = "olga";
 
 /// Returns a `ticketlock` command that uses these servers.
 pub fn ticketlock(endpoints: &str, arguments: &[String]) -> Command {
@@ -30,6 +32,18 @@ pub fn ticketlock(endpoints: &str, arguments: &[String]) -> Command {
     command.args(arguments).stdin(Stdio::null());
     command.env("TICKETLOCK_ENDPOINT", endpoints).env("SHELL", "sh");
     command
+}
+
+/// Returns a command and its result, as a line of a story.
+pub fn describe(arguments: &[String], output: &Output) -> String {
+    let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    format!(
+        "{}: {} {}{}",
+        arguments.join(" "),
+        output.status,
+        printed.trim(),
+        errors.trim()
+    )
 }
 
 pub struct Site {
@@ -79,8 +93,9 @@ impl Site {
 
     /// Runs a command as the operator.
     pub fn run(&self, arguments: &[String]) -> Output {
-        let output = ticketlock(&self.endpoints, arguments).output();
-        output.expect("the command runs")
+        let mut command = ticketlock(&self.endpoints, arguments);
+        command.env("TICKETLOCK_OWNER", OPERATOR);
+        command.output().expect("the command runs")
     }
 
     /// Repeats a command until a server has answered it.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::journey::is_interruption;
 use crate::plan::KEY_NAMES;
-use crate::record::{Journey, Round};
+use crate::record::{HistoryEntry, Journey, Round};
 use crate::table::{RequestOption, TABLE};
 use crate::traveller::Interface;
 
@@ -15,6 +15,10 @@ pub struct Summary {
     pub grants: BTreeMap<String, usize>,
     faults: BTreeMap<&'static str, usize>,
     actions: BTreeMap<&'static str, usize>,
+    /// The entries of the history, by the reasons of their ends.
+    ends: BTreeMap<String, usize>,
+    /// The trials, by what `show` has said.
+    trials: BTreeMap<String, usize>,
     /// For each option: the other options, interfaces, actions and faults that a request has met together with it.
     partners: BTreeMap<&'static str, BTreeSet<String>>,
 }
@@ -30,6 +34,12 @@ impl Summary {
         }
         for act in round.acts.iter().filter(|act| act.has_succeeded) {
             *self.actions.entry(act.name).or_default() += 1;
+        }
+        for entry in &round.history {
+            *self.ends.entry(name_of_end(entry)).or_default() += 1;
+        }
+        for claim in round.trials.iter().filter_map(|trial| trial.claims.first()) {
+            *self.trials.entry(claim.availability.clone()).or_default() += 1;
         }
         for journey in &round.journeys {
             self.add_journey(round, journey);
@@ -58,6 +68,24 @@ impl Summary {
             self.partners.entry(option).or_default().extend(others);
         }
     }
+}
+
+fn name_of_end(entry: &HistoryEntry) -> String {
+    let mut words = vec![entry.event.as_str(), &entry.reason, &entry.outcome];
+    let has_number = entry.winner.as_ref().is_some_and(|winner| winner.sequence.is_some());
+    let details = [
+        ("by a number", has_number && entry.reason == "REPLACED"),
+        ("in a freeze", entry.freeze.is_some()),
+        ("stopped", entry.is_stopped),
+        ("corrected", entry.correction.is_some()),
+    ];
+    for (word, applies) in details {
+        if applies {
+            words.push(word);
+        }
+    }
+    words.retain(|word| !word.is_empty());
+    words.join(" ")
 }
 
 /// Returns true if a request can have both options.
@@ -95,6 +123,8 @@ impl fmt::Display for Summary {
         writeln!(f, "grants: {}", with_total(&self.grants))?;
         writeln!(f, "faults: {}", with_total(&self.faults))?;
         writeln!(f, "actions: {}", with_total(&self.actions))?;
+        writeln!(f, "ends: {}", with_total(&self.ends))?;
+        writeln!(f, "trials: {}", with_total(&self.trials))?;
         // Each pair was counted from both sides.
         write!(f, "pairs of options: {} of {}", (possible - missed) / 2, possible / 2)
     }

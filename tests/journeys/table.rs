@@ -14,6 +14,7 @@ pub struct Table {
     pub steps: Vec<Action>,
     pub actions: Vec<Action>,
     pub faults: Vec<Action>,
+    pub situations: Vec<Action>,
     pub excluded: Vec<&'static str>,
     /// Each combination with the reason why it is left out.
     pub known_faults: Vec<String>,
@@ -30,10 +31,11 @@ pub struct RequestOption {
     pub api: &'static str,
 }
 
-/// A step of a journey, an action of the operator, or a fault.
+/// A step of a journey, an action of the operator, a fault, or a situation of a trial.
 pub struct Action {
     pub name: &'static str,
-    weight: usize,
+    /// For a situation, this is its chance in percent.
+    pub weight: usize,
     pub commands: Vec<&'static str>,
     pub api: &'static str,
 }
@@ -63,6 +65,9 @@ impl Table {
                 }
                 ("[faults]", [name, weight, command, api]) => {
                     table.faults.push(Action::new(name, weight, command, api))
+                }
+                ("[situations]", [name, chance, command]) => {
+                    table.situations.push(Action::new(name, chance, command, ""));
                 }
                 ("[excluded]", [names, reason]) if !reason.is_empty() => table.excluded.extend(names.split(", ")),
                 ("[known faults]", [combination, reason]) if !reason.is_empty() => {

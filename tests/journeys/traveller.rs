@@ -50,6 +50,10 @@ impl Interface {
         groups.iter().any(|group| option.interfaces.contains(group))
     }
 
+    pub fn is_portable(self) -> bool {
+        matches!(self, Self::Python | Self::TypeScript | Self::Java | Self::Go)
+    }
+
     pub fn hosts(self) -> usize {
         match self {
             Self::Command => 8,

@@ -1,6 +1,6 @@
-//! Goal: other locks do not push a run out of the record, and the runs of many keys do not fill the store.
+//! Goal: other locks do not push a run out of the record, and neither many keys nor many ids fill the store.
 //!
-//! `TICKETLOCK_JOB_LOCKS` sets the number of both kinds of locks.
+//! `TICKETLOCK_JOB_LOCKS` sets the number of locks of each kind. With a million, the limits are the default ones.
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
@@ -10,15 +10,19 @@ use std::process::Command;
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::number_from;
-use ticketlock_client::{Client, Outcome};
+use ticketlock_client::{Client, LockBuilder, Outcome};
 use tokio::task::JoinSet;
 
 const TASKS: usize = 200;
 
 fn start(dir: &Path, job_keys_max: usize) -> ServerProcess {
+    start_with(dir, job_keys_max, &[])
+}
+
+fn start_with(dir: &Path, job_keys_max: usize, options: &[String]) -> ServerProcess {
     let mut command = Command::new(binary());
     command.args(["serve", "--listen=127.0.0.1:0", "--http=off", "--log=error"]);
-    command.arg(format!("--job-keys-max={job_keys_max}"));
+    command.arg(format!("--job-keys-max={job_keys_max}")).args(options);
     ServerProcess::spawn(command.arg(format!("--store=file:{}", dir.display())))
 }
 
@@ -39,6 +43,39 @@ async fn lock_keys(server: &ServerProcess, prefix: &'static str, count: usize, a
         });
     }
     tasks.join_all().await;
+}
+
+/// Lets `runs` jobs succeed on each of `keys` keys, with metadata like that of the command. `condition` gets the number of the run.
+async fn run_jobs(
+    server: &ServerProcess,
+    prefix: &'static str,
+    keys: usize,
+    runs: usize,
+    condition: fn(LockBuilder, usize) -> LockBuilder,
+) {
+    let client = Client::connect(&server.endpoint).await.expect("connects");
+    let mut tasks = JoinSet::new();
+    for first in 0..TASKS {
+        let client = client.clone();
+        tasks.spawn(async move {
+            for run in 0..runs {
+                for key in (first..keys).step_by(TASKS) {
+                    let lock = client.lock(format!("{prefix}{key}")).record_run();
+                    let lock = lock.metadata("host", "worker-12.example.com").metadata("pid", "123456");
+                    let lock = lock.metadata("command", "/usr/local/bin/nightly --full");
+                    let guard = condition(lock, run).await.expect("granted");
+                    guard.unlock(Outcome::success()).await.expect("unlocked");
+                }
+            }
+        });
+    }
+    tasks.join_all().await;
+}
+
+fn print_usage(what: &str, server: &ServerProcess, dir: &Path) {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id())).expect("the server runs");
+    let resident = status.lines().find(|line| line.starts_with("VmRSS"));
+    eprintln!("{what}: {}, store: {} bytes", resident.expect("a size"), size_of(dir));
 }
 
 fn size_of(dir: &Path) -> u64 {
@@ -75,4 +112,36 @@ async fn the_record_lasts_and_is_bounded() {
             .all(|it| matches!(it, [half, all] if *all < half + 20 * count as u64))
     );
     assert_eq!(exit_code(&server.run(&["lock", "report", "--once=monday", "false"])), 0);
+}
+
+/// Goal: many different ids stay within their limit, and only the oldest can run again. Prints what the full limits need.
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_are_bounded() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let count: usize = number_from("TICKETLOCK_JOB_LOCKS", 40_000);
+    let keys_max = count / 100;
+    let id_keys = TASKS.max(count / 1_000);
+    let ids_per_key = count / id_keys;
+    let limits = [
+        format!("--ids-per-key-max={ids_per_key}"),
+        format!("--job-ids-max={}", count / 10),
+    ];
+    let server = start_with(dir.path(), keys_max, &limits);
+    print_usage("empty", &server, dir.path());
+
+    run_jobs(&server, "ids/", id_keys, ids_per_key, |lock, run| {
+        lock.once(format!("order-{run}"))
+    })
+    .await;
+    print_usage(&format!("after {count} ids"), &server, dir.path());
+    let job = |id: usize| exit_code(&server.run(&["lock", "ids/0", &format!("--once=order-{id}"), "false"]));
+    assert_eq!(job(ids_per_key - 21), 0, "an id before the latest runs is remembered");
+    assert_eq!(job(0), 1, "the oldest id is forgotten");
+
+    run_jobs(&server, "numbered/", keys_max - id_keys, 20, |lock, run| {
+        lock.newest().sequence(run as u64)
+    })
+    .await;
+    run_jobs(&server, "plain/", keys_max, 20, |lock, _| lock).await;
+    print_usage("with all keys, too", &server, dir.path());
 }

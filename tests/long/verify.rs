@@ -5,10 +5,11 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::ports::free_port;
 
 /// Starts `ticketlock verify` with this seed. It runs until [`stop_verify`].
 fn start_verify(server: &ServerProcess, seed: &str) -> Child {
@@ -33,14 +34,31 @@ fn stop_verify(verify: Child) -> (i32, Vec<String>) {
 
 #[test]
 fn a_killed_server_loses_nothing() {
+    kill_repeatedly("always");
+}
+
+#[test]
+fn a_killed_server_that_syncs_in_the_background_loses_nothing() {
+    kill_repeatedly("background");
+}
+
+fn kill_repeatedly(sync: &str) {
     let kills = std::env::var("TICKETLOCK_KILLS").map_or(20, |it| it.parse().expect("a number"));
     let dir = tempfile::tempdir().expect("a directory");
     let store = format!("file:{}", dir.path().display());
-    let mut server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    let listen = format!("127.0.0.1:{}", free_port());
+    let start = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+        command.args(["serve", "--store", &store, "--listen", &listen, "--http", "127.0.0.1:0"]);
+        ServerProcess::spawn(command.args(["--log", "error", "--sync", sync]))
+    };
+    let mut server = start();
     let verify = start_verify(&server, "1");
     for _ in 0..kills {
         server.wait_for_grants(300);
-        server = server.kill_and_restart(&store);
+        server.child.kill().expect("the process runs");
+        server.child.wait().expect("the process ends");
+        server = start();
     }
     assert_eq!(stop_verify(verify), (0, Vec::new()));
 }

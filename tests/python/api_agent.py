@@ -1,6 +1,7 @@
 """An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules of docs/grpc.md.
 
-Messages are dictionaries in the JSON form of the API. `http_agent.py` and `stub_agent.py` send them.
+Messages are dictionaries in the JSON form of the API. `http_agent.py` and `stub_agent.py` send them. The further option `reenter_last` is
+like `reenter`, but leaves the inner entry after the outer one, with a success.
 """
 
 import base64
@@ -101,6 +102,8 @@ def lock_request(
                 request["on_disconnect"] = "ON_DISCONNECT_LEASE"
             case ["reenter"]:
                 pass
+            case ["reenter_last"]:
+                request["record_run"] = True
             case _:
                 sys.exit(f"unknown option: {option}")
     return request
@@ -134,6 +137,8 @@ class Lock:
         self.request = request
         self.options = options
         self.grant: Message = {}
+        # With `reenter_last`, the identity of the inner entry, which ends after this one and reports a success.
+        self.inner: Message = {}
         self.was_queued = False
         self.valid_until = 0.0
         self.ended = threading.Event()
@@ -158,6 +163,12 @@ class Lock:
         response = call_until_answered(
             self.api, "Unlock", {**self._identity(), "outcome": outcome}
         )
+        # The inner entry has no stream, so its lease may have ended by itself.
+        if self.inner and response.get("hold_count"):
+            success = {"status": "OUTCOME_STATUS_SUCCESS"}
+            response = call_until_answered(
+                self.api, "Unlock", {**self.inner, "outcome": success}
+            )
         if response["result"] == "UNLOCK_RESULT_RELEASED":
             report(self.name, "unlocked")
         elif (
@@ -262,7 +273,7 @@ class Lock:
                 report(self.name, f"detached {token}")
         elif not self.ended.is_set():
             report(self.name, f"granted {token}")
-            if "reenter" in self.options:
+            if "reenter" in self.options or "reenter_last" in self.options:
                 threading.Thread(target=self._reenter, daemon=True).start()
 
     def _reenter(self) -> None:
@@ -282,11 +293,11 @@ class Lock:
         if "granted" not in response:
             report(self.name, f"refused {response['refused']['reason']}")
             return
-        call_until_answered(
-            self.api,
-            "Unlock",
-            {field: request[field] for field in ("key", "owner", "request_id")},
-        )
+        inner = {field: request[field] for field in ("key", "owner", "request_id")}
+        if "reenter_last" in self.options:
+            self.inner = inner
+        else:
+            call_until_answered(self.api, "Unlock", inner)
         report(self.name, f"reentered {response['granted']['fencing_token']}")
 
     def _end(self) -> bool:
@@ -305,6 +316,8 @@ def answer(api: Api, locks: dict[str, Lock], command: list[str]) -> None:
             report(name, f"lease {int(locks[name].valid_for() * 1000)}")
         case ["slot" | "member" as field, name]:
             report(name, f"{field} {locks[name].grant[field]}")
+        case ["members", name]:
+            report(name, f"members {','.join(locks[name].grant['members'])}")
         case ["cancel", name]:
             locks[name].cancel()
         case ["unlock", name]:

@@ -303,8 +303,8 @@ class ObjectsTest(unittest.TestCase):
         (group,) = release.objects["PrometheusRule"]["spec"]["groups"]
         for rule, expected in zip(group["rules"], original["rules"], strict=True):
             self.assertEqual(rule["labels"].pop("namespace"), "apps")
-            # Names of metrics contain an underscore, except `up`. Names of functions are followed by a parenthesis.
-            without_texts = re.sub(r'"[^"]*"', "", rule["expr"])
+            # Names of metrics contain an underscore, except `up`. So do the label `job_key`, and functions, which a parenthesis follows.
+            without_texts = re.sub(r'"[^"]*"|job_key', "", rule["expr"])
             self.assertEqual(
                 re.findall(r"\b(?:up|\w+_\w+)\b(?!\(|\{job=)", without_texts),
                 [],

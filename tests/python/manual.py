@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -30,6 +31,12 @@ def blocks(page: str, language: str) -> list[str]:
     return re.findall(
         rf"```{language}(?:,\w+)?\n(.*?)```", (ROOT / page).read_text(), re.DOTALL
     )
+
+
+def on_terminal(script: str, columns: int = 140) -> str:
+    """Returns a command that runs a script on a pseudo-terminal, and prints what that receives."""
+    with_size = f"stty cols {columns} rows 50; {script}"
+    return f"script --quiet --return --command {shlex.quote(with_size)} /dev/null"
 
 
 class Terminal(Child):

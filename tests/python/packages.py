@@ -178,6 +178,44 @@ class PackagesTest(unittest.TestCase):
             dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml
             ticketlock unlock demo --token "$token"; ticketlock lock demo --quiet true""")
 
+    def test_the_static_program_locks_over_tls_without_any_library(self) -> None:
+        root = self.folder / "root"
+        for name in "etc", "proc", "dev":
+            (root / name).mkdir(parents=True)
+        program = shutil.copy(next(PACKAGES.glob("*-static")), root / "ticketlock")
+        certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks.example.com \
+            -addext subjectAltName=DNS:locks.example.com -addext basicConstraints=critical,CA:FALSE -keyout server.key -out root/ca.pem"""
+        shell(certificate, folder=self.folder)
+        network = ["ip", "netns", "exec", self.new_network("static")]
+        shell("ip link set lo up", *network)
+        serve = [program, "serve", "--tls-cert=root/ca.pem", "--tls-key=server.key"]
+        self.enterContext(Child(*network, *serve, cwd=self.folder)).expect("listening")
+
+        def check_lock() -> None:
+            # Each container has these mounts. `ip netns exec` gives them a namespace of their own.
+            script = """mount -t proc proc root/proc
+                for device in /dev/null /dev/random /dev/urandom; do touch root$device; mount --bind $device root$device; done
+                env -i "$(command -v chroot)" root /ticketlock lock deploy/web --verbose --ca /ca.pem \
+                --endpoint https://locks.example.com:8476 -- /ticketlock lock --help"""
+            output = shell(script, *network, folder=self.folder)
+            self.assertIn("acquired from https://locks.example.com:8476", output)
+            self.assertIn("Usage: ticketlock lock", output)
+
+        (root / "etc/hosts").write_text("127.0.0.1 locks.example.com\n")
+        check_lock()
+
+        (root / "etc/hosts").unlink()
+        (root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
+        name_server = Child(
+            *network, sys.executable, ROOT / "tests/python/name_server.py"
+        )
+        self.enterContext(name_server).expect("listening")
+        check_lock()
+
+        # These services are libraries of the host, which the program must not load.
+        (root / "etc/nsswitch.conf").write_text("hosts: mdns4 myhostname\n")
+        check_lock()
+
     def test_the_wheel_runs_a_job_and_a_server_for_pytest(self) -> None:
         job = '\n\ndef test_a_job(ticketlock_server):\n    assert os.system("venv/bin/ticketlock lock job -- touch done") == 0\n'
         (self.folder / "test_app.py").write_text(

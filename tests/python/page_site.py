@@ -13,11 +13,13 @@ import unittest
 import urllib.request
 from typing import Any
 
+from agents import TARGET
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 from processes import BOUND_SECONDS, Child, Server, binary
 
+AXE = pathlib.Path(__file__).parent / "node_modules/axe-core/axe.min.js"
 # The token of each identity is its name with `-token`.
-ACTIONS = ["revoke", "cancel", "hold", "freeze", "pool", "promote"]
+ACTIONS = ["revoke", "cancel", "hold", "freeze", "pool", "promote", "forget"]
 PERMISSIONS = {
     "anonymous": ["inspect"],
     "ops": ["inspect", *ACTIONS],
@@ -158,11 +160,44 @@ class PageTest(unittest.TestCase):
         child.expect("waiting" if waits else "acquired")
         return child
 
+    def request_lock(self, key: str, owner: str, **fields: object) -> Any:
+        """Sends a request over HTTP that stays open until the test ends, and returns its first event."""
+        headers = {"Authorization": "Bearer team-token", "Accept": "text/event-stream"}
+        body = {"key": key, "owner": owner, "ttl": "300s", **fields}
+        request = urllib.request.Request(
+            f"{self.url}/v1/lock", json.dumps(body).encode(), headers
+        )
+        events = self.stack.enter_context(
+            urllib.request.urlopen(request, timeout=BOUND_SECONDS)
+        )
+        first = next(line for line in events if line.startswith(b"data:"))
+        return json.loads(first.removeprefix(b"data:"))
+
     def audit_records(self) -> list[dict[str, Any]]:
         return [
             json.loads(line)
             for line in (self.folder / "audit.log").read_text().splitlines()
         ]
+
+    def screenshot(self, name: str) -> None:
+        """Saves a picture in target/screenshots, and checks the view with axe-core."""
+        self.page.screenshot(
+            path=TARGET / "screenshots" / f"{name}.png", full_page=True
+        )
+        self.assertTrue(
+            self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"),
+            "the page is too wide",
+        )
+        self.page.evaluate(AXE.read_text() + "; 0")
+        violations = self.page.evaluate(
+            "axe.run({ preload: false }).then(result => result.violations)"
+        )
+        found = [
+            (it["id"], it["nodes"][0]["html"])
+            for it in violations
+            if it["impact"] in ("serious", "critical")
+        ]
+        self.assertEqual(found, [], name)
 
     def sign_in(self, identity: str) -> None:
         self.page.locator("#account").click()

@@ -14,7 +14,7 @@ job() { "$0" lock "$@" --quiet -- printenv TICKETLOCK_GRANTED_BY 2>&1 || echo "e
 job a; job b --min-hold 1m
 printf 'endpoint = "http://127.0.0.2:1"\\ntoken-file = "missing"' >/etc/ticketlock/client.toml
 job c --min-hold 1m; job a --config /dev/null; job a --endpoint http://127.0.0.3:1
-(unset TICKETLOCK_TOKEN; job a --endpoint http://127.0.0.3:1; job a --endpoint http://127.0.0.2:1)
+(unset TICKETLOCK_TOKEN; job a --endpoint http://127.0.0.3:1; job a --endpoint http://127.0.0.2:1; job a --endpoint http://127.0.0.2:1/)
 "$0" force-unlock a --token 1 --reason test --endpoint http://192.0.2.1:1 -o json || true
 echo 'endpont = "http://127.0.0.2:1"' >/etc/ticketlock/client.toml
 job a
@@ -42,6 +42,8 @@ class CronTest(UserFilesTest):
         expected += [
             "anonymous",
             "exit 77",
+            "token file missing",
+            "exit 64",
             "token file missing",
             "exit 64",
             "NOT_FOUND",

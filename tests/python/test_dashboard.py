@@ -18,7 +18,7 @@ SCRAPES_MIN = 12
 BOUND_SECONDS = 90.0
 # Panels that show zero for a healthy server.
 ZERO_PANELS = {"Connections refused", "Store failures", "Broken invariants", "Log lines dropped", "Take-overs", "Repeated writes"}
-ZERO_PANELS |= {"Prefixes being moved", "Forgotten job keys"}
+ZERO_PANELS |= {"Prefixes being moved", "Forgotten job keys", "Forgotten job ids"}
 
 CONFIG = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}
@@ -44,7 +44,8 @@ class DashboardTest(unittest.TestCase):
     def setUpClass(cls):
         """Starts a server, Prometheus and load on the server, and waits for enough scrapes. The load runs until all tests end."""
         folder = cls.enterClassContext(tempfile.TemporaryDirectory(prefix="ticketlock-prometheus-"))
-        server = cls.enterClassContext(Server(store=f"file:{folder}/store"))
+        server = cls.enterClassContext(Server("--monitored-jobs", "job", store=f"file:{folder}/store"))
+        cls.run_jobs_and_freeze(server)
         config = pathlib.Path(folder, "prometheus.yml")
         config.write_text(CONFIG.format(alerts=GRAFANA / "alerts.yml", target=server.http), encoding="utf-8")
         address = f"127.0.0.1:{free_port()}"
@@ -60,6 +61,16 @@ class DashboardTest(unittest.TestCase):
         cls.end = float(cls.instant("time()"))
         cls.start = cls.end - SCRAPES_MIN
         cls.exposed = dashboard.exposed_names(dashboard.get(cls.metrics_url))
+
+    @classmethod
+    def run_jobs_and_freeze(cls, server):
+        """Lets the monitored job fail and succeed, and leaves a request waiting for a freeze."""
+        program = binary("TICKETLOCK_BIN")
+        endpoint = f"--endpoint=http://{server.grpc}"
+        subprocess.run([program, "lock", endpoint, "job", "--", "false"], check=False)
+        subprocess.run([program, "lock", endpoint, "job", "--", "true"], check=True)
+        subprocess.run([program, "freeze", endpoint, "job", "--for=1h", "--reason=test"], check=True, capture_output=True)
+        cls.enterClassContext(Child(program, "lock", endpoint, "job", "--", "true")).expect("frozen")
 
     @classmethod
     def instant(cls, expr):

@@ -12,7 +12,8 @@ Json = dict[str, Any]
 GRID_WIDTH = 24
 SCREEN_HEIGHT = 20
 FIRST_SCREEN = [
-    *("Ready", "Accepts new locks", "Grants", "Held", "Waiting", "Losses"),
+    *("Ready", "Accepts new locks", "Grants", "Held", "Waiting"),
+    *("Freezes", "Frozen waiters", "Losses"),
     *("Acquisitions by outcome", "Hold time", "Contention"),
     *("Wait time", "Oldest hold and oldest wait", "Losses by reason"),
 ]

@@ -1,66 +1,85 @@
-"""The pipelines of docs/deployments.md deploy in order, and release their lock after a failure. Their steps run as in a CI system."""
+"""The shell lines of docs/deployments.md for other CI systems deploy in order, and stop if only the shell of their step gets a signal.
 
-from collections.abc import Iterator
-from typing import Any
+tests/pipelines runs the examples for GitHub and GitLab.
+"""
 
-import yaml
-from manual import ManualTest, blocks
+import signal
 
+from manual import ManualTest, Terminal, blocks
 
-def steps_of(pipeline: dict[str, Any]) -> Iterator[tuple[str, bool, bool]]:
-    """Returns each script, whether it only runs after a failure, and whether it only runs with a lock token."""
-    for step in pipeline.get("steps", []):
-        condition = step.get("if", "")
-        yield step["run"], "!success()" in condition, "env.LOCK_TOKEN" in condition
-    for job in pipeline.values():
-        if "script" in job:
-            yield "\n".join(job["script"]), job.get("when") == "on_failure", False
+ONE_STEP, LOCK, DEPLOY, UNLOCK = blocks("docs/deployments.md", "bash")
+KEY = "deploy/web"
 
 
 class DeploymentsTest(ManualTest):
-    def deploys(self, pipeline: dict[str, Any], number: int, status: int) -> bool:
-        """Runs a pipeline whose deployment ends with this status. Returns true if that has started."""
-        for name, script in [
-            ("migrate.sh", "true"),
-            ("deploy.sh", f"echo deploying; exit {status}"),
-        ]:
-            (self.folder / name).write_text(f"#!/bin/sh\n{script}\n")
-            (self.folder / name).chmod(0o755)
-        (self.folder / "lock.env").write_text("")
-        variables = {
-            "GITHUB_ENV": "lock.env",
-            "GITHUB_RUN_NUMBER": str(number),
-            "CI_PIPELINE_IID": str(number),
-        }
-        has_failed, outputs = False, ""
-        for script, is_for_failures, needs_token in steps_of(pipeline):
-            has_token = bool(
-                (self.folder / "lock.env")
-                .read_text()
-                .strip()
-                .removeprefix("LOCK_TOKEN=")
-            )
-            if is_for_failures == has_failed and (has_token or not needs_token):
-                code, output = self.start(
-                    f"set -e; . ./lock.env\n{script}", **variables
-                ).finish()
-                has_failed, outputs = has_failed or code != 0, outputs + output
-        is_github = "steps" in pipeline
-        self.assertEqual(
-            has_failed,
-            status != 0 if "deploying" in outputs else not is_github,
-            outputs,
+    def setUp(self) -> None:
+        super().setUp()
+        self.output_of(
+            """set -e; git init; git config user.name Ann; git config user.email ann@example.com
+            for tag in v1 v2 v3; do git commit --allow-empty --message $tag; git tag $tag; done"""
         )
-        self.output_of("ticketlock lock deploy/web --no-wait true")
-        return "deploying" in outputs
+        (self.folder / "deploy.sh").write_text(
+            '#!/bin/sh\ntrap "echo cleaning; exit 1" INT TERM\necho deploying\neval "$WORK"\n'
+        )
+        (self.folder / "deploy.sh").chmod(0o755)
 
-    def test_an_older_pipeline_only_runs_after_a_failure(self) -> None:
-        pipelines = blocks("docs/deployments.md", "yaml")
-        self.assertEqual(len(pipelines), 4)
-        for index, text in enumerate(pipelines):
-            with self.subTest(text):
-                runs = [
-                    self.deploys(yaml.safe_load(text), 10 * index + number, status)
-                    for number, status in [(5, 1), (4, 0), (3, 0)]
-                ]
-                self.assertEqual(runs, [True, True, False])
+    def step(self, script: str, work: str = "true") -> Terminal:
+        """Starts a step as a file, because `bash -c` can replace itself with its last command."""
+        (self.folder / "step").write_text(script)
+        return self.start("exec bash -e step", WORK=work)
+
+    def check_step(self, script: str, status: int, work: str = "true") -> str:
+        actual, output = self.step(script, work).finish()
+        self.assertEqual(actual, status, output)
+        return output
+
+    def check_free(self) -> None:
+        self.output_of(f"ticketlock lock {KEY} --no-wait true")
+
+    def test_an_older_version_only_runs_after_a_failure(self) -> None:
+        self.assertIn("deploying", self.check_step(ONE_STEP, 3, "exit 3"))
+        self.output_of("git checkout v2")
+        self.assertIn("deploying", self.check_step(ONE_STEP, 0))
+        self.output_of("git checkout v1")
+        self.assertNotIn("deploying", self.check_step(ONE_STEP, 0))
+
+    def test_a_shallow_clone_is_refused(self) -> None:
+        self.output_of('git clone --depth 1 "file://$PWD" shallow')
+        for script in ONE_STEP, LOCK:
+            self.assertIn("whole history", self.check_step("cd shallow\n" + script, 1))
+
+    def test_a_cancelled_request_is_red(self) -> None:
+        self.take(KEY)
+        for script in ONE_STEP, LOCK:
+            status, output = self.refuse(KEY, self.step(script))
+            self.assertEqual(status, 75, output)
+
+    def test_a_signal_ends_the_wait(self) -> None:
+        release = self.take(KEY)
+        for script in ONE_STEP, LOCK:
+            step = self.step(script)
+            self.assertTrue(self.wait_for_ticket(KEY, step))
+            step.process.send_signal(signal.SIGINT)
+            self.assertNotEqual(step.process.wait(30), 0)
+            self.assertIsNone(self.wait_for_ticket(KEY, step))
+        self.output_of(release)
+        self.check_free()
+
+    def test_a_signal_ends_the_deployment(self) -> None:
+        step = self.step(ONE_STEP, "while :; do sleep 0.1; done")
+        step.expect("deploying")
+        step.process.send_signal(signal.SIGINT)
+        step.expect("cleaning")
+        self.assertEqual(step.finish()[0], 1)
+        self.check_free()
+
+    def test_a_lock_across_steps(self) -> None:
+        self.check_step(LOCK, 0)
+        self.check_step(DEPLOY, 3, "exit 3")
+        self.check_step(UNLOCK.rstrip() + " --failed", 0)
+        self.assertIn("from its first step", self.check_step(DEPLOY, 1))
+        for version, is_deployed in ("v2", True), ("v1", False):
+            self.output_of(f"git checkout {version}")
+            outputs = [self.check_step(it, 0) for it in (LOCK, DEPLOY, UNLOCK)]
+            self.assertEqual("deploying" in "".join(outputs), is_deployed)
+            self.check_free()

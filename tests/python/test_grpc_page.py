@@ -101,7 +101,7 @@ class StubsTest(ManualTest):
         self.assertRegex(output, r"^token \d+$")
         self.assertRegex(
             self.output_of("ticketlock history reports/daily"),
-            r"released.* ann|ann .*released",
+            r"(?m)^released .* ann ",
         )
 
     def test_the_client_does_not_work_after_a_refusal(self) -> None:

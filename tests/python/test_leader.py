@@ -43,9 +43,11 @@ def check(command: list) -> None:
         first = start()
         tokens = [token(first)]
         second = start()
-        wait_for("a candidate", lambda: "waits 1" in ask("show"))
+        wait_for("a candidate", lambda: "waiting 1" in ask("show"))
         first.stop()
-        assert "released" in ask("history"), command
+        # Only `ticketlock lock` tells the server that its work was stopped.
+        endings = ["stopped"] if command[0] == "sh" else ["failed", "released"]
+        assert ask("history").splitlines()[1].split()[0] in endings, command
         tokens.append(token(second))
 
         third = start()

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from agents import ROOT, TARGET
-from manual import ManualTest, Terminal, blocks
+from manual import ManualTest, Terminal, blocks, on_terminal
 
 FOLDERS = [".", "docs/**", "client-rs", "clients/*", "examples/*", "grafana"]
 PAGES = sorted(
@@ -16,6 +16,7 @@ PAGES = sorted(
     for page in ROOT.glob(f"{folder}/*.md")
 )
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
+ERASE_LINE = "\x1b[K"
 TAKES_A_LOCK = re.compile(
     r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:/lock\b.*?)"key": "(?P<json_key>[^"]+)"'
 )
@@ -35,9 +36,11 @@ class ReadmeTest(ManualTest):
         )
         (self.folder / "sleep").chmod(0o755)
         job = self.start(
-            blocks("README.md", "sh")[1], PATH=f"{self.folder}:{self.variables['PATH']}"
+            on_terminal(blocks("README.md", "sh")[1]),
+            PATH=f"{self.folder}:{self.variables['PATH']}",
         )
         job.expect("started")
+        self.assertEqual(job.seen, ["started"])
         return job
 
     def end_sleep(self) -> None:
@@ -58,12 +61,15 @@ class ReadmeTest(ManualTest):
         )
 
         self.hold()
-        waiting = self.start(job[0])
+        waiting = self.start(on_terminal(job[0]))
         waiting.expect("waiting for")
         self.end_sleep()
         status, output = waiting.finish()
         self.assertEqual(status, 0, output)
-        self.check_output(job[1], output)
+        # The command draws its line several times, and erases it before the job prints.
+        before, first_drawing, *_, after = output.split(ERASE_LINE)
+        self.check_output(job[1], before + first_drawing)
+        self.assertEqual(after, "deploying")
 
         self.hold()
         grpcurl = self.start(stream[0])
@@ -141,7 +147,7 @@ class RefusalTest(ManualTest):
     def check_refusal(self, key: str, script: str, **variables: str) -> None:
         if "--permits" in script and "--capacity" not in script:
             # Without a pool, the server would reject this request before it waits.
-            self.output_of(f"ticketlock pool set {key} --members a")
+            self.output_of(f"ticketlock pool set {key} --members a,b")
         release = self.take(key)
         status, output = self.refuse(
             key, self.start(self.with_work(script), **variables)

@@ -64,7 +64,7 @@ class ActionsTest(PageTest):
         holder.expect("it hangs")
         second.expect("acquired")
         expect(self.rows("Recent holds").last).to_contain_text(
-            "taken away by ops: it hangs"
+            "revoked by ops: it hangs"
         )
         self.assert_recorded("CancelTicket", "wrong branch")
         self.assert_recorded("ForceUnlock", "it hangs")
@@ -149,7 +149,7 @@ class ActionsTest(PageTest):
         self.page.goto(f"{self.url}/#view=pools")
         self.sign_in("ops")
         self.act(
-            "Set pool",
+            "New pool",
             "new",
             "The pool has 1 member.",
             key="staging",
@@ -165,7 +165,7 @@ class ActionsTest(PageTest):
         self.page.keyboard.press("Escape")
         job.stop()
         expect(self.rows("Members of staging").locator(".badge")).to_have_text("free")
-        self.act("Set pool: staging", "numbers", "The pool has 4 members", members="4")
+        self.act("Edit pool: staging", "numbers", "The pool has 4 members", members="4")
         self.act("Remove pool", "unused", "The pool was removed")
         for operation, reason in [
             ("SetPool", "numbers"),
@@ -196,7 +196,7 @@ class ActionsTest(PageTest):
             "promote": ["Promote"],
         }
         labels |= {
-            "pool": ["Set pool", "Remove pool", "Take out", "Put back"],
+            "pool": ["Edit pool", "Remove pool", "Take out", "Put back"],
             "freeze": ["Thaw", "Freeze"],
         }
         for identity, permission in [
@@ -243,9 +243,8 @@ class ActionsTest(PageTest):
             permissions={"team": PERMISSIONS["team"], "shop": ["check"]}, text=rule
         )
         self.page.goto(f"{self.url}/#view=locks")
-        expect(self.page.locator("#problem")).to_have_text(
-            "Sign in to see these locks."
-        )
+        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.locator("#problem")).to_be_empty()
         self.sign_in("shop")
         expect(self.rows("Locks")).to_contain_text("cart")
         self.follow("Freezes")
@@ -262,9 +261,8 @@ class ActionsTest(PageTest):
         self.page.locator("#account").click()
         self.page.go_back()
         self.page.reload()
-        expect(self.page.locator("#problem")).to_have_text(
-            "Sign in to see these locks."
-        )
+        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.locator("#problem")).to_be_empty()
 
     def test_an_expired_token_is_dropped(self) -> None:
         self.lock("web", "ann")
@@ -283,9 +281,8 @@ class ActionsTest(PageTest):
         self.lock("web", "ann")
         self.write_access(permissions={**PERMISSIONS, "anonymous": ["check"]})
         self.page.goto(f"{self.url}/#view=locks")
-        expect(self.page.locator("#problem")).to_have_text(
-            "Sign in to see these locks."
-        )
+        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.locator("#problem")).to_be_empty()
         self.sign_in("ops")
         expect(self.rows("Locks")).to_contain_text("ann")
         self.assertNotIn(
@@ -357,7 +354,7 @@ class ActionsTest(PageTest):
                 expect(self.rows("Holders")).to_contain_text(text + "\\u{202e}")
                 self.act("Force unlock", text, f"taken away from team/{text}")
                 expect(self.rows("Recent holds")).to_contain_text(
-                    f"taken away by ops: {text}"
+                    f"revoked by ops: {text}"
                 )
                 self.assertEqual(
                     self.page.evaluate(
@@ -412,13 +409,13 @@ class ActionsTest(PageTest):
         self.follow("Pools")
         expect(self.page.locator("h1")).to_have_text("Pools")
         for label, then in [
-            ("Set pool", "free"),
+            ("New pool", "free"),
             ("Take out", "out"),
             ("Put back", "free"),
             ("Remove pool", "no pool"),
         ]:
             self.open_action(label, text)
-            if label == "Set pool":
+            if label == "New pool":
                 (
                     self.page.locator("#key").fill(key),
                     self.page.locator("#members").fill(text),

@@ -1,12 +1,10 @@
 """Tests what the web page shows in typical situations. Checks each view with axe-core, and saves a screenshot in target/screenshots."""
 
-import pathlib
+import re
 
-from agents import TARGET
 from page_site import PageTest
 from playwright.sync_api import expect
 
-AXE = pathlib.Path(__file__).parent / "node_modules/axe-core/axe.min.js"
 VARIANTS: dict[str, dict[str, object]] = {
     "-dark": {"color_scheme": "dark"},
     "-phone": {"width": 390},
@@ -15,25 +13,6 @@ VARIANTS: dict[str, dict[str, object]] = {
 
 
 class ViewsTest(PageTest):
-    def screenshot(self, name: str) -> None:
-        self.page.screenshot(
-            path=TARGET / "screenshots" / f"{name}.png", full_page=True
-        )
-        self.assertTrue(
-            self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"),
-            "the page is too wide",
-        )
-        self.page.evaluate(AXE.read_text() + "; 0")
-        violations = self.page.evaluate(
-            "axe.run({ preload: false }).then(result => result.violations)"
-        )
-        found = [
-            (it["id"], it["nodes"][0]["html"])
-            for it in violations
-            if it["impact"] in ("serious", "critical")
-        ]
-        self.assertEqual(found, [], name)
-
     def script(self, name: str, text: str) -> None:
         (self.folder / name).write_text(f"#!/bin/sh\n{text}\n")
         (self.folder / name).chmod(0o755)
@@ -53,7 +32,7 @@ class ViewsTest(PageTest):
             "deploy/web", "ci@runner-2", command=("./deploy.sh", "v42"), waits=True
         )
         self.lock("db/schema", "bob@desk", command=("./migrate.sh",))
-        self.lock("db/schema", "ann@laptop", waits=True)
+        self.request_lock("db/schema", "ann@laptop", enclosing={"keys": ["deploy/web"]})
         return int(holder.process.pid)
 
     def test_empty(self) -> None:
@@ -77,7 +56,7 @@ class ViewsTest(PageTest):
         expect(self.page.locator("#view")).to_contain_text("Nothing needs attention")
         expect(
             self.page.get_by_role(
-                "img", name="Acquisitions in the last 5 minutes, highest: 2 per minute"
+                "img", name="Acquisitions in the last 15 minutes, highest: 2 per minute"
             )
         ).to_be_visible()
 
@@ -129,7 +108,7 @@ class ViewsTest(PageTest):
         )
         rows = [
             "cache/ 40 keys",
-            "db/ 1 key3 holders1",
+            "db/ 1 key",
             "2 of 2 permits",
             "invoice/",
             "mail/",
@@ -163,7 +142,7 @@ class ViewsTest(PageTest):
         self.follow("Open the folder mail/", "all keys")
         expect(self.rows("Locks")).to_have_count(6)
 
-    def test_the_pictures_of_the_manual(self) -> None:
+    def test_a_server_without_an_access_file(self) -> None:
         self.start(store=f"file:{self.folder}/data")
         self.run_stuck_deployment()
         self.script("report.sh", "exit 3")
@@ -173,10 +152,10 @@ class ViewsTest(PageTest):
         expect(self.rows("Needs attention")).to_contain_text(
             ["Unusual hold", "Failed job"]
         )
-        self.screenshot("manual-overview")
+        self.screenshot("overview-without-tokens")
         self.follow("deploy/web")
         expect(self.page.locator(".chain")).to_contain_text("./migrate.sh")
-        self.screenshot("manual-key")
+        self.screenshot("key-without-tokens")
 
     def test_stuck_deployment(self) -> None:
         pid = self.run_stuck_deployment()
@@ -199,7 +178,7 @@ class ViewsTest(PageTest):
             )
             expect(self.rows("Holders")).to_contain_text(f"process {pid}")
             expect(self.rows("Recent holds")).to_contain_text(
-                ["still held", "succeeded", "failed", "succeeded", "succeeded"]
+                ["holding", "succeeded", "failed", "succeeded", "succeeded"]
             )
             self.screenshot(f"chain{variant}")
         self.sign_in("ops")
@@ -211,10 +190,12 @@ class ViewsTest(PageTest):
     def test_deadlock(self) -> None:
         self.lock("accounts", "ann@web1")
         self.lock("orders", "bob@web2")
-        self.lock("accounts", "bob@web2", waits=True)
-        self.lock("orders", "ann@web1", waits=True)
+        self.request_lock("accounts", "bob@web2", enclosing={"keys": ["orders"]})
+        self.request_lock("orders", "ann@web1", enclosing={"keys": ["accounts"]})
         self.page.goto(self.url)
-        expect(self.rows("Needs attention")).to_contain_text("Deadlock")
+        expect(self.rows("Needs attention")).to_contain_text(
+            re.compile(r"Deadlock.*for each other for \d+[sm]")
+        )
         self.follow("accounts")
         boxes = self.page.get_by_role("region", name="Deadlock").locator(".box")
         expect(boxes).to_contain_text(["accounts", "ann", "orders", "bob", "deadlock"])
@@ -241,7 +222,7 @@ class ViewsTest(PageTest):
         expect(self.rows("Needs attention")).to_contain_text("Failed jobjobs/report")
         self.follow("Jobs")
         expect(self.rows("Jobs")).to_contain_text(
-            ["jobs/reportfailed: exit status 3once 2026-12-24", "✓✕✓✓", "jobs/cleanup"]
+            ["jobs/reportfailed: exit status 3id 2026-12-24", "✓✕✓✓", "jobs/cleanup"]
         )
         self.screenshot("failed-night")
 
@@ -270,7 +251,7 @@ class ViewsTest(PageTest):
             ["berlinin useteam/ci@runner-1", "outby ops: the disk is full", "oslofree"]
         )
         expect(self.page.locator("#view")).to_contain_text(
-            "0 of 1 free. Waiting: team/train@ml2."
+            "0 of 1 free. A request would wait for a holder. Waiting: team/train@ml2."
         )
         self.screenshot("pools")
 
@@ -292,8 +273,9 @@ class ViewsTest(PageTest):
         )
         self.lock("deploy/web", "ci@runner-2", waits=True)
         self.page.goto(self.url)
-        expect(self.rows("Needs attention")).to_contain_text(
-            ["no deployments during the sale", "the database moves"]
+        expect(self.rows("Needs attention")).to_contain_text("the database moves")
+        expect(self.page.get_by_role("region", name="Freezes")).to_contain_text(
+            "no deployments during the sale"
         )
         self.screenshot("freeze")
         self.follow("db/schema")

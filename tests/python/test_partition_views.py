@@ -126,7 +126,7 @@ class PartitionViewsTest(PageTest):
         for command, expected in (
             ("ls", "ann"),
             ("why", "held by ann"),
-            ("history", "EVENT"),
+            ("history", "RESULT"),
         ):
             done = self.command(command, "shop/orders/1")
             self.assertIn(expected, done.stdout)

@@ -274,9 +274,12 @@ def missing(path: Path, present: set[str]) -> list[str]:
         for subject, facts in groups
         for fact in facts.split(" | ")
     }
-    # Behind a proxy, these defaults let two commands run at the same time, and refused the fifth one.
     corrected = {
+        # Behind a proxy, these defaults let two commands run at the same time, and refused the fifth one.
         "option of lock => --on-disconnect default: release",
         "option of serve => --sessions-per-connection-max default: 4",
+        # The history names the operator who has cancelled a waiting request, and why.
+        "ticketlock history d -o json => .by NoneType",
+        "ticketlock history d -o json => .message NoneType",
     }
     return sorted(released - present - corrected)

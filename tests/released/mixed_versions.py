@@ -8,11 +8,13 @@ import unittest
 from pathlib import Path
 
 import client_programs
+import databases
 import interface
 import stored_extras
 import stored_locks
-from agents import PROGRAMS
+from agents import PROGRAMS, wait_for
 from processes import Child
+from stubs import lock_pb2 as api
 from versions import (
     PRESENT,
     ROOT,
@@ -114,6 +116,90 @@ class MixedWithLatestReleaseTest(MixedVersionsTest):
         stored_extras.write(PRESENT, self.folder)
         output_of("tar", "-xf", "extras-killed.tar.gz", cwd=self.folder)
         stored_extras.check(self.folder, self.folder, server_program=self.old)
+
+    def test_the_release_applies_ids_and_corrections_of_this_version(self) -> None:
+        store = f"file:{self.folder}"
+        report = {"key": "report", **stored_extras.JOB}
+        site = {"key": "site", "newest": True, **stored_extras.JOB}
+
+        def refusal(server: Server, **fields: object) -> int:
+            event = stored_extras.first_event(server, owner="bob", **fields)
+            return int(event.refused.reason)
+
+        with Server(PRESENT, store) as server:
+            success = api.OUTCOME_STATUS_SUCCESS
+            for number in range(1000):
+                stored_extras.finish(server, success, once=str(number), **report)
+            stored_extras.finish(server, success, sequence=4200, **site)
+            self.assertTrue(refusal(server, once="0", **report))
+            self.assertTrue(refusal(server, sequence=43, **site))
+            for correction in ("report --once=7", "site --lower-to=42"):
+                stored_extras.command(
+                    PRESENT, server, f"forget {correction} --reason=x"
+                )
+            server.process.kill()
+        with Server(self.old, store) as server:
+            for once in ("0", "500", "999"):
+                self.assertEqual(
+                    refusal(server, once=once, **report),
+                    api.REFUSED_REASON_ALREADY_DONE,
+                )
+            self.assertEqual(
+                refusal(server, sequence=41, **site), api.REFUSED_REASON_REPLACED
+            )
+            stored_extras.finish(server, success, once="7", **report)
+            stored_extras.finish(server, success, sequence=43, **site)
+        with Server(PRESENT, store) as server:
+            self.assertTrue(refusal(server, once="7", **report))
+            self.assertTrue(refusal(server, sequence=42, **site))
+
+    def hold_two_members(self, server: Server) -> str:
+        """Returns the command that ends the hold."""
+        stored_extras.command(PRESENT, server, "pool set staging --members=a,b,c")
+        line = "lock staging --permits=2 --detach --ttl=1h --quiet"
+        token = stored_extras.command(PRESENT, server, line).strip()
+        return f"unlock staging --token={token}"
+
+    def test_the_release_refuses_a_store_while_a_holder_has_several_members(
+        self,
+    ) -> None:
+        store = f"file:{self.folder}/store"
+        backup = self.folder / "backup"
+        with Server(PRESENT, store) as server:
+            unlock = self.hold_two_members(server)
+            stored_extras.command(PRESENT, server, f"backup {backup}")
+        output_of(PRESENT, "restore", backup, f"file:{self.folder}/restored")
+        serve = ["serve", "--listen=127.0.0.1:0", "--http=off", "--store"]
+        for arguments in (
+            [*serve, store],
+            [*serve, f"file:{self.folder}/restored"],
+            ["restore", backup, f"file:{self.folder}/refused"],
+        ):
+            done = run(self.old, *arguments)
+            self.assertNotEqual(done.returncode, 0, done.stderr)
+            self.assertIn("this version", done.stderr)
+        with Server(PRESENT, store) as server:
+            stored_extras.command(PRESENT, server, unlock)
+        with Server(self.old, store) as server:
+            stored_extras.command(PRESENT, server, "lock staging --permits=3 -n true")
+
+    def test_a_standby_of_the_release_waits_for_a_holder_of_several_members(
+        self,
+    ) -> None:
+        store = self.enterContext(databases.postgres())
+        with Server(PRESENT, store) as server:
+            standby = self.enterContext(Server(self.old, store))
+            unlock = self.hold_two_members(server)
+        standby.expect("format 4")
+        lock = [PRESENT, "lock", "staging", "--permits=1", "--no-wait", "true"]
+        self.assertNotEqual(run(*lock, env=standby.environment).returncode, 0)
+        with Server(PRESENT, store) as server:
+            stored_extras.command(PRESENT, server, unlock)
+        wait_for(
+            "the take-over",
+            lambda: run(*lock, env=standby.environment).returncode == 0,
+            0.2,
+        )
 
 
 class EarlyReleasesTest(unittest.TestCase):

@@ -109,8 +109,12 @@ const CLOCK_WORDS: &[&str] = &["Instant::now", "SystemTime::now", "clock_gettime
 const CLOCKS: &[BannedWords] = &[
     BannedWords {
         within: "src/",
-        // `ticketlock watch` prints the time of day of each event.
-        except: &["src/system/clock.rs", "src/cli/read/watch.rs"],
+        // `ticketlock watch` prints the time of day of each event, and `freeze --until` names one.
+        except: &[
+            "src/system/clock.rs",
+            "src/cli/read/watch.rs",
+            "src/cli/args/local_time.rs",
+        ],
         words: CLOCK_WORDS,
         why: "only src/system/clock.rs may read the clock",
     },

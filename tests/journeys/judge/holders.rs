@@ -1,11 +1,15 @@
 //! Lets `ticketlock-history` check who held which lock, slot and member.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ticketlock_history::{Event, EventKind, History, Mode, Property, Time, UnlockAnswer, Violation};
 
 use super::Finding;
+use crate::plan::STATED_CAPACITY;
 use crate::record::{Answer, Hold, Journey, Round};
+
+pub const MEMBERS: &str = "a holder has the members that it has asked for";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     let mut history = History::default();
@@ -22,8 +26,13 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         let key = &journey.plan.key;
         add(key, events(round, journey, hold, journey.plan.mode()));
         // A slot or a member is like a key of its own, with one holder.
-        if let Some(seat) = &hold.seat {
-            add(&format!("{key} {seat}"), events(round, journey, hold, Mode::Exclusive));
+        let mut seats = Vec::from_iter(hold.slot.map(|slot| format!("{key} slot {slot}")));
+        seats.extend(hold.members.iter().flatten().map(|name| format!("{key} member {name}")));
+        for seat in seats {
+            add(&seat, events(round, journey, hold, Mode::Exclusive));
+        }
+        if let Some(text) = wrong_members(round, journey, hold) {
+            findings.push(Finding::new(MEMBERS, text, &[journey]));
         }
     }
     for read in &round.reads {
@@ -31,6 +40,21 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         add(&read.key, vec![(read.answered_at, EventKind::Read { sent_at, tokens })]);
     }
     findings.extend(history.violations().iter().map(|it| finding(round, it)));
+}
+
+fn wrong_members(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'static str> {
+    let plan = &journey.plan;
+    if plan.has("member_below") && hold.slot >= Some(STATED_CAPACITY) {
+        return Some("its slot is not below the capacity that it has stated");
+    }
+    let members = hold.members.as_ref()?;
+    let distinct = BTreeSet::from_iter(members);
+    if distinct.len() != members.len() || members.len() != plan.permits as usize {
+        return Some("it does not have one member for each permit");
+    }
+    let entry = round.entry(&plan.key, hold.token)?;
+    let is_run = plan.is_recorded() && entry.event != "withdrawn";
+    (is_run && entry.members != *members).then_some("the history names other members")
 }
 
 fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Time, EventKind)> {
@@ -60,9 +84,9 @@ fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Tim
 /// that breaks.
 fn may_end_from(round: &Round, journey: &Journey, hold: &Hold) -> Time {
     let mut time = Time::MAX;
-    for act in round.acts.iter().filter(|act| act.key == journey.plan.key) {
+    for act in round.acts_on(&journey.plan.key) {
         let is_target = match act.name {
-            "force_unlock" => act.token == Some(hold.token),
+            "force_unlock" | "unlock_holder" => act.token == Some(hold.token),
             "revoke" => journey.requested_at <= act.answered_at,
             _ => false,
         };

@@ -3,10 +3,17 @@
 //! - [`holders`]: whoever was told that it has a lock keeps it, and nobody else has it.
 //! - [`effects`]: a reported success has had its effect, and the history agrees.
 //! - [`jobs`]: a job does not run after its success, nor an older deployment after a newer one.
+//! - [`skips`]: a job is only skipped for a reason that still counts, and leaves a trace.
+//! - [`ends`]: the history has the reason that has caused an end, and that the program was told.
+//! - [`availability`]: a key is called free exactly if a request is granted.
 
+mod availability;
 mod effects;
+mod ends;
 mod holders;
 mod jobs;
+mod skips;
+mod tests;
 
 use ticketlock_history::Time;
 
@@ -43,20 +50,24 @@ impl<'a> Finding<'a> {
     pub fn story(&self, round: &Round) -> String {
         let mut lines: Vec<(Time, &str, String)> = Vec::new();
         for journey in &self.journeys {
-            let (name, key) = (journey.plan.name.as_str(), &journey.plan.key);
+            let name = journey.plan.name.as_str();
             lines.extend(journey.story.iter().map(|(at, text)| (*at, name, text.clone())));
+            for entry in round.entries(journey) {
+                lines.push((journey.ended_at, name, format!("(the history has {entry:?})")));
+            }
             let Some(hold) = &journey.hold else { continue };
             let until = hold.valid_until.as_secs_f64();
             lines.push((hold.granted_at, name, format!("(relies on the lock until {until:.3})")));
-            if let Some(entry) = round.entry(key, hold.token) {
-                let text = format!("(the history says: {} {})", entry.event, entry.outcome);
-                lines.push((journey.ended_at, name, text));
-            }
         }
         for act in &round.acts {
             let until = act.undone_at.unwrap_or(act.answered_at);
             let concerns = |journey: &&Journey| journey.plan.key == act.key && journey.overlaps(act.sent_at, until);
-            if self.journeys.iter().any(concerns) {
+            let corrects = |journey: &&Journey| journey.plan.key == act.key && act.name.starts_with("forget");
+            if self
+                .journeys
+                .iter()
+                .any(|journey| concerns(journey) || corrects(journey))
+            {
                 lines.extend(act.story.iter().map(|(at, text)| (*at, "operator", text.clone())));
             }
         }
@@ -85,5 +96,8 @@ pub fn judge(round: &Round) -> Vec<Finding<'_>> {
     holders::check(round, &mut findings);
     effects::check(round, &mut findings);
     jobs::check(round, &mut findings);
+    skips::check(round, &mut findings);
+    ends::check(round, &mut findings);
+    availability::check(round, &mut findings);
     findings
 }

@@ -26,12 +26,33 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 NEWEST_REDIS = TARGET / "tools/conda/redis-server/bin/redis-server"
+# redis-py uses hiredis whenever it can import it, so only the rival `hiredis` gets this folder.
+HIREDIS_VERSION = "3.5.0"
+HIREDIS = TARGET / f"benches/hiredis-{HIREDIS_VERSION}"
 Command = list[str | Path]
+
+
+class Durability(NamedTuple):
+    """The options with which both servers keep their changes in a comparable way."""
+
+    ticketlock: list[str]
+    redis: list[str]
+
+
+IN_MEMORY = Durability(["--store", "memory:"], ["--appendonly", "no"])
+SYNCED = Durability(
+    ["--store", "file:store"], ["--appendonly", "yes", "--appendfsync", "always"]
+)
+BACKGROUND = Durability(
+    ["--store", "file:store", "--sync", "background"],
+    ["--appendonly", "yes", "--appendfsync", "everysec"],
+)
 
 CLIENTS: dict[str, Command] = {
     "python-asyncio": [sys.executable, HERE / "python_client.py", "asyncio"],
@@ -40,8 +61,14 @@ CLIENTS: dict[str, Command] = {
     "go": [TARGET / "benches/go/bench"],
     "java": ["java", f"@{TARGET}/benches/java/options", "Bench"],
 }
-# Libraries that build other locks on Redis than the usual one.
-FURTHER_RIVALS = {"go": ["redsync"], "java": ["redisson"]}
+# Tuned clients for Redis, and libraries that build other locks on it than the usual one.
+FURTHER_RIVALS = {
+    "python-asyncio": ["hiredis"],
+    "python-blocking": ["hiredis"],
+    "typescript": ["autopipelining"],
+    "go": ["redsync"],
+    "java": ["redisson"],
+}
 # The title, the numbers of workers and of keys, and the figure.
 COMPARISONS = {
     "pairs": ("pairs per second, 64 workers", 64, 64, "pairs_per_second"),
@@ -49,9 +76,11 @@ COMPARISONS = {
     "contended": ("pairs per second, 64 workers, one key", 64, 1, "pairs_per_second"),
 }
 LOADS = ["burst", "hold"]
+SYNC_DELAY_MICROSECONDS = 2_500
+SLOW_DISK = TARGET / "benches/slow_disk.so"
 
 
-def main() -> None:
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))
     parser.add_argument(
@@ -69,10 +98,26 @@ def main() -> None:
         "--held", type=int, default=20_000, help="the number of locks to hold"
     )
     parser.add_argument("--hold-seconds", type=float, default=60)
-    parser.add_argument(
+    durability = parser.add_mutually_exclusive_group()
+    durability.add_argument(
         "--synced",
-        action="store_true",
+        dest="durability",
+        action="store_const",
+        const=SYNCED,
         help="both servers sync every change, instead of running in memory",
+    )
+    durability.add_argument(
+        "--background",
+        dest="durability",
+        action="store_const",
+        const=BACKGROUND,
+        help="both servers sync in the background: `--sync background` and `appendfsync everysec`",
+    )
+    parser.set_defaults(durability=IN_MEMORY)
+    parser.add_argument(
+        "--slow-disk",
+        action="store_true",
+        help=f"each sync takes {SYNC_DELAY_MICROSECONDS / 1000} ms longer",
     )
     parser.add_argument(
         "--ticketlock",
@@ -87,6 +132,17 @@ def main() -> None:
         help="the folder in which Debian's Redis is unpacked",
     )
     arguments = parser.parse_args()
+    if arguments.slow_disk and arguments.durability is IN_MEMORY:
+        parser.error(
+            "--slow-disk has no effect in memory; add --synced or --background"
+        )
+    return arguments
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    if arguments.slow_disk:
+        build_slow_disk()
     if NEWEST_REDIS.exists():
         os.environ["HAS_DELEX"] = "1"
     subprocess.run([*redis_command(arguments), "--version"], check=True)
@@ -116,9 +172,28 @@ def main() -> None:
             sys.exit("compare: requests have failed, or locks were lost")
 
 
+def build_slow_disk() -> None:
+    SLOW_DISK.parent.mkdir(parents=True, exist_ok=True)
+    delay = f"-DSYNC_DELAY_MICROSECONDS={SYNC_DELAY_MICROSECONDS}"
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", delay, "-o", SLOW_DISK, HERE / "slow_disk.c"],
+        check=True,
+    )
+
+
+def install_hiredis() -> None:
+    if not HIREDIS.exists():
+        pip = [sys.executable, "-m", "pip", "install", "--quiet"]
+        subprocess.run(
+            [*pip, "--target", HIREDIS, f"hiredis=={HIREDIS_VERSION}"], check=True
+        )
+
+
 def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None:
     title, workers, keys, figure = COMPARISONS[comparison]
     rivals = ["redis", *FURTHER_RIVALS.get(client, [])]
+    if "hiredis" in rivals:
+        install_hiredis()
     figures: dict[str, list[float]] = {
         service: [] for service in ["ticketlock", *rivals]
     }
@@ -184,6 +259,8 @@ def run(client: str, *task: object) -> dict[str, float]:
         if not name.startswith("TICKETLOCK_")
     }
     environment["PYTHONPATH"] = str(ROOT / "clients/python/src")
+    if "hiredis" in task:
+        environment["PYTHONPATH"] += f":{HIREDIS}"
     done = subprocess.run(
         [*CLIENTS[client], *map(str, task)],
         env=environment,
@@ -196,46 +273,28 @@ def run(client: str, *task: object) -> dict[str, float]:
 
 @contextlib.contextmanager
 def ticketlock(arguments: argparse.Namespace) -> Iterator[str]:
-    port, store = free_port(), "file:store" if arguments.synced else "memory:"
+    port = free_port()
     addresses = ["--listen", f"127.0.0.1:{port}", "--http", "127.0.0.1:0"]
-    with process(
-        [
-            arguments.ticketlock.resolve(),
-            "serve",
-            "--store",
-            store,
-            *addresses,
-            "--log",
-            "error",
-        ]
-    ):
+    options = [*arguments.durability.ticketlock, *addresses, "--log", "error"]
+    with server([arguments.ticketlock.resolve(), "serve", *options], arguments):
         yield listening(port)
 
 
 @contextlib.contextmanager
 def redis(arguments: argparse.Namespace) -> Iterator[str]:
-    port, persistence = (
-        free_port(),
-        [
-            "--save",
-            "",
-            "--appendonly",
-            "yes" if arguments.synced else "no",
-            "--appendfsync",
-            "always",
-        ],
-    )
-    with process(
-        [
-            *redis_command(arguments),
-            "--bind",
-            "127.0.0.1",
-            "--port",
-            str(port),
-            *persistence,
-        ]
-    ):
+    port = free_port()
+    address = ["--bind", "127.0.0.1", "--port", str(port)]
+    options = [*arguments.durability.redis, *address, "--save", ""]
+    with server([*redis_command(arguments), *options], arguments):
         yield listening(port)
+
+
+def server(
+    command: Command, arguments: argparse.Namespace
+) -> contextlib.AbstractContextManager[None]:
+    if arguments.slow_disk:
+        return process(["env", f"LD_PRELOAD={SLOW_DISK}", *command])
+    return process(command)
 
 
 def redis_command(arguments: argparse.Namespace) -> Command:

@@ -1,6 +1,7 @@
 """The program of both Python clients for compare.py, which describes the tasks. The first argument is `asyncio` or `blocking`.
 
 The rival is the `Lock` of redis-py, with a connection for each worker. It polls a taken lock every millisecond instead of every 100 ms.
+The rival `hiredis` is the same with the parser in C, which compare.py adds to its path.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from typing import Any
 
 import redis
 import redis.asyncio
+import redis.utils
 import ticketlock
 import ticketlock.aio
 
@@ -183,6 +185,8 @@ def in_threads(work: Callable[[int], Any], count: int, threads: int) -> list[Any
 
 if __name__ == "__main__":
     kind, task, *arguments = sys.argv[1:]
+    if "hiredis" in arguments and not redis.utils.HIREDIS_AVAILABLE:
+        sys.exit("redis-py cannot use hiredis; check HIREDIS_VERSION in compare.py")
     print(
         json.dumps(
             asyncio.run(getattr(Asyncio(), task)(*arguments))

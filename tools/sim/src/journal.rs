@@ -28,6 +28,18 @@ pub struct JournalState {
     pub is_full: bool,
     /// True if the store has reserved some space for the time when the disk is full.
     is_reserved: bool,
+    /// The longest lease that is confirmed before its sync, if the store does that.
+    pub unsynced_lease_max: Option<Duration>,
+    /// The number of the oldest entry that is not synced.
+    unsynced_from: Option<u64>,
+    /// True from the start of a server until its clean stop.
+    is_in_use: bool,
+    /// True from a power loss until a server has completed its pause.
+    is_in_doubt: bool,
+    /// True if confirmed entries have ever been lost.
+    pub has_lost_entries: bool,
+    /// True if a server has ever had to pause.
+    pub has_paused: bool,
 }
 
 impl JournalState {
@@ -44,6 +56,23 @@ impl JournalState {
 
     pub fn reconnect(&mut self, server: u32) {
         self.isolated.remove(&server);
+    }
+
+    /// Begins the next process. If the previous one has not stopped cleanly, either it was killed, or a power loss has removed entries
+    /// that were not synced. A torn entry counts as removed, as its checksum is wrong.
+    fn begin_process(&mut self, random: &Random) {
+        let was_in_use = std::mem::replace(&mut self.is_in_use, true);
+        let unsynced_from = self.unsynced_from.take();
+        if self.unsynced_lease_max.is_none() || !was_in_use || random.below(4) == 0 {
+            return;
+        }
+        self.is_in_doubt = true;
+        self.has_paused = true;
+        if let Some(first) = unsynced_from {
+            let unsynced = self.entries.range(first..).count() as u64;
+            let lost = self.entries.split_off(&(first + random.below(unsynced + 1)));
+            self.has_lost_entries |= !lost.is_empty();
+        }
     }
 
     /// Returns the newest entry that the server can read.
@@ -79,6 +108,7 @@ impl SimJournal {
             has_power: Arc::new(AtomicBool::new(true)),
             random: Arc::new(random),
         };
+        journal.state().begin_process(&journal.random);
         journal.create(&first_entry(identity, &[]));
         journal
     }
@@ -125,35 +155,8 @@ impl SimJournal {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn check_power(&self) -> Result<(), DriverError> {
-        if self.has_power() {
-            Ok(())
-        } else {
-            Err(DriverError::Failed("the simulated disk has no power".to_owned()))
-        }
-    }
-}
-
-impl JournalDriver for SimJournal {
-    fn is_shared(&self) -> bool {
-        self.is_shared
-    }
-
-    async fn newest(&self) -> Result<EntryHeader, DriverError> {
-        self.check_power()?;
-        let state = self.state();
-        let newest = state
-            .newest_for(self.server)
-            .map(|(_, entry)| EntryHeader::decode(entry));
-        match newest {
-            Some(header) => Ok(header?.0),
-            None => Err(DriverError::Damaged("the journal is empty".to_owned())),
-        }
-    }
-
-    async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
-        let max = Duration::from_millis(if self.state().is_slow { 2_000 } else { 4 });
-        tokio::time::sleep(Duration::from_micros(100) + self.random.duration_below(max)).await;
+    /// Adds an entry without syncing it.
+    fn write(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
         self.check_power()?;
         let mut state = self.state();
         if state.isolated.contains_key(&self.server) {
@@ -197,6 +200,67 @@ impl JournalDriver for SimJournal {
         Ok(())
     }
 
+    fn check_power(&self) -> Result<(), DriverError> {
+        if self.has_power() {
+            Ok(())
+        } else {
+            Err(DriverError::Failed("the simulated disk has no power".to_owned()))
+        }
+    }
+}
+
+impl JournalDriver for SimJournal {
+    fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    async fn newest(&self) -> Result<EntryHeader, DriverError> {
+        self.check_power()?;
+        let state = self.state();
+        let newest = state
+            .newest_for(self.server)
+            .map(|(_, entry)| EntryHeader::decode(entry));
+        match newest {
+            Some(header) => Ok(header?.0),
+            None => Err(DriverError::Damaged("the journal is empty".to_owned())),
+        }
+    }
+
+    async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
+        let max = Duration::from_millis(if self.state().is_slow { 2_000 } else { 4 });
+        tokio::time::sleep(Duration::from_micros(100) + self.random.duration_below(max)).await;
+        self.write(id, entry, after)?;
+        self.state().unsynced_from = None;
+        Ok(())
+    }
+
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        self.state().unsynced_lease_max
+    }
+
+    async fn append_unsynced(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
+        self.write(id, entry, after)?;
+        self.state().unsynced_from.get_or_insert(id.number);
+        Ok(())
+    }
+
+    fn lost_lease_max(&self) -> Option<Duration> {
+        let state = self.state();
+        state.unsynced_lease_max.filter(|_| state.is_in_doubt)
+    }
+
+    fn end_doubt(&self) {
+        if self.has_power() {
+            self.state().is_in_doubt = false;
+        }
+    }
+
+    fn finish(&self) {
+        if self.has_power() {
+            self.state().is_in_use = false;
+        }
+    }
+
     async fn read(&self, from: u64) -> Result<Vec<Vec<u8>>, DriverError> {
         self.check_power()?;
         let state = self.state();
@@ -210,7 +274,8 @@ impl JournalDriver for SimJournal {
     async fn trim(&self, low: u64, because: EntryId) {
         let mut state = self.state();
         let exists = state.entries.get(&because.number).is_some_and(|(id, _)| *id == because);
-        if exists && self.has_power() {
+        // A power loss would undo the deletion together with the entry.
+        if exists && state.unsynced_from.is_none() && self.has_power() {
             state.entries = state.entries.split_off(&low);
         }
     }

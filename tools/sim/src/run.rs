@@ -5,11 +5,12 @@ mod server;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ticketlock_client::Client;
+use ticketlock_history::Property;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::leased::LockClient;
 use ticketlock_verify::{Controls, FoundViolation, Jobs, LoadClient, Random, Recorder, Worker, Workload};
@@ -32,6 +33,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_millis(4);
 /// One in this number of runs uses the memory store.
 const MEMORY_STORE_ONE_IN: u64 = 10;
+/// The lease of all locks. A store that syncs in the background has this as its bound, so that a shorter pause is noticed.
+const TTL: Duration = Duration::from_secs(2);
 const WORKERS_PER_CLIENT: u32 = 3;
 
 thread_local!(static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) });
@@ -71,6 +74,10 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
         .max_message_latency(TICK * 2 + Duration::from_millis(random.below(30)))
         .tcp_capacity(1 << 16);
     let shared = Rc::new(SharedState::new(random, clients));
+    // A single server syncs in the background for two of three seeds.
+    if shared.server_count() == 1 && seed % 4 != 2 {
+        shared.journal().unsynced_lease_max = Some(TTL);
+    }
     let mut sim = builder.build();
     for server in 0..shared.server_count() {
         let of_server = Rc::clone(&shared);
@@ -108,8 +115,22 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
     result.with_context(describe_run)?;
     let trace = shared.recorder.trace();
     let mut checked = shared.recorder.check_and_reset(true);
+    if shared.journal().has_lost_entries {
+        // A forgotten request loses its lock or its place, and a released lock can return until its lease ends.
+        let still_holds = [Property::MutualExclusion, Property::TokenGrowth, Property::NoLostWaiter];
+        checked
+            .violations
+            .retain(|it| still_holds.contains(&it.violation.property));
+    }
     checked.add(shared.jobs.take_report());
-    checked.add(shared.controls.take_report());
+    let mut of_controls = shared.controls.take_report();
+    if shared.journal().has_paused {
+        // These rounds expect a grant as soon as the operator allows it.
+        of_controls
+            .violations
+            .retain(|it| it.violation.property != Property::NoLostWaiter);
+    }
+    checked.add(of_controls);
     let describe = |it: &FoundViolation| format!("{}; preceding events:\n{}\n", it.violation, it.preceding_events);
     let found = String::from_iter(checked.violations.iter().map(describe));
     ensure!(found.is_empty(), "{found}{}", describe_run());
@@ -166,6 +187,10 @@ impl SharedState {
             Some(server) => server,
             None => unreachable!("there is no server {server}"),
         }
+    }
+
+    fn journal(&self) -> MutexGuard<'_, JournalState> {
+        self.journal_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The URLs of all servers, in random order.
@@ -230,7 +255,7 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
     let workload = Arc::new(Workload {
         key_prefix: "sim/".to_owned(),
         keys_per_mode: 2,
-        ttl: Duration::from_secs(2),
+        ttl: TTL,
         max_wait_or_hold: Duration::from_millis(300),
         grace: Duration::from_secs(5),
         disconnects_are_recorded: true,
@@ -276,7 +301,7 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
 async fn run_jobs(shared: Rc<SharedState>, client: Client, ttl: Duration) {
     let random = Random::new(shared.random.next_u64());
     while !shared.is_stopping.load(Ordering::SeqCst) {
-        match random.below(8) {
+        match random.below(5) {
             // A fault may end a round early.
             0 => drop(shared.controls.step(&client, "sim/", ttl, &random).await),
             _ => shared.jobs.step(&client, "sim/", ttl, &random).await,
@@ -346,7 +371,7 @@ impl Harness<'_, '_> {
     }
 
     fn change_journal(&self, change: impl FnOnce(&mut JournalState)) {
-        change(&mut self.shared.journal_state.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.shared.journal());
     }
 
     /// Turns off the power of a server, and schedules its next start.

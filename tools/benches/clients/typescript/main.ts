@@ -1,7 +1,7 @@
 // The program of the TypeScript client for compare.py, which describes the tasks.
 //
 // The rival is ioredis with its defaults: `SET NX PX`, and DELEX or a script that compares and deletes. It polls a taken lock every
-// millisecond.
+// millisecond. The rival `autopipelining` is the same with automatic pipelining, which sends the commands of all workers together.
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -27,8 +27,11 @@ async function ticketlock(address: string): Promise<Pair> {
   return async (key) => (await client.lock(key, { ttlMs: 30_000 })).unlock();
 }
 
-async function redis(address: string): Promise<Pair> {
-  const client = new Redis(`redis://${address}`);
+async function redis(
+  address: string,
+  enableAutoPipelining: boolean,
+): Promise<Pair> {
+  const client = new Redis(`redis://${address}`, { enableAutoPipelining });
   const release = String(await client.script("LOAD", RELEASE));
   const hasDelex = "HAS_DELEX" in process.env;
   return async (key) => {
@@ -49,7 +52,10 @@ async function pairs(
   keys: string,
   seconds: string,
 ): Promise<Result> {
-  const pair = await (service === "redis" ? redis : ticketlock)(address);
+  const pair =
+    service === "ticketlock"
+      ? await ticketlock(address)
+      : await redis(address, service === "autopipelining");
   const start = performance.now() + WARM_UP_MS;
   const end = start + Number(seconds) * 1000;
   const durations: number[] = [];

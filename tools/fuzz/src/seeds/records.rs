@@ -36,6 +36,7 @@ impl Wire {
 
 const SECOND: u64 = 1_000_000_000;
 const TOKEN: u64 = 1 << 50;
+const UNIX_SECONDS: u64 = 1 << 30;
 
 pub(super) fn seeds() -> Vec<Seed> {
     let records = [(3, tickets()), (3, unusual_tickets()), (5, ends()), (7, outcomes())];
@@ -49,7 +50,8 @@ pub(super) fn seeds() -> Vec<Seed> {
         length.varint(change.len() as u64);
         (name, [length.0, change].concat())
     };
-    records.chain(other_changes()).map(with_length).collect()
+    let changes = records.chain(other_changes()).chain(jobs()).chain(definitions());
+    changes.map(with_length).collect()
 }
 
 fn other_changes() -> Vec<(&'static str, Wire)> {
@@ -72,6 +74,76 @@ fn other_changes() -> Vec<(&'static str, Wire)> {
         ("delete-delay", new().number(10, TOKEN)),
         ("bad-kind", new().number(99, 1)),
     ]
+}
+
+/// Runs, skips and causes. A change that earlier versions may drop comes with the deletion of the end 0.
+fn jobs() -> Vec<(&'static str, Wire)> {
+    let new = Wire::default;
+    let droppable = || new().number(6, 0);
+    let job = |sequence| new().bytes(1, "monday").number(2, sequence);
+    let correction = || {
+        new()
+            .message(1, job(9_000))
+            .message(2, notice())
+            .number(3, UNIX_SECONDS)
+    };
+    let record = || new().number(1, 7).number(2, TOKEN);
+    let run = record()
+        .number(3, TOKEN)
+        .message(4, spec())
+        .message(5, job(5))
+        .message(6, new().number(1, 1500).message(5, outcome(1, "")))
+        .number(7, UNIX_SECONDS);
+    let corrected = run.clone().number(8, 1).message(11, correction());
+    let stopped = run.clone().number(9, 1).bytes(10, "gpu-0").bytes(10, "gpu-1");
+    let winner = |state| named("jobs/nightly", "y").message(3, job(5)).number(4, state);
+    let done = new().message(1, winner(2).number(5, UNIX_SECONDS).message(6, correction()));
+    let replaced = |state| new().message(2, winner(state));
+    let skip = |cause| record().message(3, spec()).message(4, job(4)).message(5, cause);
+    let ended = |reason, cause| new().message(5, end(reason)).message(13, new().message(6, cause));
+    let failed = new().message(3, job(5)).message(5, outcome(2, "exit status 1"));
+    let holder = ticket(spec()).message(5, hold(TOKEN));
+    vec![
+        ("run", droppable().message(15, run)),
+        ("run-corrected", droppable().message(15, corrected)),
+        ("run-stopped", droppable().message(15, stopped)),
+        ("skip-done", droppable().message(20, skip(done))),
+        ("skip-replaced", droppable().message(20, skip(replaced(1)))),
+        ("skip-later-cause", droppable().message(20, skip(new().number(99, 1)))),
+        ("bad-winner-state", droppable().message(20, skip(replaced(3)))),
+        ("end-by-operator", ended(16, new().message(3, notice()))),
+        ("end-in-freeze", ended(12, new().message(4, freeze()))),
+        ("ticket-job-outcome", new().message(3, holder).message(13, failed)),
+    ]
+}
+
+fn definitions() -> Vec<(&'static str, Wire)> {
+    let new = Wire::default;
+    let record = || new().number(1, 7).bytes(2, "gpus");
+    let member = |name, slot| new().bytes(1, name).number(2, slot);
+    let pool = record()
+        .message(4, notice())
+        .message(5, member("gpu-0", 0))
+        .message(5, member("gpu-1", 1).number(4, 1))
+        .message(6, member("gpu-2", 2).message(3, notice()));
+    let further_members = record().number(3, TOKEN).number(4, 1).number(4, 2);
+    vec![
+        ("freeze-part", new().message(18, freeze().number(1, 7).bytes(7, "jobs"))),
+        ("pool", new().message(19, pool)),
+        ("further-members", new().message(21, further_members)),
+    ]
+}
+
+fn freeze() -> Wire {
+    let scope = Wire::default().bytes(2, "jobs/");
+    scope
+        .message(4, notice())
+        .number(5, 60 * SECOND)
+        .number(6, UNIX_SECONDS * SECOND)
+}
+
+fn notice() -> Wire {
+    Wire::default().bytes(1, "operator").bytes(2, "a mistake")
 }
 
 fn tickets() -> Vec<Seed> {

@@ -2,9 +2,9 @@
 
 use prost::Message;
 use ticketlock_proto::v1::{
-    Attach, AttachMode, EventOptions, ForceUnlockRequest, GetLockRequest, Hello, ListLocksRequest, LockMode,
-    LockRequest, OnDisconnect, Outcome, OutcomeStatus, RenewItem, RenewRequest, SameOwner, SessionCall, SessionRequest,
-    TryLockRequest, UnlockRequest, WatchLocksRequest, session_call::Call,
+    Attach, AttachMode, EnclosingLocks, EventOptions, ForceUnlockRequest, GetLockRequest, Hello, ListLocksRequest,
+    LockMode, LockRequest, OnDisconnect, Outcome, OutcomeStatus, RenewItem, RenewRequest, SameOwner, SessionCall,
+    SessionRequest, TryLockRequest, UnlockRequest, WatchLocksRequest, session_call::Call,
 };
 
 use crate::Seed;
@@ -62,6 +62,15 @@ fn locks() -> Vec<Seed> {
         wait_timeout: span(i64::MAX, 999_999_999),
         ..lock()
     };
+    let nested_job = LockRequest {
+        once: Some("monday".into()),
+        sequence: Some(7),
+        newest: true,
+        enclosing: Some(Box::new(EnclosingLocks {
+            keys: vec!["deploy/web".into(), "db".into()],
+        })),
+        ..lock()
+    };
     // The order of a map is undefined, so each entry is encoded in a separate message. Concatenated messages are merged when they
     // are decoded.
     let mut bytes = full.encode_to_vec();
@@ -79,6 +88,7 @@ fn locks() -> Vec<Seed> {
         ("lock-lease-refuse", lease.encode_to_vec()),
         ("lock-shortest", shortest.encode_to_vec()),
         ("lock-for-ever", for_ever.encode_to_vec()),
+        ("lock-nested-job", nested_job.encode_to_vec()),
     ]
 }
 
@@ -186,6 +196,11 @@ fn others() -> Vec<Seed> {
         }),
         ..unlock()
     };
+    let stopped = UnlockRequest {
+        stopped: true,
+        outcome_if_detached: true,
+        ..unlock()
+    };
     let by_id = UnlockRequest {
         fencing_token: 0,
         request_id: vec![7; 16],
@@ -195,6 +210,7 @@ fn others() -> Vec<Seed> {
         ("unlock", unlock().encode_to_vec()),
         ("unlock-by-id", by_id.encode_to_vec()),
         ("unlock-lost", lost.encode_to_vec()),
+        ("unlock-stopped", stopped.encode_to_vec()),
         (
             "renew",
             renew(vec![item(7), item((1 << 53) - 1), too_long]).encode_to_vec(),

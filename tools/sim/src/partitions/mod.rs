@@ -1,6 +1,7 @@
 //! A simulation of two partitions with two servers each, whose wall clocks differ. Clients lock keys while an `operator` acts, and while
 //! servers fail or lose their database. The `observer` checks that no key has two holders, and that its tokens grow. Jobs must not run
-//! again after a move, and freezes and pools must follow their keys. In the end, each key must be available again.
+//! again after a move, and corrections, freezes and pools must follow their keys. A restore must keep the successes and corrections from
+//! before its backups, also if their keys have moved between these. In the end, each key must be available again.
 
 mod database;
 mod observer;
@@ -289,7 +290,7 @@ async fn run_worker(world: Rc<World>, client: Client, name: String) -> anyhow::R
 async fn run_jobs(world: Rc<World>, client: Client) -> anyhow::Result<()> {
     while world.has_faults() {
         sleep(world.random.duration_below(Duration::from_millis(600))).await;
-        match world.random.below(6) {
+        match world.random.below(4) {
             // A fault or a move may end a round early.
             0 => drop(world.controls.step(&client, "c/", TTL, &world.random).await),
             _ => world.jobs.step(&client, "a/b/", TTL, &world.random).await,

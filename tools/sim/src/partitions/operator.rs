@@ -89,6 +89,7 @@ impl Operator {
     /// Takes the backups at different times, and restores them in any order after all servers have stopped.
     async fn replace_database(&self) -> anyhow::Result<()> {
         let (world, mut backups) = (&self.world, Vec::new());
+        let started_at = SimClock.now();
         for partition in self.shuffled_partitions() {
             let Ok(Ok(backup)) = timeout(PATIENCE, self.backup(partition)).await else {
                 return Ok(());
@@ -112,7 +113,7 @@ impl Operator {
                 .note(&format!("{partition} is restored above {}", backup.tokens_above));
         }
         world.jobs.forget_runs();
-        world.controls.forget_rounds();
+        world.controls.forget_rounds_since(started_at);
         world.is_stopped.set(false);
         Ok(())
     }

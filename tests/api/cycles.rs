@@ -1,0 +1,94 @@
+//! Goal: `ExplainWait` and `GetOverview` only call a cycle certain if it is a deadlock.
+
+use test_support::PATIENCE;
+use test_support::calls::request;
+use ticketlock_proto::v1;
+
+use crate::control::{freeze, pool};
+use crate::site::{Site, members, within};
+
+async fn explain(site: &Site, key: &str) -> v1::ExplainWaitResponse {
+    let request = v1::ExplainWaitRequest { key: key.into() };
+    let response = site.locks().await.explain_wait(request).await;
+    response.expect("answered").into_inner()
+}
+
+/// Lets two owners hold `PREFIX/a` and `PREFIX/b`, and wait for the key of the other. `build` gets the held key if there is one, the
+/// requested key, and the owner. Returns the streams.
+async fn cross(
+    site: &Site,
+    prefix: &str,
+    build: fn(&[&str], &str, &str) -> v1::LockRequest,
+) -> Vec<tonic::Streaming<v1::LockResponse>> {
+    let [a, b, one, two] = ["a", "b", "one", "two"].map(|name| format!("{prefix}/{name}"));
+    let mut streams = Vec::new();
+    for (key, owner) in [(&a, &one), (&b, &two)] {
+        let (stream, _) = site.acquire(build(&[], key, owner)).await;
+        streams.push(stream);
+    }
+    for (held, key, owner) in [(&a, &b, &one), (&b, &a, &two)] {
+        let (stream, _) = site.enqueue(build(&[held], key, owner)).await;
+        streams.push(stream);
+    }
+    streams
+}
+
+#[tokio::test]
+async fn only_enclosing_locks_make_a_cycle_certain() {
+    let site = Site::start("");
+    let _cron = cross(&site, "cron", |_, key, owner| within(&[], key, owner)).await;
+    let _library = cross(&site, "library", |_, key, owner| request(key, owner)).await;
+    let _nested = cross(&site, "nested", within).await;
+
+    let separate = explain(&site, "cron/a").await;
+    assert!(separate.cycle.is_empty() && separate.steps.len() == 1, "{separate:?}");
+    for (prefix, is_guess) in [("library", true), ("nested", false)] {
+        let explanation = explain(&site, &format!("{prefix}/a")).await;
+        assert_eq!(explanation.cycle, [format!("{prefix}/a"), format!("{prefix}/b")]);
+        assert_eq!(explanation.is_cycle_guessed, is_guess);
+        assert_eq!(explanation.steps.last().expect("a step").is_guessed, is_guess);
+    }
+
+    // The overview only shows waits that have lasted for some seconds.
+    let mut operator = site.operator().await;
+    let both_shown = async {
+        loop {
+            let overview = operator.get_overview(v1::GetOverviewRequest::default()).await;
+            let cycles = overview.expect("answered").into_inner().deadlocks;
+            if cycles.len() >= 2 {
+                return cycles;
+            }
+        }
+    };
+    for cycle in tokio::time::timeout(PATIENCE, both_shown).await.expect("in time") {
+        let prefix = if cycle.is_guessed { "library/" } else { "nested/" };
+        assert!(cycle.keys.iter().all(|key| key.starts_with(prefix)), "{cycle:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_deadlock_behind_a_guess_is_certain() {
+    let site = Site::start("");
+    let _nested = cross(&site, "nested", within).await;
+    let _holder = site.acquire(request("first", "app")).await;
+    let _waiter = site.enqueue(request("nested/a", "app")).await;
+    let explanation = explain(&site, "first").await;
+    assert_eq!(explanation.cycle, ["nested/a", "nested/b"]);
+    assert!(!explanation.is_cycle_guessed);
+}
+
+/// Goal: a request for a free member of a frozen pool does not wait for the pool's holder, so a thaw ends the cycle.
+#[tokio::test]
+async fn a_cycle_through_a_frozen_pool_is_a_guess() {
+    let site = Site::start("");
+    let mut control = site.control().await;
+    control.set_pool(pool("pool", 2)).await.expect("set");
+    let _member = site.acquire(members("pool", "ann", 1)).await;
+    let _holder = site.acquire(within(&[], "db", "bob")).await;
+    control.freeze(freeze("pool")).await.expect("frozen");
+    let _for_db = site.enqueue(within(&["pool"], "db", "ann")).await;
+    let mut for_member = members("pool", "bob", 1);
+    for_member.enclosing = within(&["db"], "pool", "bob").enclosing;
+    let _for_member = site.enqueue(for_member).await;
+    assert!(explain(&site, "db").await.is_cycle_guessed);
+}

@@ -1,0 +1,192 @@
+//! Goal: the history and the metrics tell what has become of each job: run, stopped, unlocked by somebody else, or skipped.
+
+#![expect(clippy::indexing_slicing, reason = "tests")]
+
+use test_support::calls::{expect_error, request};
+use test_support::test_session::TestSession;
+use ticketlock::grpc::ErrorReason;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::OutcomeStatus::{Failure, Success};
+
+use crate::site::{Site, deployment, once, owners, recorded, unlock_with};
+
+/// Returns the number of runs with an outcome in the metrics.
+async fn runs(site: &Site, outcome: &str) -> f64 {
+    site.metric(&format!("ticketlock_runs_total{{outcome=\"{outcome}\"}}"))
+        .await
+}
+
+/// Runs a job that reports a failure, and that it was stopped.
+async fn stop(site: &Site, request: v1::LockRequest) {
+    let key = request.key.clone();
+    let (_stream, grant) = site.acquire(request).await;
+    let mut unlock = unlock_with(&key, &grant, Failure);
+    unlock.stopped = true;
+    site.unlock(unlock).await;
+}
+
+/// Goal: skips stand between the runs in their true order, although all happen within moments, and each limit cuts off the oldest events.
+#[tokio::test]
+async fn skips_are_in_the_history_and_are_no_runs() {
+    let mut site = Site::start("");
+    site.run(deployment("web", "failed", 1), Failure).await;
+    let (_stream, grant) = site.acquire(deployment("web", "won", 9)).await;
+    site.refusal(deployment("web", "early", 2)).await;
+    site.unlock(unlock_with("web", &grant, Success)).await;
+    site.refusal(deployment("web", "late", 3)).await;
+    site.run(request("web", "plain"), Success).await;
+    assert_eq!(runs(&site, "success").await, 1.0);
+    assert_eq!(runs(&site, "failure").await, 1.0);
+    assert_eq!(runs(&site, "unspecified").await, 0.0);
+
+    let all = ["plain", "late", "won", "early", "failed"];
+    for is_restarted in [false, true] {
+        if is_restarted {
+            site = site.restart();
+        }
+        for limit in 1..=all.len() {
+            let history = site.history("web", |it| it.limit = limit as u32).await;
+            assert_eq!(owners(&history), all[..limit]);
+            assert_eq!(history.has_more, limit < all.len());
+        }
+        assert_eq!(
+            owners(&site.history("web", |it| it.only_runs = true).await),
+            ["won", "failed"]
+        );
+        assert_eq!(
+            owners(&site.history("web", |it| it.only_failures = true).await),
+            ["failed"]
+        );
+        let late = &site.history("web", |_| {}).await.events[1];
+        assert_eq!(late.skipped.as_ref().expect("a skip").sequence, Some(3));
+        assert_eq!(late.run, None);
+
+        let record = site.get("web").await.jobs.expect("a record");
+        assert_eq!(record.highest.expect("a success").sequence, Some(9));
+        assert_eq!(record.latest_success.expect("a success").owner, "won");
+        assert_eq!(record.latest_skip.expect("a skip").owner, "late");
+        assert_eq!(record.skips_total, 2);
+    }
+}
+
+#[tokio::test]
+async fn skips_push_out_no_runs() {
+    let site = Site::start("runs-per-key-max = 3");
+    site.run(once("job", "failed", "monday"), Failure).await;
+    site.run(once("job", "ann", "monday"), Success).await;
+    for _ in 0..12 {
+        site.refusal(once("job", "bob", "monday")).await;
+    }
+    let history = site.history("job", |_| {}).await;
+    assert_eq!(owners(&history), [["bob"; 10].as_slice(), &["ann", "failed"]].concat());
+    assert!(!history.may_lack_runs && !history.has_more);
+}
+
+/// Goal: a long job that ends last keeps its record in a short history, although later jobs have higher tokens.
+#[tokio::test]
+async fn the_latest_event_of_a_prefix_has_its_run() {
+    let site = Site::start("shards = 1");
+    let (_stream, grant) = site.acquire(once("jobs/long", "ann", "monday")).await;
+    for key in ["jobs/a", "jobs/b", "jobs/c"] {
+        site.run(recorded(key, "bob"), Success).await;
+    }
+    site.unlock(unlock_with("jobs/long", &grant, Success)).await;
+    for only_runs in [false, true] {
+        let latest = site.history("", |it| {
+            it.prefix = "jobs/".into();
+            it.limit = 1;
+            it.only_runs = only_runs;
+        });
+        assert_eq!(latest.await.events[0].run.as_ref().expect("a run").once(), "monday");
+    }
+}
+
+/// Goal: a stopped leader is no failure, also when its run has been pushed out. A job with `once` cannot be stopped.
+#[tokio::test]
+async fn stopped_runs_are_no_failures() {
+    let mut site = Site::start("runs-per-key-max = 3\nmonitored-jobs = ['leader', 'nightly']");
+    for _ in 0..5 {
+        stop(&site, recorded("leader", "ann")).await;
+    }
+    stop(&site, once("nightly", "bob", "monday")).await;
+    assert_eq!(runs(&site, "stopped").await, 5.0);
+    assert_eq!(runs(&site, "failure").await, 1.0);
+
+    for is_restarted in [false, true] {
+        if is_restarted {
+            site = site.restart();
+        }
+        let history = site.history("leader", |_| {}).await;
+        assert_eq!(history.events.len(), 5);
+        for event in history.events.into_iter().filter_map(|past| past.event) {
+            assert!(event.stopped);
+            assert_eq!(event.outcome.expect("an outcome").status(), Failure);
+        }
+        let request = v1::GetKeyReportRequest { key: "leader".into() };
+        let report = site.operator().await.get_key_report(request).await.expect("answered");
+        assert!(report.get_ref().holds.iter().all(|hold| hold.stopped));
+        assert_eq!(owners(&site.history("", |it| it.only_failures = true).await), ["bob"]);
+        let last_failure = |key| format!("ticketlock_job_last_failure_timestamp_seconds{{job_key=\"{key}\"}}");
+        assert_eq!(site.metric(&last_failure("leader")).await, 0.0);
+        assert!(site.metric(&last_failure("nightly")).await > 0.0);
+    }
+}
+
+/// Goal: a lock with LEASE counts as detached although its stream is open, as that of a library is, unless it belongs to a running command.
+#[tokio::test]
+async fn a_connected_lease_is_only_at_work_in_a_command() {
+    let site = Site::start("");
+    for (key, is_command) in [("library", false), ("command", true)] {
+        let mut request = once(key, "ann", "monday");
+        request.set_on_disconnect(v1::OnDisconnect::Lease);
+        if is_command {
+            request.metadata.insert("pid".to_owned(), "7".to_owned());
+        }
+        let (_stream, grant) = site.acquire(request).await;
+        let by_stranger = v1::UnlockRequest {
+            outcome_if_detached: true,
+            ..unlock_with(key, &grant, Success)
+        };
+        assert_eq!(site.unlock(by_stranger).await.was_connected, is_command);
+    }
+}
+
+/// Goal: with `outcome_if_detached`, a success only counts for a lock that no connected holder works under.
+#[tokio::test]
+async fn a_stranger_only_reports_the_success_of_a_detached_lock() {
+    let site = Site::start("");
+    let by_stranger = |grant| v1::UnlockRequest {
+        outcome_if_detached: true,
+        ..unlock_with("job", grant, Success)
+    };
+    let (_stream, at_work) = site.acquire(once("job", "ann", "monday")).await;
+    assert!(site.unlock(by_stranger(&at_work)).await.was_connected);
+    assert_eq!(
+        owners(&site.history("job", |it| it.only_failures = true).await),
+        ["ann"]
+    );
+
+    let detached = super::try_once("job", "monday");
+    let response = site.locks().await.try_lock(detached).await.expect("answered");
+    let Some(v1::try_lock_response::Result::Granted(detached)) = response.into_inner().result else {
+        panic!("the job can run again");
+    };
+    assert!(!site.unlock(by_stranger(&detached)).await.was_connected);
+    let refused = site.refusal(once("job", "bob", "monday")).await;
+    assert_eq!(refused.reason(), v1::RefusedReason::AlreadyDone);
+
+    let without_token = v1::UnlockRequest {
+        fencing_token: 0,
+        owner: "ann".into(),
+        request_id: vec![1; 16],
+        ..by_stranger(&detached)
+    };
+    expect_error(
+        site.locks().await.unlock(without_token).await,
+        ErrorReason::InvalidToken,
+    );
+    let mut session = TestSession::open(&mut site.locks().await, "ann", 1).await;
+    session.send_calls([(1, v1::session_call::Call::Unlock(by_stranger(&detached)))]);
+    let (_, _, event) = session.next_event().await;
+    assert!(matches!(event, v1::session_event::Event::Error(error) if error.message.contains("outcome_if_detached")));
+}

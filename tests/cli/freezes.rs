@@ -1,0 +1,226 @@
+//! Goal: `freeze`, `thaw` and `promote` say what they have done, and a hotfix stays deployed.
+
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use serde_json::Value;
+use test_support::cli_server::{ServerProcess, exit_code};
+
+use crate::jobs::{check, show, start};
+use crate::running::{Running, assert_has, paste};
+
+fn freeze(server: &ServerProcess, prefix: &str) -> String {
+    let output = server.run(&["freeze", prefix, "--for=1h", "--reason=release", "--owner=ann"]);
+    assert_eq!(exit_code(&output), 0, "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn a_freeze_names_its_keys_and_likely_mistakes() {
+    let server = start(&["--permanent-prefixes=leader/"]);
+    check(&server, "lock deploy/web true", 0);
+    check(&server, "lock deploy/webhooks true", 0);
+    for (prefix, cause) in [
+        ("Deploy/", "lower case"),
+        ("deploy/a,deploy/b", "comma"),
+        ("deploy/ web", "space"),
+        ("deploy/*/prod", "wildcards"),
+    ] {
+        assert_has(&freeze(&server, prefix), &["0 known keys", "warning", cause]);
+    }
+    assert_has(
+        &freeze(&server, "deploy/web"),
+        &["2 known keys", "also covers deploy/webhooks"],
+    );
+    assert_has(
+        &freeze(&server, "leader/"),
+        &["warning: this also covers the leaders in leader/"],
+    );
+    assert!(!freeze(&server, "deploy/").contains("warning"));
+    assert_has(&check(&server, "thaw deploy/", 0), &["deploy/web: still frozen by ann"]);
+}
+
+#[test]
+fn a_replaced_freeze_is_named_or_kept() {
+    let server = ServerProcess::start();
+    freeze(&server, "deploy/");
+    let incident = "freeze deploy/ --for 5m --reason incident --owner bob";
+    assert_has(
+        &check(&server, &format!("{incident} --no-replace"), 64),
+        &["ann", "release"],
+    );
+    assert_eq!(show(&server, "deploy/web")["freeze"]["by"], "ann");
+    assert_has(
+        &check(&server, incident, 0),
+        &["replaces an earlier freeze", "frozen by ann", "release"],
+    );
+    check(&server, "freeze other/ --for 5m --reason incident --no-replace", 0);
+}
+
+#[test]
+fn the_end_of_a_freeze_is_in_the_local_time_zone() {
+    let server = ServerProcess::start();
+    let until = |end: &str, output: &str| {
+        let mut command = server.command(&["freeze", "k", "--reason=r", "--until", end, "-o", output]);
+        command.env("TZ", "JST-9").output().expect("it runs")
+    };
+    check(&server, "freeze clock --for 3d --reason r", 0);
+    let later = show(&server, "clock")["freeze"]["until"].clone();
+    let later: Timestamp = later.as_str().expect("text").parse().expect("a time");
+    let day = later.to_zoned(TimeZone::UTC).date();
+    for (end, expected) in [
+        (format!("{day} 18:00"), format!("{day}T09:00:00Z")),
+        (format!("{day}T18:00+01:00"), format!("{day}T17:00:00Z")),
+        (day.tomorrow().expect("a day").to_string(), format!("{day}T15:00:00Z")),
+    ] {
+        let frozen: Value = serde_json::from_slice(&until(&end, "json").stdout).expect("JSON");
+        let actual: Timestamp = frozen["until"].as_str().expect("text").parse().expect("a time");
+        let expected: Timestamp = expected.parse().expect("a time");
+        // The server gets a duration, so its end is later by the time that the call takes.
+        assert!(
+            actual >= expected && actual < expected + Duration::from_secs(600),
+            "{end}: {actual}"
+        );
+    }
+    let printed = until(&format!("{day} 18:00"), "table").stdout;
+    assert_has(&String::from_utf8_lossy(&printed), &[&format!("{day} 18:0"), " JST)"]);
+    for (end, problem) in [
+        ("2020-01-01", "has passed"),
+        ("00:00", "has passed"),
+        ("2999-01-01", "more than 30 days"),
+        ("2999-02-30", "expected a date"),
+        ("monday", "expected a date"),
+    ] {
+        let output = until(end, "table");
+        assert_eq!(exit_code(&output), 64, "{output:?}");
+        assert_has(&String::from_utf8_lossy(&output.stderr), &[problem]);
+    }
+    check(&server, "freeze k --reason r", 64);
+}
+
+#[test]
+fn a_silent_job_and_the_list_mention_a_freeze() {
+    let server = ServerProcess::start();
+    freeze(&server, "jobs/");
+    let mut job = Running::start(&server, "jobs/report --once today", "echo ran");
+    assert_has(&job.message_with("frozen"), &["by ann", "release"]);
+    let quiet = Running::waiting(&server, "jobs/mail --once today --quiet", "echo ran");
+    assert_has(&check(&server, "ls", 0), &["jobs/: frozen by ann"]);
+    assert!(!check(&server, "ls other/", 0).contains("frozen"));
+    assert!(!check(&server, "ls -o json", 0).contains("frozen"));
+    assert_has(&check(&server, "thaw jobs/", 0), &["2 waiting requests for 2 keys"]);
+    for finished in [job.finish(), quiet.finish()] {
+        assert_eq!(finished.output, "ran\n");
+        assert_eq!(finished.messages, "");
+    }
+}
+
+#[test]
+fn a_job_that_stops_halfway_is_named_with_its_way_out() {
+    let server = ServerProcess::start();
+    let mut job = Running::holding(
+        &server,
+        "deploy/web --owner ci",
+        "echo ready; read line; $TL lock deploy/db echo migrated",
+    );
+    assert_has(&freeze(&server, "deploy/"), &["still held: deploy/web"]);
+    job.go_on();
+    let own = job.message_with("this job keeps deploy/web");
+    let ticket = &show(&server, "deploy/db")["waiters"][0]["ticket"];
+    let way_out = format!("ticketlock promote deploy/db --ticket {ticket} --reason REASON");
+    let hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "echo fixed");
+    for text in [
+        freeze(&server, "deploy/"),
+        check(&server, "why deploy/web", 0),
+        check(&server, "promote deploy/web --waiter hotfix --reason login", 0),
+    ] {
+        assert_has(
+            &text,
+            &[
+                "ci keeps deploy/web while it waits for the frozen key deploy/db",
+                &way_out,
+            ],
+        );
+    }
+    paste(&server, &own, "promote");
+    assert_eq!(job.finish().output, "migrated\n");
+    assert_eq!(hotfix.finish().output, "fixed\n");
+}
+
+#[test]
+fn the_hotfix_is_the_last_deployment() {
+    let server = ServerProcess::start();
+    freeze(&server, "deploy/");
+    let older =
+        ["a", "b"].map(|owner| Running::waiting(&server, &format!("deploy/web --owner {owner}"), "echo deployed"));
+    let hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "echo fixed");
+    let promoted = check(
+        &server,
+        "promote deploy/web --waiter hotfix --skip-overtaken --reason login",
+        0,
+    );
+    assert_has(
+        &promoted,
+        &[
+            "has the lock now",
+            "skipped 2 overtaken requests: a (ticket",
+            ", b (ticket",
+        ],
+    );
+    assert_eq!(hotfix.finish().output, "fixed\n");
+    assert_eq!(check(&server, "thaw deploy/", 0), "deploy/: thawed\n");
+    for finished in older.map(Running::finish) {
+        assert_eq!(finished.code, 75);
+        assert_eq!(finished.output, "");
+        assert_has(&finished.messages, &["login"]);
+    }
+}
+
+#[test]
+fn overtaken_deployments_can_be_skipped_afterwards() {
+    let server = ServerProcess::start();
+    freeze(&server, "deploy/");
+    let older = Running::waiting(&server, "deploy/web --owner older", "echo deployed");
+    let _hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "read line");
+    let promoted = check(&server, "promote deploy/web --waiter hotfix --reason login", 0);
+    assert_has(
+        &promoted,
+        &["overtakes 1 waiting request: older (ticket", "still runs after it"],
+    );
+    paste(&server, &promoted, "promote");
+    assert_eq!(older.finish().code, 75);
+}
+
+#[test]
+fn a_waiter_is_selected_by_an_unambiguous_owner() {
+    let server = ServerProcess::start();
+    freeze(&server, "k");
+    assert_has(
+        &check(&server, "cancel k --waiter ann --reason r", 75),
+        &["no client waits"],
+    );
+    let [_first, _second, exact] =
+        ["ci/ann", "ops/ann", "ann"].map(|owner| Running::waiting(&server, &format!("k --owner {owner}"), "true"));
+    check(&server, "cancel k --waiter ann --reason r", 0);
+    assert_eq!(exact.finish().code, 75);
+    let candidates = ["ci/ann (ticket", "ops/ann (ticket"];
+    for action in ["cancel", "promote"] {
+        assert_has(
+            &check(&server, &format!("{action} k --waiter ann --reason r"), 64),
+            &candidates,
+        );
+        assert_has(
+            &check(&server, &format!("{action} k --waiter bob --reason r"), 75),
+            &candidates,
+        );
+        check(&server, &format!("{action} k --reason r"), 64);
+    }
+    check(&server, "cancel k --waiter ci/ann --reason r", 0);
+    assert_has(
+        &check(&server, "promote k --waiter ann --reason r", 0),
+        &["of ops/ann has the lock now"],
+    );
+}

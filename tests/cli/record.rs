@@ -1,0 +1,200 @@
+//! Goal: the record of a job is true, says why a request was skipped, and can be corrected.
+
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use test_support::cli_server::ServerProcess;
+
+use crate::jobs::{check, show};
+use crate::running::{Running, assert_has, paste};
+
+/// Exits with 0 if it is told to stop, although its work is not done.
+const POLITE: &str = "trap 'exit 0' TERM INT HUP USR1; echo ready; while :; do read line; done";
+
+fn latest(server: &ServerProcess, key: &str) -> Value {
+    let output = server.run(&["history", key, "--limit=1", "-o", "json"]);
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+#[test]
+fn unlocking_a_running_job_is_no_success() {
+    let server = ServerProcess::start();
+    let job = Running::holding(&server, "job --once today", "echo ready; read line");
+    let token = &show(&server, "job")["holders"][0]["fencing_token"];
+    assert_has(
+        &check(&server, &format!("unlock job --token {token}"), 0),
+        &["counts as failed"],
+    );
+    assert_eq!(job.finish().code, 76);
+    assert_eq!(check(&server, "lock job --once today echo ran", 0), "ran\n");
+}
+
+#[test]
+fn a_job_that_was_told_to_stop_is_no_success() {
+    let server = ServerProcess::start();
+    let expect_unfinished = |job: Running, key: &str| {
+        let finished = job.finish();
+        assert_eq!(finished.code, 76, "{key}: {finished:?}");
+        assert_has(&finished.messages, &["after it was told to stop"]);
+        let run = latest(&server, key);
+        assert_eq!(run["outcome"]["status"], "FAILURE", "{run}");
+        assert_eq!(run["stopped"], false);
+    };
+    let job = Running::holding(&server, "evicted --once today", POLITE);
+    job.signal(Signal::TERM);
+    expect_unfinished(job, "evicted");
+    assert_eq!(check(&server, "lock evicted --once today echo ran", 0), "ran\n");
+
+    let job = Running::holding(&server, "group --newest --sequence 7", POLITE);
+    job.signal_group(Signal::TERM);
+    expect_unfinished(job, "group");
+
+    let job = Running::holding(&server, "revoked --once today --revoke-signal usr1", POLITE);
+    check(&server, "revoke revoked --within 5m --reason urgent", 0);
+    expect_unfinished(job, "revoked");
+}
+
+#[test]
+fn other_signals_leave_a_success() {
+    let server = ServerProcess::start();
+    let job = Running::holding(&server, "forwarded --once today", POLITE);
+    job.signal(Signal::USR1);
+    assert_eq!(job.finish().code, 0);
+    // Scripts end their background processes in this way.
+    let job = Running::start(&server, "own --once today", "trap '' TERM; kill 0");
+    assert_eq!(job.finish().code, 0);
+    for key in ["forwarded", "own"] {
+        assert_eq!(latest(&server, key)["outcome"]["status"], "SUCCESS");
+    }
+}
+
+#[test]
+fn a_terminated_leader_is_shown_as_stopped() {
+    let server = ServerProcess::start();
+    for (script, code, status) in [(POLITE, 0, "SUCCESS"), ("echo ready; read line", 143, "FAILURE")] {
+        let leader = Running::holding(&server, "leader", script);
+        leader.signal(Signal::TERM);
+        assert_eq!(leader.finish().code, code);
+        let run = latest(&server, "leader");
+        assert_eq!(run["event"], "released");
+        assert_eq!(run["stopped"], true);
+        assert_eq!(run["outcome"]["status"], status);
+    }
+    assert_eq!(check(&server, "history leader", 0).matches("\nstopped ").count(), 2);
+    let failed = check(&server, "history leader --failed", 0);
+    assert_eq!(failed.lines().count(), 1, "{failed}");
+}
+
+#[test]
+fn a_wrong_number_is_shown_and_can_be_lowered() {
+    let server = ServerProcess::start();
+    check(&server, "lock it's --owner ann --newest --sequence 9999 true", 0);
+    let skipped = check(&server, "lock it's --owner bob --newest --sequence 43 true", 75);
+    assert_has(&skipped, &["the higher sequence 9999 has succeeded, run by ann at 2"]);
+    for view in ["show", "why", "history"] {
+        let text = check(&server, &format!("{view} it's"), 0);
+        assert_has(
+            &text,
+            &[
+                "highest number: sequence 9999 by ann",
+                "skipped: 1 request, the latest: sequence 43 by bob",
+            ],
+        );
+        assert!(!text.contains("older"), "{text}");
+    }
+    assert_has(
+        &check(&server, "history it's", 0),
+        &["sequence=43", "\nskipped ", "winner=9999"],
+    );
+    assert!(!check(&server, "history it's --runs", 0).contains("bob"));
+    let skip = latest(&server, "it's");
+    assert_eq!(skip["skipped"]["sequence"], 43);
+    assert_eq!(skip["winner"]["sequence"], 9999);
+    assert_has(
+        &check(&server, "forget it's --lower-to 9999 --reason r", 75),
+        &["no success has a higher number"],
+    );
+
+    paste(&server, &skipped.replace("NUMBER", "43"), "forget");
+    assert_eq!(show(&server, "it's")["jobs"]["highest"]["sequence"], 43);
+    assert_has(
+        &check(&server, "history it's --runs", 0),
+        &["lowered the number from 9999 to 43"],
+    );
+    check(&server, "lock it's --newest --sequence 42 true", 75);
+    assert_eq!(check(&server, "lock it's --newest --sequence 43 echo ran", 0), "ran\n");
+}
+
+#[test]
+fn a_success_can_be_forgotten() {
+    let server = ServerProcess::start();
+    check(&server, "lock job --once=-it's --owner ann true", 0);
+    let skipped = check(&server, "lock job --once=-it's --verbose false", 0);
+    assert_has(
+        &check(&server, "history job", 0),
+        &["\nskipped ", "done=2", "by=ann", "1 id of --once"],
+    );
+    assert_has(
+        &check(&server, "forget job --once other --reason r", 75),
+        &["no success with the id \"other\""],
+    );
+    assert_has(
+        &check(&server, "forget jbo --once other --reason r", 75),
+        &["check the key"],
+    );
+    check(&server, "forget job --reason r", 64);
+    check(&server, "forget job --once a --lower-to 1 --reason r", 64);
+
+    paste(&server, &skipped, "forget");
+    assert_eq!(check(&server, "lock job --once=-it's echo ran", 0), "ran\n");
+    check(&server, "forget job --once=-it's\r\n --reason empty --owner bob", 0);
+    assert_eq!(latest(&server, "job")["run"]["correction"]["by"], "bob");
+    assert_eq!(show(&server, "job")["jobs"]["ids_total"], 0);
+}
+
+#[test]
+fn a_watch_names_the_success_that_ends_a_wait() {
+    let server = ServerProcess::start();
+    let mut first = Running::holding(&server, "job --once today --owner ann", "echo ready; read line");
+    let second = Running::waiting(&server, "job --once today --owner bob", "echo ran");
+    let mut watch = server.command(&["watch", "-o", "json"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("it starts");
+    let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
+    let mut events = lines.map(|line| serde_json::from_str::<Value>(&line.expect("text")).expect("JSON"));
+    events.find(|event| event["event"] == "snapshot").expect("the key");
+    first.go_on();
+    let left = events.find(|event| event["event"] == "left").expect("the skip");
+    watch.kill().and_then(|()| watch.wait()).expect("it ends");
+    assert_eq!(left["lock"]["reason"], "ALREADY_DONE");
+    assert_eq!(left["lock"]["winner"]["owner"], "ann");
+    assert_eq!(second.finish().output, "");
+}
+
+#[test]
+fn only_skips_have_the_skip_exit_code() {
+    let server = ServerProcess::start();
+    let codes = "--skip-exit-code 3 -E 4";
+    check(&server, "lock job --once a --newest --sequence 5 true", 0);
+    for options in ["--once a", "--newest --sequence 4"] {
+        check(&server, &format!("lock job {codes} {options} true"), 3);
+        check(&server, &format!("lock job {codes} {options} --detach"), 3);
+    }
+    check(&server, "lock job --detach --ttl 10m", 0);
+    check(&server, &format!("lock job {codes} --no-wait true"), 4);
+    check(&server, "lock job --skip-exit-code 0 --no-wait true", 75);
+    let replaced = Running::waiting(&server, &format!("job {codes} --newest"), "true");
+    let cancelled = Running::start(&server, &format!("job {codes} --newest --owner new"), "true");
+    assert_eq!(replaced.finish().code, 3);
+    check(&server, "cancel job --waiter new --reason obsolete --owner ann", 0);
+    assert_eq!(cancelled.finish().code, 75);
+    assert_has(
+        &check(&server, "history job", 0),
+        &["\ncancelled ", "by=ann", "message=obsolete"],
+    );
+    check(&server, "freeze other --for 1h --reason release", 0);
+    check(&server, &format!("lock other {codes} --no-wait true"), 4);
+}

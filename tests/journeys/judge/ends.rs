@@ -1,0 +1,129 @@
+//! Compares the reason of each end in the history with its cause, and with what the program was told. `skips` checks the winners.
+
+use super::Finding;
+use crate::record::{Act, HistoryEntry, Hold, Journey, Notice, Round};
+use crate::site::OPERATOR;
+use crate::traveller::Interface;
+
+pub const RULE: &str = "the history has the true reason";
+/// A client cannot come to these results without the server.
+const SERVER_REFUSALS: [&str; 3] = ["ALREADY_DONE", "REPLACED", "REVOKED"];
+const SERVER_LOSSES: [&str; 4] = ["EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD"];
+/// With one of these words in its story, the job of a command can have ended before it got a SIGTERM.
+const OTHER_ENDS: [&str; 3] = ["finished", "lock was lost", "asks for the lock"];
+
+pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
+    for journey in &round.journeys {
+        let mut problems = Vec::new();
+        for entry in round.entries(journey) {
+            problems.push(lacks_cause(round, journey, entry));
+            problems.push(differs_from_refusal(round, journey, entry));
+            problems.push(omits_freeze(round, journey, entry));
+            if let Some(hold) = &journey.hold
+                && entry.token == Some(hold.token)
+            {
+                problems.push(differs_from_loss(round, journey, hold, entry));
+                problems.push(differs_from_stop(round, journey, hold, entry));
+            }
+        }
+        for text in problems.into_iter().flatten() {
+            findings.push(Finding::new(RULE, text, &[journey]));
+        }
+    }
+}
+
+fn lacks_cause(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
+    let plan = &journey.plan;
+    let act_of = |notice: &Option<Notice>| named_act(round, &entry.key, notice.as_ref()?);
+    if entry.freeze.is_some() && !act_of(&entry.freeze).is_some_and(Act::is_freeze) {
+        return Some("it names a freeze that no operator has made");
+    }
+    let has_cause = match (entry.event.as_str(), entry.reason.as_str()) {
+        ("revoked", _) => act_of(&entry.notice).is_some_and(|act| takes_lock(act, entry)),
+        ("left", "REVOKED") => act_of(&entry.notice).is_some_and(|act| removes_ticket(act, entry)),
+        ("left", "WAIT_TIMEOUT") => plan.has("wait"),
+        (_, "MAX_HOLD") => plan.has("max_hold"),
+        _ => true,
+    };
+    if !has_cause {
+        return Some("neither an option nor the named action of an operator can have caused this end");
+    }
+    let may_be_stopped = journey.interruptions.contains(&"terminate") && !plan.depends_on_runs();
+    (entry.is_stopped && !may_be_stopped).then_some("it counts as stopped, but it is a job or has got no SIGTERM")
+}
+
+/// Returns the action on this key that has the operator and the reason of a notice.
+pub fn named_act<'a>(round: &'a Round, key: &str, notice: &Notice) -> Option<&'a Act> {
+    let act = round.acts_on(key).find(|act| act.reason == notice.reason)?;
+    notice.by.ends_with(OPERATOR).then_some(act)
+}
+
+fn takes_lock(act: &Act, entry: &HistoryEntry) -> bool {
+    act.name == "revoke" || (act.name == "force_unlock" && act.token == entry.token)
+}
+
+fn removes_ticket(act: &Act, entry: &HistoryEntry) -> bool {
+    let Some(waiter) = &act.waiter else { return false };
+    match act.name {
+        "cancel_ticket" => waiter.ticket == entry.ticket,
+        "cancel_waiter" => waiter.owner == entry.owner,
+        "skip_overtaken" => entry.ticket < waiter.ticket,
+        _ => false,
+    }
+}
+
+/// If a response is lost, the next attempt can end for another reason. A client also ends its wait by itself when its time is over.
+fn differs_from_refusal(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
+    let is_final = SERVER_REFUSALS.contains(&entry.reason.as_str()) || entry.reason == "WAIT_TIMEOUT";
+    if entry.event != "left" || !is_final || round.is_disturbed(journey) {
+        return None;
+    }
+    if journey.hold.is_some() {
+        return Some("the request was refused, but the program has got the lock");
+    }
+    let told = journey.refusal.as_deref()?;
+    if SERVER_REFUSALS.contains(&told) && told != entry.reason {
+        return Some("the program was refused for another reason");
+    }
+    let reason = entry.notice.as_ref().map_or("", |notice| &notice.reason);
+    let must_print_reason = told == "REVOKED" && journey.plan.interface == Interface::Command;
+    (must_print_reason && !journey.was_told(reason)).then_some("the command has not printed the operator's reason")
+}
+
+fn omits_freeze(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
+    let is_told = journey.refusal.as_deref() == Some("WAIT_TIMEOUT") && !round.is_disturbed(journey);
+    if entry.reason != "WAIT_TIMEOUT" || entry.freeze.is_some() || !is_told {
+        return None;
+    }
+    let mut freezes = round.acts_on(&entry.key).filter(|act| act.is_freeze());
+    let was_frozen = freezes.any(|act| round.lasts_throughout(act, journey.requested_at, journey.ended_at));
+    was_frozen.then_some("the wait has ended in a freeze, which it does not name")
+}
+
+fn differs_from_loss(round: &Round, journey: &Journey, hold: &Hold, entry: &HistoryEntry) -> Option<&'static str> {
+    let told = hold.loss.as_deref()?;
+    // Libraries also report a loss if their own clock says so, and a lost entry leaves the lock to the other one.
+    let is_from_server = match journey.plan.interface {
+        Interface::Http | Interface::Stubs => SERVER_LOSSES.contains(&told) && !journey.plan.reenters(),
+        _ => told == "REVOKED",
+    };
+    if is_from_server && told != entry.reason {
+        return Some("the program has lost the lock for another reason");
+    }
+    let is_ended_by_command = journey.plan.interface == Interface::Command && told == "MAX_HOLD";
+    let is_released = entry.event == "released" && round.foreign_unlock(entry).is_none();
+    (is_ended_by_command && is_released).then_some("the command has reached --max-hold, but counts as released")
+}
+
+fn differs_from_stop(round: &Round, journey: &Journey, hold: &Hold, entry: &HistoryEntry) -> Option<&'static str> {
+    if entry.event != "released" || round.foreign_unlock(entry).is_some() {
+        return None;
+    }
+    if journey.plan.depends_on_runs() {
+        return (hold.was_stopped && entry.outcome != "FAILURE")
+            .then_some("the job was told to stop, but has not failed");
+    }
+    let has_other_end = OTHER_ENDS.iter().any(|words| journey.was_told(words));
+    let is_stopped = journey.interruptions.contains(&"terminate") && !has_other_end;
+    (is_stopped && !entry.is_stopped).then_some("the command has ended on SIGTERM, but does not count as stopped")
+}
