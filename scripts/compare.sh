@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Compares the performance of Ticketlock with that of Redis, Valkey, MariaDB, PostgreSQL, etcd and a plain gRPC service. --help lists the options.
+# With --slow-disk as the first argument, each sync takes 2.5 ms longer.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -7,4 +8,9 @@ cargo build --profile dist --locked --features jemalloc --bin ticketlock
 cargo build --profile dist --locked -p ticketlock-benches
 export TICKETLOCK_BIN=$target/dist/ticketlock
 export TICKETLOCK_SERVERS=$target/tools/servers TICKETLOCK_NEWEST_SERVERS=$target/tools/conda
+if [ "${1:-}" = --slow-disk ]; then
+  shift
+  cc -shared -fPIC -o "$target/dist/slow_disk.so" tools/benches/slow_disk.c
+  export LD_PRELOAD=$target/dist/slow_disk.so
+fi
 exec "$target/dist/ticketlock-benches" "$@"

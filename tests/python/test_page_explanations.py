@@ -1,5 +1,6 @@
 """Tests that the web page gives the true reasons for waits and skips, and says what freezes and promotions do."""
 
+import shutil
 import urllib.error
 from typing import Any
 
@@ -279,6 +280,18 @@ class ExplanationsTest(PageTest):
             "0 of 3 free. A request would wait for the end of the freeze."
         )
         self.screenshot("frozen-pool")
+
+    def test_a_pause_is_shown(self) -> None:
+        """A copy of a store that is in use looks like one after a power loss."""
+        store, copy = self.folder / "store", self.folder / "copy"
+        self.start(
+            "--sync=background", "--unsynced-lease-max=1h", store=f"file:{store}"
+        )
+        shutil.copytree(store, copy)
+        self.start(store=f"file:{copy}")
+        self.open_key("web")
+        expect(self.page.locator("#notices")).to_contain_text("grants nothing")
+        expect(self.page.locator("#view")).to_contain_text("the server's pause")
 
     def test_only_web_addresses_become_links(self) -> None:
         """The metadata `url` of holders and waiters is a link for HTTP and HTTPS, and otherwise text."""

@@ -3,7 +3,7 @@
 import { base } from "./api.js";
 import { $, element, patch } from "./elements.js";
 import { currentPlace, link, rootOf, state } from "./state.js";
-import { shownKey, visible } from "./text.js";
+import { age, seconds, shownKey, visible } from "./text.js";
 
 const TABS = {
   "": "Overview",
@@ -49,11 +49,15 @@ function serverFacts({
 }
 
 /** Returns a banner for each state of the whole server that the user has to know in every view. */
-function serverNotices({ is_active }) {
+function serverNotices({ is_active, paused_for }) {
   const texts = [];
   if (!is_active)
     texts.push(
       "This server is a standby. The page of the active server shows the locks.",
+    );
+  if (paused_for)
+    texts.push(
+      `This server grants nothing for another ${age(seconds(paused_for))}, because a crash may have made it forget locks.`,
     );
   return texts.map((text) => element("p", { class: "banner waiting" }, text));
 }

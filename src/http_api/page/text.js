@@ -99,6 +99,10 @@ const OBSTACLES = {
   AVAILABILITY_FROZEN: "A request would wait for the end of the freeze.",
   AVAILABILITY_TOO_FEW_MEMBERS:
     "A request would wait, because too few members of the pool are in service.",
+  AVAILABILITY_MOVING:
+    "A request would wait until the key has moved to another partition.",
+  AVAILABILITY_PAUSED:
+    "A request would wait for the end of the server's pause.",
 };
 
 /** Says why a request for a key or a pool would not be granted now. The text is empty if it would be. */

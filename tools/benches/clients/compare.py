@@ -76,7 +76,6 @@ COMPARISONS = {
     "contended": ("pairs per second, 64 workers, one key", 64, 1, "pairs_per_second"),
 }
 LOADS = ["burst", "hold"]
-SYNC_DELAY_MICROSECONDS = 2_500
 SLOW_DISK = TARGET / "benches/slow_disk.so"
 
 
@@ -117,7 +116,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--slow-disk",
         action="store_true",
-        help=f"each sync takes {SYNC_DELAY_MICROSECONDS / 1000} ms longer",
+        help="each sync takes 2.5 ms longer",
     )
     parser.add_argument(
         "--ticketlock",
@@ -174,9 +173,8 @@ def main() -> None:
 
 def build_slow_disk() -> None:
     SLOW_DISK.parent.mkdir(parents=True, exist_ok=True)
-    delay = f"-DSYNC_DELAY_MICROSECONDS={SYNC_DELAY_MICROSECONDS}"
     subprocess.run(
-        ["cc", "-shared", "-fPIC", delay, "-o", SLOW_DISK, HERE / "slow_disk.c"],
+        ["cc", "-shared", "-fPIC", "-o", SLOW_DISK, HERE.parent / "slow_disk.c"],
         check=True,
     )
 

@@ -111,7 +111,7 @@ async fn hold_locks(endpoint: &str) -> anyhow::Result<Vec<Guard>> {
 }
 
 /// The value of `--store` for this directory.
-fn store_argument(folder: &Path) -> anyhow::Result<String> {
+pub fn store_argument(folder: &Path) -> anyhow::Result<String> {
     Ok(format!(
         "file:{}",
         folder

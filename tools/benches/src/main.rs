@@ -5,6 +5,7 @@
 //! may be slow or busy. Each server runs in its own process, which this program starts and stops.
 
 mod controls;
+mod durability;
 mod echo;
 mod etcd;
 mod file_store;
@@ -45,7 +46,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "echo,ticketlock,file,redis,valkey,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
+        default_value = "echo,ticketlock,file,durability,redis,valkey,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
     )]
     only: Vec<String>,
     /// Number of times that each benchmark is repeated.
@@ -84,6 +85,7 @@ async fn main() -> anyhow::Result<()> {
                 "echo" => echo::measure(duration, &mut results).await?,
                 "ticketlock" => ticketlock::measure(&args.ticketlock, duration, &mut results).await?,
                 "file" => file_store::measure(&args.ticketlock, duration, &mut results).await?,
+                "durability" => durability::measure(&args.ticketlock, duration, &mut results).await?,
                 "clients" => scaling::measure_clients(&args.ticketlock, &mut results).await?,
                 "keys" => scaling::measure_keys(&args.ticketlock, duration, &mut results).await?,
                 "cores" => scaling::measure_cores(&args.ticketlock, duration, &mut results).await?,
@@ -99,7 +101,7 @@ async fn main() -> anyhow::Result<()> {
                 "etcd" => etcd::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?,
                 "mariadb" => mariadb::measure(args.servers.as_deref(), duration, &mut results).await?,
                 other => anyhow::bail!(
-                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, redis, valkey, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
+                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, durability, redis, valkey, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
                 ),
             }
         }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -56,6 +57,15 @@ impl Server {
             .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         let number = line.and_then(|line| line.split_whitespace().next());
         Ok(number.context("/proc/PID/status has an unexpected format")?.parse()?)
+    }
+
+    /// Lets the server stop cleanly.
+    pub async fn terminate(mut self) -> anyhow::Result<()> {
+        let pid = self.0.id().context("the server has exited")?;
+        let pid = Pid::from_raw(pid.try_into()?).context("a process id is not 0")?;
+        kill_process(pid, Signal::TERM)?;
+        self.0.wait().await?;
+        Ok(())
     }
 
     pub async fn stop(mut self) -> anyhow::Result<()> {

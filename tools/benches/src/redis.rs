@@ -53,7 +53,7 @@ impl Unlock {
     }
 }
 
-/// Measures `rival`, which is `redis` or `valkey`: without persistence, and then with a sync of each change before it is answered.
+/// Measures `rival`, which is `redis` or `valkey`: without persistence, with a sync of each change, and with a sync each second.
 ///
 /// The program is the one in `newest` if it is there. Otherwise, it is Debian's Redis, and Valkey is left out.
 pub async fn measure(
@@ -69,13 +69,17 @@ pub async fn measure(
         results.add_remark("valkey: not measured, because `make bench` needs micromamba to install it".to_owned());
         return Ok(());
     }
-    for (suffix, appends) in [("", "no"), (", every change synced", "yes")] {
+    for (suffix, appends, syncs) in [
+        ("", "no", "no"),
+        (", every change synced", "yes", "always"),
+        (", synced each second", "yes", "everysec"),
+    ] {
         let (folder, port) = (tempfile::tempdir()?, free_port()?);
         let mut command = program
             .as_ref()
             .map_or_else(|| server_command(servers, &name), Command::new);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-        command.args(["--appendonly", appends, "--appendfsync", "always", "--dir"]);
+        command.args(["--appendonly", appends, "--appendfsync", syncs, "--dir"]);
         let server = Server::start(command.arg(folder.path()).stdout(std::process::Stdio::null()))?;
         wait_until_listening(port).await?;
         let client = Client::open(format!("redis://127.0.0.1:{port}/"))?;
@@ -86,7 +90,7 @@ pub async fn measure(
         let version = about.lines().find_map(|line| line.strip_prefix(&field));
         let version = version.with_context(|| format!("{name} does not report its version"))?;
         results.add_remark(format!("{rival}: version {version}, unlocks with {way}"));
-        for (workers, label) in [(64, ""), (512, ", 512")] {
+        for (workers, label) in [(1, ", 1"), (64, ""), (512, ", 512")] {
             let pairs = measure_pairs(&client, &unlock, workers, duration).await?;
             results.add(&format!("{rival} pairs/s{suffix}{label}"), pairs);
         }

@@ -47,6 +47,14 @@ file: CPU of a pair / of a unary echo | file cpu us/pair | echo cpu us/unary | <
 file: hot key / (bidi-1 and one sync) | file hot key/s | bare bidi-1 and one sync, /s | >= 0.8
 file: hand-off / (idle RTT + 1.5 syncs) | file hand-off us | bare idle RTT and 1.5 syncs us | <= 1.0
 file: 10,000 / 1,000 waiters | file drained/s of 10000 | file drained/s of 1000 | >= 0.8
+in memory, 1 worker / Redis | in memory pairs/s, 1 worker | redis pairs/s, 1 | none
+in memory, 64 workers / Redis | in memory pairs/s, 64 workers | redis pairs/s | none
+synced, 1 worker / Redis synced | synced pairs/s, 1 worker | redis pairs/s, every change synced, 1 | none
+synced, 64 workers / Redis synced | synced pairs/s, 64 workers | redis pairs/s, every change synced | none
+background, 1 worker / Redis everysec | background pairs/s, 1 worker | redis pairs/s, synced each second, 1 | none
+background, 64 workers / Redis everysec | background pairs/s, 64 workers | redis pairs/s, synced each second | >= 0.9
+background / synced, 64 workers | background pairs/s, 64 workers | synced pairs/s, 64 workers | none
+background / synced, hot key | background pairs/s, hot key | synced pairs/s, hot key | none
 ms of the slowest view | slowest view ms | one | <= 200
 p99 of 1 worker with / without pages | p99 us of 1 with 10 pages | p99 us of 1 with 0 pages | <= 2.0
 p99 of 64 with / without pages | p99 us of 64 with 10 pages | p99 us of 64 with 0 pages | <= 2.0";

@@ -1,5 +1,4 @@
-// Makes each sync of a program take SYNC_DELAY_MICROSECONDS longer, as on a network disk. compare.py builds it, and loads it with
-// LD_PRELOAD.
+// Makes each sync of a program take 2.5 ms longer, as on a network disk. The benchmarks load it with LD_PRELOAD.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -8,10 +7,7 @@
 #include <unistd.h>
 
 static void wait_for_disk(void) {
-  struct timespec left = {
-      .tv_sec = SYNC_DELAY_MICROSECONDS / 1000000,
-      .tv_nsec = SYNC_DELAY_MICROSECONDS % 1000000 * 1000L,
-  };
+  struct timespec left = {.tv_nsec = 2500000};
   while (nanosleep(&left, &left) != 0 && errno == EINTR) {
     // A signal must not shorten the delay.
   }
