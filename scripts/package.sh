@@ -14,9 +14,9 @@ version=$("$program" version | sed -E 's/^[^0-9]*([0-9.]+).*/\1/;q')
 architecture=$(dpkg --print-architecture)
 
 install -D -m 644 LICENSE "$root/usr/share/doc/ticketlock/copyright"
-cp --recursive --parents ./*.md docs {client-rs,clients/*,examples/*,grafana}/README.md "$root/usr/share/doc/ticketlock"
+cp --recursive --parents ./*.md docs {client-rs,clients/*,examples/*,grafana}/README.md crates/*/*.md "$root/usr/share/doc/ticketlock"
 # The manual also links to examples and to the definition of the API.
-grep -oHP '\]\(\K[^):#]+(?=[)#])' ./*.md docs/*.md {client-rs,clients/*,examples/*,grafana}/README.md | while IFS=: read -r page link; do
+grep -oHP '\]\(\K[^):#]+(?=[)#])' ./*.md docs/*.md {client-rs,clients/*,examples/*,grafana}/README.md crates/*/*.md | while IFS=: read -r page link; do
   cp --recursive --parents "$(realpath --relative-to=. "$(dirname "$page")/$link")" "$root/usr/share/doc/ticketlock"
 done
 install -d "$root/usr/share/man/man1"

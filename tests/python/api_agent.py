@@ -1,4 +1,4 @@
-"""An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules of docs/grpc.md.
+"""An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules in CONTRIBUTING.md.
 
 Messages are dictionaries in the JSON form of the API. `http_agent.py` and `stub_agent.py` send them. The further option `reenter_last` is
 like `reenter`, but leaves the inner entry after the outer one, with a success.

@@ -1,4 +1,4 @@
-"""Competes for a lock in Redis or PostgreSQL. It uses the statements in docs/databases.md, and no code of Ticketlock.
+"""Competes for a lock in Redis or PostgreSQL. It uses the statements in crates/recipes/DATABASES.md, and no code of Ticketlock.
 
 Usage: database_competitor.py CONFIG KEY. It reads the commands "try" and "release" from standard input. The responses are
 "won TOKEN" or "lost", and "released" or "not held".
@@ -13,12 +13,13 @@ from pathlib import Path
 import psycopg
 import redis
 
-PAGE = (Path(__file__).parents[2] / "docs/databases.md").read_text(encoding="utf-8")
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "crates/recipes/DATABASES.md").read_text(encoding="utf-8")
 OWNER, TTL_MS = f"python-{uuid.uuid4()}", 10_000
 
 
 def statement(database, name):
-    """Returns the code block of docs/databases.md whose first line contains this name."""
+    """Returns the code block of crates/recipes/DATABASES.md whose first line contains this name."""
     section = PAGE.split(f"\n## {database}\n")[1].split("\n## ")[0]
     return re.search(rf"```\w+\n-- {name}\b.*?\n(.*?)```", section, re.DOTALL)[1]
 

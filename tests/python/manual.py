@@ -26,11 +26,16 @@ NEW_NETWORK = [
 ]
 
 
-def blocks(page: str, language: str) -> list[str]:
-    """Returns the code blocks of a page, whose path is relative to the repository."""
-    return re.findall(
-        rf"```{language}(?:,\w+)?\n(.*?)```", (ROOT / page).read_text(), re.DOTALL
-    )
+def section(page: str, heading: str) -> str:
+    """Returns the text below a heading of the second level, with its subsections."""
+    _, below = (ROOT / page).read_text().split(f"\n## {heading}\n")
+    return below.split("\n## ")[0]
+
+
+def blocks(page: str, language: str, heading: str | None = None) -> list[str]:
+    """Returns the code blocks of a page, or of one of its sections. The path is relative to the repository."""
+    text = section(page, heading) if heading else (ROOT / page).read_text()
+    return re.findall(rf"```{language}(?:,\w+)?\n(.*?)```", text, re.DOTALL)
 
 
 def on_terminal(script: str, columns: int = 140) -> str:

@@ -122,7 +122,9 @@ class PackagesTest(unittest.TestCase):
         return name
 
     def test_a_nightly_job_runs_once(self) -> None:
-        on_server, on_others, everywhere, job = blocks("docs/several-hosts.md", "sh")
+        on_server, on_others, everywhere, job = blocks(
+            "docs/jobs.md", "sh", "A job on several hosts"
+        )
         server, *others = hosts = [Host(self, number) for number in (1, 2, 3)]
         server.run(on_server)
         self.assertIn(
@@ -139,7 +141,7 @@ class PackagesTest(unittest.TestCase):
                 shutil.copy(server.root / "root" / name, host.root / "root")
             host.run(
                 on_others
-                + "test -s /usr/share/doc/ticketlock/docs/several-hosts.md; ! pgrep -x ticketlock"
+                + "test -s /usr/share/doc/ticketlock/docs/jobs.md; ! pgrep -x ticketlock"
             )
         for host in hosts:
             self.assertIn(

@@ -1,4 +1,4 @@
-"""Runs nginx and HAProxy with the configurations of docs/proxies.md.
+"""Runs nginx and HAProxy with the configurations of docs/scaling.md.
 
 Only addresses, timeouts and the locations of files are replaced. Each client has its own port, so that an access log shows
 what has happened to each one.
@@ -49,7 +49,7 @@ class ReverseProxy(abc.ABC):
     def start(self, timeout_seconds: int = 60, refusal: int | None = None) -> None:
         """With `refusal`, the proxy first answers all requests with this status of HTTP, or with UNIMPLEMENTED of gRPC."""
         text = (
-            (ROOT / "docs/proxies.md")
+            (ROOT / "docs/scaling.md")
             .read_text(encoding="utf-8")
             .split(f"```{self.name}\n")[1]
             .split("```")[0]

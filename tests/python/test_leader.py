@@ -1,8 +1,7 @@
-"""The two programs of docs/leader-election.md and the Rust example behave as its table says."""
+"""The two leaders of docs/clients.md and the Rust example behave as its table says."""
 
 import contextlib
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -10,13 +9,11 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from agents import ROOT, TARGET, wait_for
+from manual import blocks
 from processes import BOUND_SECONDS, Child, Server
 
-PROGRAMS = dict(
-    re.findall(
-        r"```(\w+)\n(.*?)```", (ROOT / "docs/leader-election.md").read_text(), re.DOTALL
-    )
-)
+(COMMAND,) = blocks("docs/clients.md", "sh", "Leader election")
+(PROGRAM,) = blocks("docs/clients.md", "python", "Leader election")
 
 
 def check(command: list) -> None:
@@ -64,8 +61,8 @@ def check(command: list) -> None:
 class LeaderTest(unittest.TestCase):
     def test_sigterm_a_pause_and_a_silent_server(self) -> None:
         commands = [
-            ["sh", "-c", "exec " + PROGRAMS["sh"]],
-            [sys.executable, "-c", PROGRAMS["python"]],
+            ["sh", "-c", "exec " + COMMAND],
+            [sys.executable, "-c", PROGRAM],
             [TARGET / "debug/examples/leader"],
         ]
         with ThreadPoolExecutor() as threads:

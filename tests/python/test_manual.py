@@ -9,7 +9,15 @@ from typing import NamedTuple
 from agents import ROOT, TARGET
 from manual import ManualTest, Terminal, blocks, on_terminal
 
-FOLDERS = [".", "docs/**", "client-rs", "clients/*", "examples/*", "grafana"]
+FOLDERS = [
+    ".",
+    "docs/**",
+    "client-rs",
+    "clients/*",
+    "crates/*",
+    "examples/*",
+    "grafana",
+]
 PAGES = sorted(
     str(page.relative_to(ROOT))
     for folder in FOLDERS
@@ -164,7 +172,7 @@ class RefusalTest(ManualTest):
     def test_no_shell_example_continues_without_its_lock(self) -> None:
         examples = list(shell_examples())
         self.assertLessEqual(
-            {"README.md", "docs/command.md", "docs/http.md", "docs/several-hosts.md"},
+            {"README.md", "docs/command.md", "docs/http.md", "docs/jobs.md"},
             {it.page for it in examples},
         )
         for page, key, script in examples:
@@ -186,15 +194,15 @@ class RefusalTest(ManualTest):
         ]:
             with self.subTest(command):
                 self.check_refusal(key, command)
-        for key, page in [
-            ("reports/daily", "README.md"),
-            ("leader/mailer", "docs/leader-election.md"),
+        for key, (program,) in [
+            ("reports/daily", blocks("README.md", "python")),
+            ("leader/mailer", blocks("docs/clients.md", "python", "Leader election")),
         ]:
-            with self.subTest(page):
+            with self.subTest(key):
                 self.check_refusal(
                     key,
                     'python3 -c "$PROGRAM"',
-                    PROGRAM=blocks(page, "python")[0],
+                    PROGRAM=program,
                     PYTHONPATH=PYTHON_CLIENT,
                 )
 

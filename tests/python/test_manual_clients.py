@@ -6,7 +6,7 @@ from manual import ManualTest, blocks
 
 class FirstExampleTest(ManualTest):
     def test_the_program_waits_works_and_unlocks(self) -> None:
-        (program,) = blocks("docs/clients.md", "python")
+        program = blocks("docs/clients.md", "python")[0]
         release = self.take("reports/daily")
         client = self.start(
             'python3 -c "$PROGRAM"',

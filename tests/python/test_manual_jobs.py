@@ -2,7 +2,10 @@
 
 from manual import ManualTest, blocks
 
-REPORT, HISTORY, FORGET_ID, LOWER_NUMBER = blocks("docs/jobs.md", "sh")
+# packages.py runs the setup for several hosts.
+REPORT = blocks("docs/jobs.md", "sh")[0]
+(HISTORY,) = blocks("docs/jobs.md", "sh", "What ran")
+FORGET_ID, LOWER_NUMBER = blocks("docs/jobs.md", "sh", "Correcting the record")
 (SETTINGS,) = blocks("docs/jobs.md", "toml")
 
 

@@ -10,8 +10,7 @@ import unittest
 from pathlib import Path
 
 import dashboard
-from agents import ROOT
-from manual import NEW_NETWORK, ManualTest, blocks
+from manual import NEW_NETWORK, ManualTest, blocks, section
 from processes import BOUND_SECONDS, Child, Server, binary
 
 NO_PERMISSION = 77
@@ -29,7 +28,7 @@ class ProductionTest(ManualTest):
         for name, page in [
             ("ticketlock.toml", "operations"),
             ("access.toml", "security"),
-            ("client.toml", "settings"),
+            ("client.toml", "command"),
         ]:
             (text,) = blocks(f"docs/{page}.md", "toml")
             (self.folder / name).write_text(self.localised(text))
@@ -183,7 +182,7 @@ class ProductionTest(ManualTest):
 
 class SettingsTest(ManualTest):
     def test_the_three_forms_set_the_same_value(self) -> None:
-        for command in blocks("docs/settings.md", "sh")[0].splitlines():
+        for command in blocks("docs/operations.md", "sh")[1].splitlines():
             self.assertEqual(
                 tomllib.loads(self.output_of(f"{command} --print-config"))["ttl-max"],
                 "1h",
@@ -192,7 +191,8 @@ class SettingsTest(ManualTest):
     def test_the_table_has_the_defaults_of_the_server(self) -> None:
         defaults = tomllib.loads(self.output_of("ticketlock serve --print-config"))
         rows = re.findall(
-            r"(?m)^\| `([\w-]+)` \| `(.*?)` \|", (ROOT / "docs/settings.md").read_text()
+            r"(?m)^\| `([\w-]+)` \| `(.*?)` \|",
+            section("docs/operations.md", "Configuration"),
         )
         self.assertTrue(rows)
         self.assertEqual(rows, [(name, defaults.get(name)) for name, _ in rows])

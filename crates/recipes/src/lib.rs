@@ -14,7 +14,7 @@
 //! | `embedded` | a Ticketlock server inside this process, in memory or in a directory |
 //! | `redis`, `mysql`, `postgres`, `etcd` | an existing database |
 //!
-//! `docs/stores.md` compares them. `docs/databases.md` describes how locks are stored in databases, for programs in other
+//! The crate's `README.md` compares them. `DATABASES.md` describes how locks are stored in databases, for programs in other
 //! languages.
 //!
 //! Background work (renewing locks, releasing dropped locks) runs in the tokio runtime in which an object was created. If the

@@ -236,7 +236,7 @@ mod tests {
     use super::{mysql, postgres, redis};
 
     /// The documentation of the database formats. Programs in other languages use its statements.
-    const DATABASES_PAGE: &str = include_str!("../../../docs/databases.md");
+    const DATABASES_PAGE: &str = include_str!("../DATABASES.md");
 
     #[test]
     fn the_documented_statements_are_used() {
@@ -263,7 +263,7 @@ mod tests {
             let statement = statement.replace("{table}", "distributed_locks");
             assert!(
                 DATABASES_PAGE.contains(&format!("\n{statement}\n```")),
-                "docs/databases.md does not contain this statement: {statement}"
+                "DATABASES.md does not contain this statement: {statement}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! A store that keeps its locks in etcd. `docs/databases.md` describes the format.
+//! A store that keeps its locks in etcd. The crate's `DATABASES.md` describes the format.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A store that keeps its locks in MySQL or MariaDB. `docs/databases.md` describes the format.
+//! A store that keeps its locks in MySQL or MariaDB. The crate's `DATABASES.md` describes the format.
 
 use std::fmt;
 use std::pin::Pin;

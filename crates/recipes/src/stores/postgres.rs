@@ -1,4 +1,4 @@
-//! A store that keeps its locks in PostgreSQL. `docs/databases.md` describes the format.
+//! A store that keeps its locks in PostgreSQL. The crate's `DATABASES.md` describes the format.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A store that keeps its locks in Redis. `docs/databases.md` describes the format.
+//! A store that keeps its locks in Redis. The crate's `DATABASES.md` describes the format.
 
 use std::fmt;
 use std::sync::Arc;

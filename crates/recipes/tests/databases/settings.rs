@@ -74,7 +74,7 @@ pub async fn eviction_is_reported(kind: DatabaseKind) {
 /// The permissions in the manual suffice, also for another database than 0. The password file comes from Windows.
 pub async fn the_documented_permissions_suffice(kind: DatabaseKind) {
     let server = Database::start(kind, None);
-    let mut quoted = include_str!("../../../../docs/databases.md").split('`');
+    let mut quoted = include_str!("../../DATABASES.md").split('`');
     let permissions = quoted.find(|text| text.starts_with("~dlock")).expect("documented");
     assert_eq!(
         server.redis_cli(&format!("acl setuser app on >word {permissions}")),
