@@ -3279,8 +3279,8 @@ pub enum ForceUnlockResult {
     AlreadyReleased = 2,
     /// The token was never issued. Nothing was changed.
     NotFound = 3,
-    /// The holder was asked to release the lock, because `within` is set. The lock is revoked afterwards, unless the server is restarted in
-    /// the meantime.
+    /// The holder was asked to release the lock, because `within` is set. The lock is revoked when that time has passed. The deadline
+    /// survives restarts and take-overs.
     Requested = 4,
 }
 impl ForceUnlockResult {
