@@ -19,7 +19,10 @@ const SECOND: Duration = Duration::from_secs(1);
 fn harness() -> ShardHarness {
     let mut harness = ShardHarness::new(Config::default());
     harness.shard.set_unsynced_lease_max(BOUND);
-    let first = request(LockSpec::exclusive("other", "ann"));
+    let first = request(LockSpec {
+        key: "other".into(),
+        ..spec(0)
+    });
     assert!(needs_sync(&mut harness, Command::TryLock(Box::new(first))));
     harness
 }
