@@ -18,6 +18,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 # All selected tests pass within this time, also on a busy machine.
 HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
+UNSYNCED = [*CORE, "unsynced::"]
 SERVICE = ["-p", "ticketlock", "--lib", "--test", "service_faults"]
 SESSIONS = ["-p", "ticketlock", "--test", "long", "session_stuck::"]
 STORE = ["-p", "ticketlock", "--test", "stores", "contract::"]
@@ -66,12 +67,12 @@ DEFECTS = [
     ("slot-shared", "permit slots are unique during a lock-delay", RULES + "rules/lock_delay.rs",
      "self.reserve_slot(key_index, slot);", "let _ = slot;", CORE),
     ("pause-missing", "nothing is granted while forgotten leases run", RULES + "rules/grant.rs",
-     " || self.pause_end.is_some() {", " {", CORE),
+     " || self.pause_end.is_some() {", " {", UNSYNCED),
     ("pause-too-short", "the pause after a power loss lasts for the whole bound", "src/service/context/mod.rs",
-     "end: clock.now().after(bound),", "end: clock.now().after(bound / 2),", [*COMMAND, "background_sync::"]),
+     "end: clock.now().after(bound),", "end: clock.now().after(bound / 2),", ["--workspace", "--test", "cli", "background_sync::"]),
     ("success-unsynced", "the success of a job is synced", RULES + "mod.rs",
      "self.sync_lasting_changes(earlier_changes, steps);",
-     "self.sync_lasting_changes(earlier_changes, steps); steps.needs_sync &= self.runs_below(\"\").next().is_none();", CORE),
+     "self.sync_lasting_changes(earlier_changes, steps); steps.needs_sync &= self.runs_below(\"\").next().is_none();", UNSYNCED),
     ("freeze-ignored", "no grant during a freeze", RULES + "rules/grant.rs",
      "cursor.is_some() && self.freezes.contains(", "cursor.is_none() && self.freezes.contains(", CORE),
     ("freeze-prolonged", "a restart keeps the end of a freeze", "crates/core/src/control.rs",
