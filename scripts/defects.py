@@ -100,7 +100,7 @@ DEFECTS = [
     ("step-unbounded", "the size of a step is bounded", RULES + "rules/timers.rs",
      " || step.changes.len() >= changes_end", "", CORE),
     ("release-early", "nothing is sent before its commit", SHARD + "commit.rs",
-     "if changes == 0 && !self.context.is_shared {", "if true {", SERVICE),
+     "if changes == 0 && queue.waiting_syncs == 0 && !self.context.is_shared {", "if true {", SERVICE),
     ("later-commit-released", "a commit does not release the steps of later ones", SHARD + "commit_queue.rs",
      "if oldest.number > durable {", "if oldest.number > 2 * durable {", [*SERVICE, "overlapping"]),
     ("detach-forgotten", "a client that leaves during a failure leaves nothing behind", SHARD + "recover.rs",
