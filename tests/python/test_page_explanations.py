@@ -287,7 +287,7 @@ class ExplanationsTest(PageTest):
         self.start(
             "--sync=background", "--unsynced-lease-max=1h", store=f"file:{store}"
         )
-        shutil.copytree(store, copy)
+        shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*.sock"))
         self.start(store=f"file:{copy}")
         self.open_key("web")
         expect(self.page.locator("#notices")).to_contain_text("grants nothing")

@@ -30,6 +30,7 @@ fn a_signal_arrives_once() {
                 scope.spawn(move || {
                     let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
                     let mut job = LockJob::start(server, &args, "ready");
+                    job.wait_for_supervisor();
                     job.signal(target, signal);
                     let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
                     assert_eq!(printed, [name, "end"], "{target}: {script}");

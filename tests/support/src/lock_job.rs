@@ -7,6 +7,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::cli_server::ServerProcess;
+use crate::databases::setups::wait_for;
 use crate::process_tree::with_descendants;
 
 /// A `ticketlock lock k` in its own process group, with the lines of both outputs.
@@ -36,6 +37,19 @@ impl LockJob {
     pub fn expect(&mut self, text: &str) {
         let found = self.lines.any(|line| line.expect("text").contains(text));
         assert!(found, "no line with {text:?}");
+    }
+
+    /// Waits until the supervisor can tell who else receives a signal. On a busy machine, the command can be ready before that.
+    pub fn wait_for_supervisor(&self) {
+        let supervisor = with_descendants(self.pid())[1].as_raw_nonzero();
+        wait_for("the supervisor has started its thread for signals", || {
+            std::thread::yield_now();
+            let threads = std::fs::read_dir(format!("/proc/{supervisor}/task")).expect("the supervisor runs");
+            let mut names = threads
+                .flatten()
+                .flat_map(|it| std::fs::read_to_string(it.path().join("comm")));
+            names.any(|name| name == "signals\n")
+        });
     }
 
     fn pid(&self) -> Pid {
