@@ -1,6 +1,7 @@
-"""Renders the Helm chart for its tests. `make test-chart` runs them."""
+"""Renders the Helm chart for its tests. `make test-chart` and `make test-kubernetes` run them."""
 
 import json
+import re
 import shutil
 import subprocess
 import tempfile
@@ -18,6 +19,18 @@ Tree = dict[str, Any]
 
 IMAGE: Tree = {"image": {"repository": "registry.example/ticketlock"}}
 SECURE: Tree = {**IMAGE, "tls": {"secret": "server"}, "access": {"secret": "access"}}
+MONITORING: Tree = {
+    name: {"enabled": True}
+    for name in ("serviceMonitor", "prometheusRule", "dashboard")
+}
+
+
+def example(marker: str) -> str:
+    """Returns the only block of code in the chart's manual that contains `marker`."""
+    page = (ROOT / "docs/kubernetes.md").read_text(encoding="utf-8")
+    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    (block,) = (it for it in blocks if marker in it)
+    return block
 
 
 def run(

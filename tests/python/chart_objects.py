@@ -10,13 +10,9 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 
-from chart import CHART, IMAGE, ROOT, SECURE, Release, Tree, helm, run
+from chart import CHART, IMAGE, MONITORING, ROOT, SECURE, Release, Tree, helm, run
 from processes import binary
 
-MONITORING: Tree = {
-    name: {"enabled": True}
-    for name in ("serviceMonitor", "prometheusRule", "dashboard")
-}
 SEVERAL: Tree = {
     **SECURE,
     **MONITORING,
@@ -157,6 +153,23 @@ class ObjectsTest(unittest.TestCase):
             {"team": "on", **release.stateful_set["selector"]["matchLabels"]},
         )
         self.assertNotIn("runAsUser", release.pod["securityContext"])
+
+    def test_no_variable_occurs_twice(self) -> None:
+        """Helm 4 would refuse the pod. The last entry counts, and each variable follows those to which it refers."""
+        env = [
+            {"name": "TICKETLOCK_WAIT_FOR_STORE", "value": "1m"},
+            {"name": "HOST", "value": "localhost"},
+            {"name": "TICKETLOCK_ENDPOINT", "value": "https://$(HOST):8476"},
+            {"name": "TICKETLOCK_WAIT_FOR_STORE", "value": "2m"},
+            {"name": "POD_NAME", "value": "own"},
+        ]
+        release = Release({**SEVERAL, "env": env})
+        self.assertEqual(release.container["env"], [env[4], *env[1:4]])
+
+    def test_pods_do_not_depend_on_the_number_of_replicas(self) -> None:
+        """Otherwise, Kubernetes would restart the first server while it removes the second."""
+        one, two = Release({**SEVERAL, "replicas": 1}), Release(SEVERAL)
+        self.assertEqual(one.stateful_set["template"], two.stateful_set["template"])
 
     def test_pods_are_restricted_and_reachable(self) -> None:
         single, several = Release(SECURE), Release(SEVERAL)

@@ -10,7 +10,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from chart import IMAGE, SECURE, Release, Tree, run
+from chart import IMAGE, SECURE, Release, Tree, example, run
 from processes import BOUND_SECONDS, Child, binary, free_port
 
 PASSWORD = "p@ss:w/rd?&%$(A)"
@@ -226,7 +226,7 @@ class ServersTest(unittest.TestCase):
         self.assertIn("WARNING", pod.release.notes)
         self.lock("demo")
 
-    def check_two_servers(self, url: str, **secrets: Tree) -> None:
+    def check_two_servers(self, url: str, key: str = "demo", **secrets: Tree) -> None:
         """The standby passes its probes and leads clients to the active server. A lock survives an update of both."""
         self.secrets |= {
             "login": {"secret": PASSWORD},
@@ -239,7 +239,7 @@ class ServersTest(unittest.TestCase):
             **secrets,
         }
         pods = self.install({**SECURE, "replicas": 2, "database": database})
-        token = self.lock("demo")
+        token = self.lock(key)
         active, standby = sorted(pods, key=lambda pod: pod.get("/readyz"))
         self.assertEqual((active.get("/readyz"), standby.get("/readyz")), (200, 503))
         health = standby.execute("health")
@@ -249,10 +249,10 @@ class ServersTest(unittest.TestCase):
             self.assertEqual(pod.child.stop(), 0)
             self.lock(f"without/{pod.name}")
             self.start(pod)
-        self.assertIn(token, self.command("show", "demo"))
+        self.assertIn(token, self.command("show", key))
 
-    def test_two_servers_on_postgresql(self) -> None:
-        """The database requires TLS, a client certificate and a password."""
+    def start_postgres(self) -> int:
+        """Starts a database that requires TLS, a client certificate and a password. Returns its port."""
         self.certificate("database")
         self.secrets["client"] = self.certificate("client")
         port = free_port()
@@ -301,10 +301,35 @@ class ServersTest(unittest.TestCase):
             )
         )
         postgres.expect("ready to accept connections")
+        return port
+
+    def test_two_servers_on_postgresql(self) -> None:
+        port = self.start_postgres()
         self.check_two_servers(
             f"postgres://locks@127.0.0.1:{port}/postgres",
             clientCertificate={"secret": "client"},
         )
+
+    def test_locks_move_from_the_volume_to_a_database(self) -> None:
+        """The manual's backup is restored from outside of the pod. The new servers have the lock."""
+        (pod,) = self.install(SECURE)
+        token = self.lock("demo")
+        (file,) = re.findall(r"backup (\S+)", example("ticketlock backup"))
+        backup = f"{pod.root}{file}"
+        pod.execute("backup", backup)
+        self.assertEqual(pod.child.stop(), 0)
+
+        url = f"postgres://locks@127.0.0.1:{self.start_postgres()}/postgres"
+        files = {
+            "password_file": "password",
+            "sslrootcert": "database.crt",
+            "sslcert": "client.crt",
+            "sslkey": "client.key",
+        }
+        query = "&".join(f"{name}={self.folder}/{it}" for name, it in files.items())
+        self.command("restore", backup, f"{url}?{query}")
+        self.check_two_servers(url, key="new", clientCertificate={"secret": "client"})
+        self.assertIn(token, self.command("show", "demo"))
 
     def test_two_servers_on_etcd(self) -> None:
         """The cluster requires TLS and a password, and the URL already has a parameter."""

@@ -32,6 +32,7 @@ volume:
   storageClass: ""
 
 # An existing PostgreSQL or etcd. Servers read these secrets when they start, so run `kubectl rollout restart` after a change.
+# To add or remove `url` in an existing release, follow docs/kubernetes.md.
 database:
   # postgres://USER@HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT, with the parameters in docs/stores.md, but without a password.
   url: ""
@@ -52,10 +53,10 @@ database:
 #   tls-client-ca: /etc/ticketlock/tls/ca.crt   # requires client certificates, signed by ca.crt in `tls.secret`
 settings: {}
 
-# Further environment variables, in the format of Kubernetes.
+# Further environment variables, in the format of Kubernetes. An entry replaces a variable of the chart that has the same name.
 env: []
 
-# If there are several servers, a new one counts as ready after this time. Updates and evictions stop the next server only then, so it
+# With a database, a new server counts as ready after this time. Updates and evictions stop the next server only then, so it
 # must cover the time for which DNS caches can return the previous address of a pod.
 readyAfterSeconds: 30
 

@@ -38,6 +38,75 @@
 {{- end -}}
 {{- end -}}
 
+{{/* The StatefulSet that an upgrade changes, as JSON. It is empty at an installation, and without a cluster, as in `helm template`. */}}
+{{- define "ticketlock.installed" -}}
+{{- if .Release.IsUpgrade -}}
+  {{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ticketlock.name" .) | toJson -}}
+{{- else -}}
+  {}
+{{- end -}}
+{{- end -}}
+
+{{/* Refuses an upgrade from a volume to a database, or back. Kubernetes would only do so after Helm has changed other objects. */}}
+{{- define "ticketlock.checkStore" -}}
+{{- $name := include "ticketlock.name" . -}}
+{{- with include "ticketlock.installed" . | fromJson -}}
+  {{- $hadVolume := not (empty .spec.volumeClaimTemplates) -}}
+  {{- $hasVolume := empty $.Values.database.url -}}
+  {{- if ne $hadVolume $hasVolume -}}
+    {{- fail (printf "\n- an upgrade cannot add or remove database.url: keep its value, or take a backup and run `kubectl delete statefulset,service %s --namespace %s` first, as docs/kubernetes.md describes" $name $.Release.Namespace) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The variables of a server, as a list in YAML. */}}
+{{- define "ticketlock.env" -}}
+{{- $entries := list (dict "name" "POD_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name"))) -}}
+{{- /* For commands that operators run with `kubectl exec`. */ -}}
+{{- $entries = append $entries (dict "name" "TICKETLOCK_ENDPOINT" "value" (include "ticketlock.url" (list . "$(POD_NAME)"))) -}}
+{{- if .Values.database.url -}}
+  {{- /*
+  After each exit, Kubernetes would pause longer, up to five minutes. It starts again with a short pause if the container has run for ten
+  minutes. This is a variable, because older images would refuse the option.
+  */ -}}
+  {{- $entries = append $entries (dict "name" "TICKETLOCK_WAIT_FOR_STORE" "value" "15m") -}}
+{{- end -}}
+{{- $entries = concat $entries (.Values.env | default list) -}}
+{{- /* A patch that removes one of two entries with the same name removes both. So a release that has such entries keeps them. */ -}}
+{{- if include "ticketlock.repeatsVariables" . -}}
+  {{- toYaml $entries -}}
+{{- else -}}
+  {{- include "ticketlock.uniqueVariables" $entries -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Takes a list of variables, and keeps the last entry of each name, which is the one that Kubernetes would use. Helm 4 refuses a name that
+occurs twice. POD_NAME stays first, because a variable can only refer to earlier ones.
+*/}}
+{{- define "ticketlock.uniqueVariables" -}}
+{{- $names := list -}}
+{{- $byName := dict -}}
+{{- range . -}}
+  {{- $names = append (without $names .name) .name -}}
+  {{- $_ := set $byName .name . -}}
+{{- end -}}
+{{- range prepend (without $names "POD_NAME") "POD_NAME" }}
+- {{ get $byName . | toJson }}
+{{- end -}}
+{{- end -}}
+
+{{/* Is not empty if the installed StatefulSet has two variables with the same name. */}}
+{{- define "ticketlock.repeatsVariables" -}}
+{{- with include "ticketlock.installed" . | fromJson -}}
+  {{- $names := list -}}
+  {{- range (first .spec.template.spec.containers).env -}}
+    {{- if has .name $names }}true{{ end -}}
+    {{- $names = append $names .name -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The value of --store. The root of a volume can belong to another user, so the server creates its own directory there. */}}
 {{- define "ticketlock.store" -}}
 {{- $database := .Values.database -}}

@@ -1,6 +1,6 @@
 {{- include "ticketlock.check" . -}}
+{{- include "ticketlock.checkStore" . -}}
 {{- $secrets := include "ticketlock.secrets" . | fromJson -}}
-{{- $url := include "ticketlock.url" (list . "$(POD_NAME)") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "ticketlock.metadata" (list . dict) | nindent 2 }}
@@ -55,7 +55,7 @@ spec:
             - serve
             - --listen=:8476
             - --http=:8477
-            - --advertise={{ $url }}
+            - --advertise={{ include "ticketlock.url" (list . "$(POD_NAME)") }}
             - --admin-socket=/tmp/admin.sock
             - {{ include "ticketlock.argument" (printf "--store=%s" (include "ticketlock.store" .)) }}
             {{- if .Values.tls.secret }}
@@ -71,21 +71,7 @@ spec:
             {{- /* Without toJson, a million would become 1e+06. */}}
             - {{ include "ticketlock.argument" (printf "--%s=%s" $option (ternary $value (toJson $value) (kindIs "string" $value))) }}
             {{- end }}
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # For commands that operators run with `kubectl exec`.
-            - name: TICKETLOCK_ENDPOINT
-              value: {{ $url }}
-            {{- if .Values.database.url }}
-            # After each exit, Kubernetes would pause longer, up to five minutes. It starts again with a short pause if the container has
-            # run for ten minutes. This is a variable, because older images would refuse the option.
-            - name: TICKETLOCK_WAIT_FOR_STORE
-              value: 15m
-            {{- end }}
-            {{- range .Values.env }}
-            - {{ toJson . }}
-            {{- end }}
+          env: {{- include "ticketlock.env" . | trim | nindent 12 }}
           ports:
             - {name: api, containerPort: 8476}
             - {name: monitoring, containerPort: 8477}
@@ -98,7 +84,8 @@ spec:
             failureThreshold: {{ if .Values.database.url }}600{{ else }}150{{ end }}
           readinessProbe:
             httpGet: {path: /healthz, port: monitoring}
-            {{- if gt (int .Values.replicas) 1 }}
+            {{- /* Nothing in a pod may depend on `replicas`, or Kubernetes would restart one server while it removes another. */}}
+            {{- if .Values.database.url }}
             initialDelaySeconds: {{ int .Values.readyAfterSeconds }}
             {{- end }}
             periodSeconds: 5
