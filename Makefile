@@ -21,6 +21,7 @@
 #   test-databases   runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge.
 #   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
 #   test-systems     compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu.
+#   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #   test-outside     builds and runs an application outside of the workspace.
 #   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
 #   sim              runs the simulation with SEEDS=A..B, or with a single seed.
@@ -43,8 +44,8 @@ SHELL := /bin/bash
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
-RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-outside models sim journeys soak torture abuse \
-  defects package image
+RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside models sim journeys soak \
+  torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
   release-checks $(RELEASE_CHECKS) samples bench bench-clients
@@ -88,6 +89,10 @@ test-pipelines: test-programs
 test-systems:
 	scripts/test-systems.sh
 	@echo "make test-systems: passed"
+
+test-kubernetes:
+	scripts/test-kubernetes.sh
+	@echo "make test-kubernetes: passed"
 
 test-programs:
 	@scripts/prepare.sh check

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Installs the dependencies of `make test`, `test-chart`, `test-pipelines`, `action`, `lint`, `verify`, `image` or `bench`, or only the
-# database servers. If they are installed, it does nothing. The goal `check` only says what `make test` needs and this script cannot install.
+# Installs the dependencies of `make test`, `test-chart`, `test-kubernetes`, `test-pipelines`, `action`, `lint`, `verify`, `image` or
+# `bench`, or only the database servers. If they are installed, it does nothing. The goal `check` only says what `make test` needs and this
+# script cannot install.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh check|test|servers|chart|pipelines|action|systems|lint|verify|crates|compatibility|image|package|bench"}
+goal=${1:?"usage: prepare.sh check|test|servers|chart|kubernetes|pipelines|action|systems|lint|verify|crates|compatibility|image|package|bench"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -226,6 +227,14 @@ case $goal in
     prometheus
     python scripts/requirements.txt
     ;;
+  kubernetes)
+    conda kubernetes kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2
+    conda helm3 kubernetes-helm=3.19
+    need git git
+    need openssl openssl
+    servers
+    python scripts/requirements.txt
+    ;;
   pipelines)
     # GitHub runs the action with Node.js 24, and gitlab-ci-local does not start with Debian's version.
     conda pipelines act=0.2.87 actionlint=1.7.12 nodejs=24.16.0
@@ -293,7 +302,7 @@ case $goal in
     fi
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, pipelines, action, systems, lint, verify, crates, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, kubernetes, pipelines, action, systems, lint, verify, crates, compatibility, image, package or bench" >&2
     exit 2
     ;;
 esac
