@@ -366,3 +366,55 @@ fn connections_can_be_encrypted() {
         );
     }
 }
+
+/// Goal: if the user may not create the table, the error names a statement, after which the server starts.
+#[test]
+fn a_missing_privilege_is_explained_with_its_statement() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    database.psql("create schema locks");
+    for (user, setup, parameters, expected) in [
+        (
+            "app",
+            "revoke create on schema public from public",
+            "",
+            "public TO app;",
+        ),
+        ("other", "select", "?prefix=locks.", "locks TO other;"),
+        (
+            "Lock-Server",
+            "revoke usage on schema public from public",
+            "?prefix=own_",
+            "public TO \"Lock-Server\";",
+        ),
+    ] {
+        database.psql(&format!("create user \"{user}\" password '{PASSWORD}'; {setup}"));
+        let url = format!(
+            "postgres://{user}:{PASSWORD}@127.0.0.1:{}/postgres{parameters}",
+            database.port
+        );
+        let mut serve = Command::new(binary());
+        serve.args([
+            "serve",
+            "--store",
+            &url,
+            "--listen",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+        ]);
+        serve.args(["--log", "error"]);
+        let output = serve.output().expect("it runs");
+        let error = String::from_utf8(output.stderr).expect("text");
+        assert!(
+            error.contains("the database postgres") && !error.contains(PASSWORD),
+            "{error}"
+        );
+        let statement = error.split('`').nth(1).expect("a statement");
+        assert_eq!(statement, format!("GRANT USAGE, CREATE ON SCHEMA {expected}"));
+
+        database.psql(statement);
+        let server = ServerProcess::spawn(&mut serve);
+        let locked = server.run(&["lock", "job", "--wait", "60s", "--", "true"]);
+        assert!(locked.status.success(), "{locked:?}");
+    }
+}

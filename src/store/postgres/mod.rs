@@ -160,7 +160,35 @@ impl PostgresDriver {
         };
         let created: Result<bool, tokio_postgres::Error> = create.await;
         warn_about_second_table(&connection.client, &self.table, "writer", "prefix=SCHEMA. in the URL").await;
-        created.map_err(|error| driver_error(&error))
+        let error = match created {
+            Ok(is_new) => return Ok(is_new),
+            Err(error) => error,
+        };
+        // The second code means that the user may not even see the schema.
+        let codes = [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::INVALID_SCHEMA_NAME];
+        if error.code().is_some_and(|code| codes.contains(code))
+            && let Some(advice) = self.missing_grant(&connection).await
+        {
+            return Err(DriverError::Failed(format!("{}: {advice}", describe(&error))));
+        }
+        Err(driver_error(&error))
+    }
+
+    /// Names the statement that lets the user create the table. Returns `None` if the user has these privileges, or if there is no schema.
+    async fn missing_grant(&self, connection: &Connection) -> Option<String> {
+        let schema = self.table.split_once('.').map(|(schema, _)| schema);
+        let query = "select quote_ident(current_database()), quote_ident(nspname), quote_ident(current_user) from pg_namespace \
+                     where nspname = coalesce($1::text, current_schema(), 'public') \
+                     and not (has_schema_privilege(oid, 'usage') and has_schema_privilege(oid, 'create'))";
+        let row = connection.client.query_opt(query, &[&schema]).await.ok()??;
+        let database: &str = row.get(0);
+        let schema: &str = row.get(1);
+        let user: &str = row.get(2);
+        Some(format!(
+            "Ticketlock has to create the table {}. Connect to the database {database} as its owner, and run \
+             `GRANT USAGE, CREATE ON SCHEMA {schema} TO {user};`",
+            self.table
+        ))
     }
 
     /// Derives from the settings of the database which failures a confirmed entry survives.
