@@ -148,21 +148,25 @@ pub(crate) struct AccessRules {
 /// The current tokens and rules.
 pub struct Access {
     path: PathBuf,
+    /// The file as it was before it was first loaded.
+    watched: WatchedFiles,
     current: ArcSwap<AccessRules>,
 }
 
 impl Access {
     /// Loads the file, and checks all its entries.
     pub fn load(path: &Path) -> Result<Self, AccessError> {
+        let watched = WatchedFiles::new([path.to_owned()]);
         Ok(Self {
             path: path.to_owned(),
+            watched,
             current: ArcSwap::from_pointee(AccessRules::load(path)?),
         })
     }
 
     /// Loads the file again after it has changed. Until it is valid, the earlier rules apply. Never ends.
     pub async fn reload_changes(&self, clock: Clock) {
-        let mut files = WatchedFiles::new([self.path.clone()]);
+        let mut files = self.watched.clone();
         loop {
             files.changed(clock).await;
             match self.read() {

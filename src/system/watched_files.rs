@@ -9,6 +9,7 @@ use super::clock::Clock;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Files, with the content that was seen last.
+#[derive(Clone)]
 pub(crate) struct WatchedFiles {
     paths: Vec<PathBuf>,
     /// One entry for each path. It is `None` if the file could not be read.
@@ -16,7 +17,7 @@ pub(crate) struct WatchedFiles {
 }
 
 impl WatchedFiles {
-    /// Reads the files for the first time.
+    /// Reads the files for the first time. Call this before loading them, so that no change in between is missed.
     pub(crate) fn new(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let mut files = Self {
             paths: paths.into_iter().collect(),

@@ -15,7 +15,11 @@ use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
 use ticketlock::ServerConfig;
 use ticketlock::config::TlsFiles;
+use ticketlock::grpc::Server;
+use ticketlock::service::IdSource;
+use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, ClientBuilder, ClientTls, GuardEvent};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 /// A server with TLS. It requires its own certificate from its clients.
@@ -95,6 +99,45 @@ async fn new_connections_use_the_latest_usable_files() {
     while client.get("k").await.is_ok() {}
     site.write_client_files(&site.certified);
     while client.get("k").await.is_err() {}
+}
+
+/// Goal: a server notices a certificate and an access file that are replaced while it is starting.
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_change_during_the_start_of_the_server_are_applied() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let write_certificate = || {
+        let certified = new_certificate();
+        TlsFiles {
+            certificate: write(&folder, "server.pem", &certified.cert.pem()),
+            key: write(&folder, "server.key", &certified.signing_key.serialize_pem()),
+            client_ca: None,
+        }
+    };
+    let config = ServerConfig {
+        tls: Some(write_certificate()),
+        access: Some(write(&folder, "access.toml", "")),
+        ..ServerConfig::default()
+    };
+    let store = Arc::new(MemoryStore::new([1; 16], config.shards, 0));
+    let server = Server::start(store, config, IdSource::system()).await.expect("started");
+
+    let new = write_certificate();
+    write(
+        &folder,
+        "access.toml",
+        "[[rule]]\nidentity = 'anonymous'\nallow = ['inspect']\n",
+    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    tokio::spawn(server.run(listener, None, std::future::pending()));
+
+    let inspect = async || {
+        let builder = encrypted(address).tls(ClientTls::new().ca_file(&new.certificate));
+        builder.connect().await?.get("k").await
+    };
+    let applied = async { while inspect().await.is_err() {} };
+    let waited = tokio::time::timeout(Duration::from_secs(60), applied).await;
+    waited.expect("both new files are applied");
 }
 
 /// What the token function of a test does.

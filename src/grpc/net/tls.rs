@@ -44,26 +44,30 @@ pub enum TlsError {
 /// Accepts TLS connections with the newest valid certificate.
 pub struct Tls {
     files: TlsFiles,
+    /// The files as they were before they were first loaded.
+    watched: WatchedFiles,
     current: Mutex<Arc<ServerConfig>>,
 }
 
 impl Tls {
     /// Loads the certificate and the key, and checks that they belong together.
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
+        let TlsFiles {
+            certificate,
+            key,
+            client_ca,
+        } = files.clone();
+        let watched = WatchedFiles::new([certificate, key].into_iter().chain(client_ca));
         Ok(Self {
             current: Mutex::new(server_config(&files)?),
             files,
+            watched,
         })
     }
 
     /// Loads the files again after they have changed. Until they are valid, new connections use the earlier certificate. Never ends.
     pub async fn reload_changes(&self, clock: Clock) {
-        let TlsFiles {
-            certificate,
-            key,
-            client_ca,
-        } = self.files.clone();
-        let mut files = WatchedFiles::new([certificate, key].into_iter().chain(client_ca));
+        let mut files = self.watched.clone();
         loop {
             files.changed(clock).await;
             match self.read() {
