@@ -6,7 +6,7 @@ use serde::Deserialize;
 use ticketlock_input::{line_at, without_values};
 use toml::{Spanned, Value};
 
-use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token};
+use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token, digest};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -72,8 +72,9 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     if file.rule.is_empty() {
         warn("there is no [[rule]], so all requests for locks are refused".to_owned());
     }
-    let rules = file.rule.into_iter().map(Spanned::into_inner).collect();
-    Ok(AccessRules { tokens, rules })
+    let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
+    let digest = digest::of(&tokens, &rules);
+    Ok(AccessRules { tokens, rules, digest })
 }
 
 /// Warns about rules that are valid, but probably allow less than their author expects.

@@ -3,6 +3,7 @@
 //! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream checks the
 //! current rules. Without the file, all clients may do everything.
 
+pub(crate) mod digest;
 mod file;
 mod header;
 pub(crate) mod stream;
@@ -143,6 +144,8 @@ pub(crate) struct AccessRules {
     /// By the hash of the token. The duration of a search reveals nothing about the token itself.
     tokens: HashMap<String, Token>,
     rules: Vec<Rule>,
+    /// Equal for files that have the same tokens and permissions.
+    digest: u64,
 }
 
 /// The current tokens and rules.
@@ -189,6 +192,11 @@ impl Access {
     /// Applies what [`Self::read`] has returned.
     pub(crate) fn replace(&self, rules: AccessRules) {
         self.current.store(Arc::new(rules));
+    }
+
+    /// Returns a number that is equal on servers with the same tokens and permissions, but does not reveal them.
+    pub(crate) fn digest(&self) -> u64 {
+        self.current().digest
     }
 
     fn current(&self) -> Guard<Arc<AccessRules>> {

@@ -28,7 +28,7 @@ use super::operators::audit::AuditLog;
 use super::operators::operator::OperatorApi;
 use super::reload::Reloader;
 use super::transport::Transport;
-use crate::access::{Access, AccessError};
+use crate::access::{Access, AccessError, digest};
 use crate::config::{AdminAccess, ServerConfig, ServerOptions};
 use crate::http_api;
 use crate::monitoring::HttpServer;
@@ -426,6 +426,17 @@ impl Server {
                 access.reload_changes(clock).await;
             }
         };
+        let report_access = async {
+            let store = self.service.store();
+            let Some(access) = &self.access else {
+                return store.set_access_digest(digest::UNRESTRICTED);
+            };
+            // A changed file and a signal can both replace the rules.
+            loop {
+                store.set_access_digest(access.digest());
+                clock.sleep(HEALTH_INTERVAL).await;
+            }
+        };
         let reload_certificate = async {
             if let Some(tls) = &self.tls {
                 tls.reload_changes(clock).await;
@@ -436,6 +447,7 @@ impl Server {
             connections.close_silent(),
             reload_certificate,
             reload_access,
+            report_access,
             self.maintain_statistics()
         );
     }

@@ -92,6 +92,10 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Tells the store the digest of this server's access file, so that a standby can warn if that of the active server differs.
+    #[doc(hidden)]
+    fn set_access_digest(&self, _digest: u64) {}
+
     /// Shows other servers that this one is working, and records the time in which it was active. Call this in regular intervals.
     fn heartbeat(&self) {}
 

@@ -1,5 +1,6 @@
 //! Tests of the stores in PostgreSQL and etcd, with real database servers.
 
+mod access;
 mod contract;
 mod etcd;
 mod partitions;

@@ -378,9 +378,15 @@ impl JournalDriver for EtcdDriver {
     }
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
+        let (header, _) = self.newest_with_access().await?;
+        Ok(header)
+    }
+
+    async fn newest_with_access(&self) -> Result<(EntryHeader, Option<u64>), DriverError> {
         let missing = || DriverError::Failed(format!("there is no store with the prefix {}", self.prefix));
         let header = self.read_newest().await?.ok_or_else(missing)?;
-        Ok(EntryHeader::decode_for(&self.partition, &header)?)
+        let access_digest = EntryHeader::access_digest_in(&header);
+        Ok((EntryHeader::decode_for(&self.partition, &header)?, access_digest))
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {

@@ -10,6 +10,12 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// Returns the header of the newest entry. It may be outdated, because it only decides how long a standby server waits.
     fn newest(&self) -> impl Future<Output = Result<EntryHeader, DriverError>> + Send;
 
+    /// As [`newest`](Self::newest), but also returns the digest of the writer's access file, if the entry has one.
+    #[doc(hidden)]
+    fn newest_with_access(&self) -> impl Future<Output = Result<(EntryHeader, Option<u64>), DriverError>> + Send {
+        async { Ok((self.newest().await?, None)) }
+    }
+
     /// The time for which a standby server waits for [`newest`](Self::newest). It must suffice to try all hosts of the database.
     fn newest_timeout(&self) -> Duration {
         Duration::from_secs(1)

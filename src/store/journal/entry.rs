@@ -109,6 +109,21 @@ struct WireHeader {
     /// Only in backups, which every version can read. They must not have the format of a partition.
     #[prost(message, optional, tag = "14")]
     origin: Option<BackupOrigin>,
+    /// The digest of the writer's access file. Only shared journals have it, and not in each entry. [`UnsyncedMark`] uses the tag 15.
+    #[prost(fixed64, optional, tag = "16")]
+    access_digest: Option<u64>,
+}
+
+impl WireHeader {
+    /// Writes an entry with this header and these changes into `entry`, which is cleared first.
+    fn write(&self, changes: &[u8], entry: &mut Vec<u8>) {
+        entry.clear();
+        // A vector grows as necessary, so this cannot fail.
+        let _ = self.encode_length_delimited(entry);
+        entry.extend_from_slice(changes);
+        let checksum = crc32fast::hash(entry);
+        entry.extend_from_slice(&checksum.to_le_bytes());
+    }
 }
 
 /// Says that a store may have confirmed entries before their sync. Earlier releases take it for the header of the newest entry, and refuse
@@ -176,35 +191,41 @@ impl EntryHeader {
 
     /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
     pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
-        self.encode_current(partition, Features::Basic, changes, entry);
+        self.to_wire(format_of(partition), partition).write(changes, entry);
     }
 
-    /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further features.
-    pub(super) fn encode_current(&self, partition: &str, features: Features, changes: &[u8], entry: &mut Vec<u8>) {
+    /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further features, and with the
+    /// digest of the writer's access file.
+    pub(super) fn encode_current(
+        &self,
+        partition: &str,
+        features: Features,
+        access_digest: Option<u64>,
+        changes: &[u8],
+        entry: &mut Vec<u8>,
+    ) {
         let format = match features {
             Features::Basic => format_of(partition),
             Features::Definitions => DEFINITION_FORMAT,
             Features::SeveralMembers => MEMBERS_FORMAT,
         };
-        self.encode_with(format, partition, None, changes, entry);
+        let mut header = self.to_wire(format, partition);
+        header.access_digest = access_digest;
+        header.write(changes, entry);
     }
 
     pub(super) fn encode_backup(&self, origin: BackupOrigin, changes: &[u8]) -> Vec<u8> {
         let mut backup = Vec::new();
-        self.encode_with(FORMAT, "", Some(origin), changes, &mut backup);
+        let mut header = self.to_wire(FORMAT, "");
+        header.origin = Some(origin);
+        header.write(changes, &mut backup);
         backup
     }
 
-    fn encode_with(
-        &self,
-        format: u32,
-        partition: &str,
-        origin: Option<BackupOrigin>,
-        changes: &[u8],
-        entry: &mut Vec<u8>,
-    ) {
-        let header = WireHeader {
-            origin,
+    fn to_wire(&self, format: u32, partition: &str) -> WireHeader {
+        WireHeader {
+            origin: None,
+            access_digest: None,
             format,
             partition: partition.to_owned(),
             number: self.id.number,
@@ -218,13 +239,12 @@ impl EntryHeader {
             active_time: period_to_wire(ActivePeriod(self.active_time)),
             periods: self.periods.iter().copied().map(period_to_wire).collect(),
             unix_seconds: self.unix_seconds,
-        };
-        entry.clear();
-        // A vector grows as necessary, so this cannot fail.
-        let _ = header.encode_length_delimited(entry);
-        entry.extend_from_slice(changes);
-        let checksum = crc32fast::hash(entry);
-        entry.extend_from_slice(&checksum.to_le_bytes());
+        }
+    }
+
+    /// Returns the digest of the writer's access file from the start of an entry. Earlier releases do not write it.
+    pub(in crate::store) fn access_digest_in(entry: &[u8]) -> Option<u64> {
+        WireHeader::decode_length_delimited(entry).ok()?.access_digest
     }
 
     /// Reads the header at the start of an entry, which may be incomplete. Returns the rest of `entry`.

@@ -51,6 +51,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
+    /// The digest of this server's access file. It is `None` until the server reports it, and if the journal is not shared.
+    pub(super) access_digest: Mutex<Option<u64>>,
     /// The ages of the tickets of each shard that was acquired and has not taken them yet.
     pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
     /// The same for its extras.
@@ -85,6 +87,7 @@ impl Inbox {
                 active_address: "".into(),
             }),
             problem: Mutex::default(),
+            access_digest: Mutex::default(),
             ages: Mutex::default(),
             extras: Mutex::default(),
             ended: watch::Sender::new(false),

@@ -323,6 +323,12 @@ impl Store for JournalStore {
         self.inbox.problem.lock().clone()
     }
 
+    fn set_access_digest(&self, digest: u64) {
+        if self.is_shared {
+            *self.inbox.access_digest.lock() = Some(digest);
+        }
+    }
+
     fn heartbeat(&self) {
         self.inbox.push(WriterRequest::Heartbeat);
     }

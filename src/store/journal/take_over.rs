@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ticketlock_core::record::ActivePeriod;
 use ticketlock_core::types::Time;
+use ticketlock_input::without_secrets;
 
 use super::counters::{after_take_over, number_at};
 use super::driver::{DriverError, JournalDriver};
@@ -68,9 +69,10 @@ impl<D: JournalDriver> JournalWriter<D> {
         // The newest entry, and the time at which this server has first seen it.
         let mut unchanged: Option<(EntryId, Time)> = None;
         let timeout = self.driver.newest_timeout();
+        let mut access = AccessComparison::default();
         loop {
             let mut newest = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
-            let check = async { newest = self.driver.newest().await };
+            let check = async { newest = self.driver.newest_with_access().await };
             self.clock.run_until(self.clock.now().after(timeout), check).await;
             if newest.is_ok()
                 && let Some(partition) = &self.partition
@@ -81,7 +83,12 @@ impl<D: JournalDriver> JournalWriter<D> {
             let now = self.clock.now();
             self.inbox.set_problem(newest.as_ref().err());
             match newest {
-                Ok(newest) => {
+                Ok((newest, active_digest)) => {
+                    // Only a new entry shows that its writer still runs. An old one can be from this server before its restart.
+                    if unchanged.is_some_and(|(id, _)| id != newest.id) {
+                        let own_digest = *self.inbox.access_digest.lock();
+                        access.update(own_digest, active_digest, &newest.address);
+                    }
                     let active_address = newest.address.as_str().into();
                     self.inbox.set_role(Role::Standby { active_address });
                     let since = match unchanged {
@@ -217,6 +224,36 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Err(DriverError::Unknown(_)) => self.clock.sleep(Duration::from_millis(50)).await,
                 Err(error) => return Err(error),
             }
+        }
+    }
+}
+
+/// Compares the access file of a standby with that of the active server.
+#[derive(Default)]
+struct AccessComparison {
+    differs: bool,
+}
+
+impl AccessComparison {
+    /// Logs the result if it has changed. Does nothing if one of the digests is unknown.
+    fn update(&mut self, own_digest: Option<u64>, active_digest: Option<u64>, active_address: &str) {
+        let (Some(own_digest), Some(active_digest)) = (own_digest, active_digest) else {
+            return;
+        };
+        let differs = own_digest != active_digest;
+        if differs == self.differs {
+            return;
+        }
+        self.differs = differs;
+        let active = without_secrets(active_address);
+        if differs {
+            tracing::warn!(
+                %active,
+                "the access tokens or rules of this standby differ from those of the active server, so a take-over would change what \
+                 clients may do. Give all servers the same access file"
+            );
+        } else {
+            tracing::info!(%active, "this standby has the same access tokens and rules as the active server again");
         }
     }
 }

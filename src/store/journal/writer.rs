@@ -272,7 +272,14 @@ impl<D: JournalDriver> JournalWriter<D> {
             ..self.newest.clone()
         };
         let partition = name_of(self.partition.as_ref());
-        header.encode_current(partition, self.live.features(), &self.changes, &mut self.entry);
+        let access_digest = *self.inbox.access_digest.lock();
+        header.encode_current(
+            partition,
+            self.live.features(),
+            access_digest,
+            &self.changes,
+            &mut self.entry,
+        );
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
         let earlier_low = self.newest.low;
@@ -376,7 +383,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut next = self.newest.clone();
             next.id.number += 1;
             let partition = name_of(self.partition.as_ref());
-            next.encode_current(partition, self.live.features(), &[], &mut self.entry);
+            next.encode_current(partition, self.live.features(), None, &[], &mut self.entry);
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());

@@ -295,13 +295,19 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
+        let (header, _) = self.newest_with_access().await?;
+        Ok(header)
+    }
+
+    async fn newest_with_access(&self) -> Result<(EntryHeader, Option<u64>), DriverError> {
         let was_unconfirmed = self.is_unconfirmed.swap(false, Ordering::Relaxed);
         if was_unconfirmed {
             // Another host may be the primary now.
             *self.reads.lock() = None;
         }
         let entry = self.newest_entry().await?;
-        Ok(EntryHeader::decode_for(&self.database.partition, &entry)?)
+        let header = EntryHeader::decode_for(&self.database.partition, &entry)?;
+        Ok((header, EntryHeader::access_digest_in(&entry)))
     }
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {

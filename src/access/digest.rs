@@ -1,0 +1,40 @@
+//! Reduces the tokens and rules to one number, so that servers can compare them without exchanging them.
+//!
+//! Invariant: all releases calculate the same number for the same file, because they run together during an update.
+
+use std::collections::{BTreeSet, HashMap};
+
+use ring::digest::{Context, SHA256};
+
+use super::{Rule, Token};
+
+/// The digest of a server without an access file.
+pub(crate) const UNRESTRICTED: u64 = 0;
+
+/// Returns the start of a hash that does not depend on the order of the entries, or on how the permissions are divided into rules.
+pub(super) fn of(tokens: &HashMap<String, Token>, rules: &[Rule]) -> u64 {
+    let mut entries = BTreeSet::new();
+    for (hash, token) in tokens {
+        let expires = token.expires.map(|seconds| seconds.to_string()).unwrap_or_default();
+        entries.insert(["token".to_owned(), token.identity.to_string(), hash.clone(), expires]);
+    }
+    for rule in rules {
+        for allowed in &rule.allow {
+            let permission = format!("{allowed:?}").to_lowercase();
+            entries.insert([
+                "rule".to_owned(),
+                rule.identity.clone(),
+                rule.prefix.clone(),
+                permission,
+            ]);
+        }
+    }
+    let mut context = Context::new(&SHA256);
+    for field in entries.iter().flatten() {
+        context.update(&(field.len() as u64).to_be_bytes());
+        context.update(field.as_bytes());
+    }
+    let hash = context.finish();
+    let start = hash.as_ref().first_chunk().copied().unwrap_or_default();
+    u64::from_be_bytes(start)
+}
