@@ -1,99 +1,31 @@
-"""Tests what `make package` has built. Each host is a minimal Debian system with systemd, in a network that only these hosts share."""
+"""Tests what `make package` has built."""
 
 import os
-import re
 import shutil
-import subprocess
 import sys
-import tempfile
-import unittest
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-from agents import ROOT, TARGET, wait_for
+from agents import ROOT, wait_for
+from hosts import PACKAGES, Host, HostsTest, shell
 from manual import blocks
 from processes import Child
 
-PACKAGES, NIGHTS = TARGET / "package", 20
+NIGHTS = 20
 
 
-def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
-    command = [*prefix, "bash", "-ec", script]
-    done = subprocess.run(
-        command,
-        cwd=folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
-    return done.stdout + done.stderr
+class JobHost(Host):
+    """Has the packages, and records its mails and the runs of its nightly job."""
 
-
-class Host:
-    def __init__(self, test: "PackagesTest", number: int) -> None:
-        self.root, network = (
-            test.folder / f"host{number}",
-            test.new_network(f"host{number}"),
-        )
-        shell(f"""cp -a '{TARGET}/tools/debian' {self.root}; cp '{PACKAGES}'/*.deb {self.root}/root
-            ip -n {test.switch} link add port{number} type veth peer eth0 netns {network}
-            ip -n {test.switch} link set port{number} master switch up
-            ip -n {network} address add 192.0.2.{number}/24 dev eth0; ip -n {network} link set eth0 up; ip -n {network} link set lo up""")
-        (self.root / "etc/hostname").write_text(f"host{number}\n")
-        (self.root / "etc/hosts").write_text(
-            f"127.0.0.1 localhost host{number}\n192.0.2.1 locks.example.com\n"
-        )
+    def __init__(self, test: HostsTest, number: int) -> None:
+        super().__init__(test, number)
+        shell(f"cp '{PACKAGES}'/*.deb {self.root}/root")
         for program, script in [
             ("usr/sbin/sendmail", "cat >>/root/mail"),
             ("usr/local/bin/nightly", "echo >>/root/runs"),
         ]:
             (self.root / program).write_text(f"#!/bin/sh\n{script}\n")
             (self.root / program).chmod(0o755)
-        options = [
-            "--boot",
-            "--register=no",
-            "--keep-unit",
-            "--resolv-conf=off",
-            f"--network-namespace-path=/run/netns/{network}",
-        ]
-        # Each systemd needs its own control group. Depending on the machine, it uses one hierarchy or two.
-        mounts = re.findall(
-            r" (\S+) (?:cgroup2 |cgroup \S*name=systemd)",
-            Path("/proc/mounts").read_text(),
-        )
-        groups = " ".join(f"{mount}/{network}" for mount in mounts)
-        shell(f"mkdir {groups}")
-        test.addCleanup(shell, f"find {groups} -type d -delete")
-        script = f'for group in {groups}; do echo $$ >$group/cgroup.procs; done; exec systemd-nspawn "$@"'
-        machine = test.enterContext(
-            Child(
-                "sh",
-                "-ec",
-                script,
-                "sh",
-                *options,
-                "-D",
-                self.root,
-                stdin=subprocess.DEVNULL,
-            )
-        )
-        machine.expect("Reached target.*Multi-User")
-        self.init = shell(f"pgrep --parent {machine.process.pid}").strip()
-        self.run("systemctl stop cron; touch mail runs")
-
-    def run(self, script: str) -> str:
-        return shell(
-            f"cd /root\n{script}",
-            "nsenter",
-            "--all",
-            "--target",
-            self.init,
-            "env",
-            "-i",
-            "PATH=/usr/sbin:/usr/bin",
-        )
+        self.run("echo 192.0.2.1 locks.example.com >>/etc/hosts; touch mail runs")
 
     def read(self, name: str) -> str:
         return (self.root / "root" / name).read_text()
@@ -109,23 +41,12 @@ class Host:
         self.run("systemctl stop night")
 
 
-class PackagesTest(unittest.TestCase):
-    def setUp(self) -> None:
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.switch = self.new_network("switch")
-        shell(f"ip -n {self.switch} link add switch up type bridge")
-
-    def new_network(self, name: str) -> str:
-        name = f"ticketlock-{os.getpid()}-{name}"
-        shell(f"ip netns add {name}")
-        self.addCleanup(shell, f"ip netns delete {name}")
-        return name
-
+class PackagesTest(HostsTest):
     def test_a_nightly_job_runs_once(self) -> None:
         on_server, on_others, everywhere, job = blocks(
             "docs/jobs.md", "sh", "A job on several hosts"
         )
-        server, *others = hosts = [Host(self, number) for number in (1, 2, 3)]
+        server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
         server.run(on_server)
         self.assertIn(
             "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
@@ -154,7 +75,7 @@ class PackagesTest(unittest.TestCase):
                     54 + (night + number) % 3 if night % 2 else 56
                     for number in range(3)
                 ]
-                list(threads.map(Host.night, hosts, seconds))
+                list(threads.map(JobHost.night, hosts, seconds))
                 self.assertEqual(
                     sum(len(host.read("runs")) for host in hosts), night + 1
                 )
@@ -163,13 +84,13 @@ class PackagesTest(unittest.TestCase):
                 for host in hosts:
                     host.run("sed -i 's/%F/%F./' /etc/cron.d/nightly")
             server.run("systemctl stop ticketlock")
-            list(threads.map(Host.night, hosts, [56] * 3))
+            list(threads.map(JobHost.night, hosts, [56] * 3))
         for host in hosts:
             self.assertIn("locks.example.com", host.read("mail"))
 
     def test_an_update_keeps_the_service_its_settings_and_its_locks(self) -> None:
         """EARLIER_PACKAGE can name the package of a release."""
-        host = Host(self, 1)
+        host = JobHost(self, 1)
         shutil.copy(
             os.environ.get("EARLIER_PACKAGE")
             or next(PACKAGES.glob("ticketlock_*.deb")),
