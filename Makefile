@@ -30,7 +30,7 @@
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
-#   package          builds and tests two Debian packages, a wheel, an archive and a static program.
+#   package          builds and tests two Debian packages, a wheel, an archive and a static program, and follows docs/production.md.
 #   image            builds the container image without Docker, and tests it.
 #
 # Others:
@@ -196,7 +196,7 @@ image:
 package:
 	scripts/prepare.sh package
 	scripts/package.sh
-	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose packages
+	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose packages production
 	@echo "make package: passed"
 
 bench:

@@ -65,6 +65,25 @@ servers() {
     postgresql-15 postgresql-client-15 etcd-server etcd-client
 }
 
+# offline_packages NAMES…: makes a copy of the minimal Debian system that can install these packages without a network.
+offline_packages() {
+  local system=$tools/debian-offline
+  if [ -d "$system" ]; then return; fi
+  rm -rf --one-file-system "$system.new"
+  cp -a "$tools/debian" "$system.new"
+  # The package lists and the downloads are those of this machine's sources, but the list of installed packages is that of the copy.
+  local root
+  root=$(realpath "$system.new")
+  mkdir -p "$root/srv/packages/partial"
+  apt_update
+  apt-get install -q -y --no-install-recommends --download-only -o Debug::NoLocking=1 -o Dir::State::status="$root/var/lib/dpkg/status" \
+    -o Dir::Cache::archives="$root/srv/packages" "$@"
+  (cd "$root/srv/packages" && apt-ftparchive packages . >Packages)
+  echo "deb [trusted=yes] file:/srv/packages ./" >"$root/etc/apt/sources.list"
+  chroot "$root" apt-get update -q
+  mv "$system.new" "$system"
+}
+
 # Installs the object store for the tests of the fencing package. All packages are pinned with hashes, and none runs a script.
 azurite() {
   need node nodejs
@@ -286,12 +305,14 @@ case $goal in
     need debootstrap debootstrap
     need ip iproute2
     need systemd-nspawn systemd-container
+    need apt-ftparchive apt-utils
     python scripts/requirements.txt
     if [ ! -d "$tools/debian" ]; then
       rm -rf --one-file-system "$tools/debian.new"
       debootstrap --variant=minbase --include=systemd,dbus,procps,cron,sudo,openssl,faketime bookworm "$tools/debian.new"
       mv "$tools/debian.new" "$tools/debian"
     fi
+    offline_packages postgresql prometheus prometheus-alertmanager curl openssh-server
     ;;
   bench)
     need valgrind valgrind
