@@ -101,7 +101,7 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
             &text,
             &[
                 "highest number: sequence 9999 by ann",
-                "skipped: 1 request, the latest: sequence 43 by bob",
+                "skipped or replaced: 1 request, the latest: sequence 43 by bob",
             ],
         );
         assert!(!text.contains("older"), "{text}");

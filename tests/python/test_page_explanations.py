@@ -56,8 +56,8 @@ class ExplanationsTest(PageTest):
         refused.exception.close()
         self.open_key("web")
         for owner, reason in [
-            ("twin", "skipped: already done by team/ann"),
-            ("old", "skipped: number 42 of team/new was waiting"),
+            ("twin", "skipped: already done by ann (team)"),
+            ("old", "skipped: number 42 of new (team) was waiting"),
             ("new", "cancelled by ops: wrong branch"),
             ("late", "timed out: frozen by ops until"),
         ]:
@@ -77,7 +77,7 @@ class ExplanationsTest(PageTest):
         expect(record).to_contain_text(
             [
                 "Deployednumber 9000team/ann",
-                "Highest number9000",
+                "Skips numbers below9000",
                 "Latest skipnumber 42",
             ]
         )

@@ -20,7 +20,9 @@ class TasksTest(SceneTest):
         self.page = self.new_page(width=1280, height=700)
         self.page.goto(self.url)
         expect(self.region("Freezes")).to_contain_text("during the sale")
-        expect(self.region("Empty pools")).to_contain_text("staging0 of 3 free")
+        expect(self.region("Pools with nothing free")).to_contain_text(
+            "staging0 of 3 free"
+        )
         expect(self.region("Skipped deployments")).to_contain_text(
             "skipped: number 8700"
         )
@@ -54,7 +56,18 @@ class TasksTest(SceneTest):
             "skipped: number 8700"
         )
         self.sign_in("ops")
+        expect(self.rows("Recent runs").nth(1)).to_contain_text("number 86")
+        self.open_action("Lower the number")
+        self.page.locator("#number").fill("9000")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#action-problem")).to_contain_text(
+            "Nothing was changed"
+        )
+        self.page.keyboard.press("Escape")
         self.act("Lower the number", "a typo", "Numbers from 87 on", number="87")
+        record = self.region("What this key remembers")
+        expect(record).to_contain_text("Skips numbers below87ops")
+        expect(record).to_contain_text("It can run now")
         self.deploy("deploy/api", 88)
         expect(self.region("What this key remembers")).to_contain_text(
             "Deployednumber 88"

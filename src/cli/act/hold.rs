@@ -85,7 +85,7 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
     let state = if hold.is_held {
         "held"
     } else {
-        "in use or frozen, so this request waits in the queue, and is then held"
+        "not free, so this request waits in the queue, and is then held"
     };
     let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
     let message = format!("{state} until {until}, ticket {ticket}");
@@ -135,7 +135,8 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
 
 fn not_found(subcommand: &str) -> String {
     format!(
-        "nothing was changed, because it was not taken by hand, or several times: `ticketlock show` has the numbers for --ticket. {}",
+        "nothing was changed, because the key has no such hold by hand. If it has several, choose one with --ticket: `ticketlock show` has \
+         their numbers. {}",
         counterpart(subcommand).unwrap_or_default()
     )
 }

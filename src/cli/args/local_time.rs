@@ -38,7 +38,7 @@ pub fn parse_since(text: &str) -> Result<SystemTime, String> {
     };
     if since > now() {
         return Err(format!(
-            "{} is in the future; a time alone means today, so add the date",
+            "{} is in the future; choose an earlier date, and note that a time without a date means today",
             local_text(since)
         ));
     }

@@ -96,7 +96,7 @@ pub struct ServeArgs {
         hide_short_help = true
     )]
     pub sync: SyncMode,
-    /// Longest lease that `--sync background` grants before its sync.
+    /// Longest lease that `--sync background` grants before its sync. It has no effect with `--sync always`.
     #[arg(
         long,
         env = "TICKETLOCK_UNSYNCED_LEASE_MAX",

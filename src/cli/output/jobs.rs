@@ -32,7 +32,7 @@ pub fn describe_record(key: &str, record: &JobRecord) -> Vec<String> {
         };
         let requests = counted(record.skips_total.into(), "request");
         lines.push(format!(
-            "skipped: {at_least}{requests}, the latest: {}",
+            "skipped or replaced: {at_least}{requests}, the latest: {}",
             describe_job(skip)
         ));
     }

@@ -62,7 +62,7 @@ const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
  * - `options` and `operands` return the arguments of the command that does the same.
  *
  * `result` gets the response and the subject. It returns the text for the user, or nothing if the subject had already ended.
- * `consequences` returns the notes below that text. `unchanged` replaces the usual text for a missing result.
+ * `consequences` returns the notes below that text. `unchanged` is shown in the dialog if there is no result.
  */
 export const ACTIONS = {
   revoke: {
@@ -222,8 +222,8 @@ export const ACTIONS = {
     permission: "forget",
     path: "forget",
     inputs: ["number"],
-    effect: () =>
-      "Successes with a higher number count as this number from now on. Requests from this number on can run again, and lower ones are still skipped. This deploys nothing.",
+    effect: ({ highest }) =>
+      `This key skips all numbers below ${highest}. Enter the lowest number that may run from now on. This deploys nothing.`,
     fields: ({ number }) => ({ lower_to: number }),
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>

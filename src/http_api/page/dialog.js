@@ -75,6 +75,7 @@ function openAction(chosen) {
   $("members").value = subject.members ?? "";
   $("once").value = subject.once ?? "";
   $("number").value = "";
+  $("number").placeholder = `less than ${subject.highest}`;
   $("confirm").className = action.isDangerous ? "primary danger" : "primary";
   $("reason").value = earlier.reason ?? "";
   const latest = Date.now() + UNTIL_MS_MAX;
@@ -160,7 +161,7 @@ export function updateAction() {
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
-    `${refusalCause(missing ?? action.permission)} On the machine of the server, its user can run:`;
+    `${refusalCause(missing ?? action.permission)} Instead, root or the server's user can run this on the server:`;
   const words = [
     ...(action.options?.(subject) ?? []),
     `--reason=${$("reason").value || "REASON"}`,
@@ -182,9 +183,12 @@ async function send(action, subject) {
   };
   const response = await call(action.path, {}, { body });
   const result = action.result(response, subject);
-  const text = result
-    ? `${result} Done by ${state.server.identity}.`
-    : (action.unchanged ?? GONE);
+  if (!result && action.unchanged) {
+    // The user can correct the input.
+    $("action-problem").textContent = action.unchanged;
+    return;
+  }
+  const text = result ? `${result} Done by ${state.server.identity}.` : GONE;
   const notes = result && action.consequences?.(response);
   $("result").replaceChildren(element("span", {}, text, notes));
   $("action").close();

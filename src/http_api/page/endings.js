@@ -1,5 +1,6 @@
 // Describes how holds, waits and jobs have ended.
 
+import { splitOwner } from "./state.js";
 import { clockTime, freezeText } from "./text.js";
 
 const END_REASONS = {
@@ -26,6 +27,12 @@ const reasonText = (reason) =>
     .toLowerCase()
     .replaceAll("_", " ");
 
+/** Names an owner in a sentence. Its identity comes last, because "team/ann" would look like a key. */
+function ownerText(owner) {
+  const { identity, name } = splitOwner(owner);
+  return identity ? `${name} (${identity})` : name;
+}
+
 /** Describes the end of a hold or a wait. */
 export function endText({ lost, refused, outcome, stopped }) {
   if (refused) return refusalText(refused);
@@ -44,10 +51,11 @@ function refusalText({ reason, obstacle, freeze, winner }) {
   if (reason === "REFUSED_REASON_REVOKED" && operator)
     return `cancelled by ${operator.by || "an operator"}: ${operator.message}`;
   if (reason === "REFUSED_REASON_ALREADY_DONE" && winner)
-    return `skipped: already done by ${winner.owner} (${clockTime(winner.time)})`;
+    return `skipped: already done by ${ownerText(winner.owner)}, ${clockTime(winner.time)}`;
   if (winner?.sequence != null)
-    return `skipped: number ${winner.sequence} of ${winner.owner} ${progressText(winner)}`;
-  if (winner) return `replaced by a newer request of ${winner.owner}`;
+    return `skipped: number ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
+  if (winner)
+    return `replaced by a newer request of ${ownerText(winner.owner)}`;
   return reasonText(reason);
 }
 

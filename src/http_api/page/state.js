@@ -62,3 +62,10 @@ export function rootOf(key) {
     ""
   );
 }
+
+/** Divides an owner into its identity and its name. Only the owners of a server with an access file have an identity. */
+export function splitOwner(owner) {
+  const [, identity, name] = /^([^/]+)\/(.+)$/s.exec(owner) ?? [];
+  if (!identity || !state.server.has_access_file) return { name: owner };
+  return { identity, name };
+}

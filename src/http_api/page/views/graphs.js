@@ -48,7 +48,7 @@ const GRAPHS = [
   },
   {
     title: "Contention",
-    text: (share) => `${Math.round(100 * share)} % after a wait`,
+    text: (share) => `${Math.round(100 * share)} % had to wait`,
     of(intervals) {
       const contended = sum(intervals, (interval) => interval.contended_grants);
       const grants = sum(intervals, (interval) => interval.grants);
@@ -98,12 +98,12 @@ export function graphs(activity) {
     const recent = of(activity.slice(-RECENT_INTERVALS));
     const peak =
       highest > 0
-        ? `highest: ${text(highest).replace(" after a wait", "")}`
+        ? `highest: ${text(highest).replace(" had to wait", "")}`
         : "";
     return element(
       "div",
       { class: "tile" },
-      element("h2", {}, title),
+      element("h2", {}, `${title} now`),
       element("strong", {}, Number.isNaN(recent) ? "–" : text(recent)),
       bars(values, width, top, `${title} in the ${period}, ${peak || "none"}`),
       element("div", { class: "axis" }, note(period), note(peak)),

@@ -32,7 +32,7 @@ import {
   webLink,
 } from "./parts.js";
 import { poolSection } from "./pools.js";
-import { recordSection, skipSentence } from "./record.js";
+import { recordSection, runsTable, skipSentence } from "./record.js";
 
 /** The number of runs whose corrections are shown. */
 const RUNS_READ = 20;
@@ -116,7 +116,7 @@ function processCell(client) {
     .map(([name, value]) =>
       note([`${name}=`, name === "url" ? webLink(value) : value]),
     );
-  return [command && element("code", {}, command), note(place), rest];
+  return [command && element("code", {}, command), note(place, "minor"), rest];
 }
 
 /** Returns the buttons for a holder or a waiter. A request by hand gets those of a holder, even while it waits. */
@@ -288,13 +288,13 @@ export const keyView = {
     // A connected client renews its lease, so its end would only mislead.
     const lease = (client) => [
       note(membersText(client.members)),
-      note(`fencing token ${client.fencing_token}`),
+      note(`fencing token ${client.fencing_token}`, "minor"),
       !client.connected &&
         note(`lease ends in ${age(seconds(client.lease_left))}`),
     ];
     const place = (client) => [
       note(`place ${count(Number(client.position) + 1)} in the queue`),
-      note(`ticket ${client.ticket}`),
+      note(`ticket ${client.ticket}`, "minor"),
     ];
     const current = holder
       ? [
@@ -328,6 +328,7 @@ export const keyView = {
         lock.waiters,
         { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
       ),
+      runsTable(runs),
       timeline("Recent holds", [...current, ...holds]) ??
         element(
           "p",

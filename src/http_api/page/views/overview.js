@@ -17,7 +17,7 @@ const FINDING_COLUMNS = [
   { title: "What", cell: (row) => badge(row.kind, row.what), isNarrow: true },
   { title: "Key", cell: findingKeys },
   { title: "Details", cell: (row) => row.text },
-  { title: "When", cell: (row) => row.when, isNarrow: true },
+  { title: "When", cell: (row) => row.when, isNarrow: true, isMinor: true },
 ];
 
 /** Returns a short list beside the findings, so that they can never push it out of sight. `none` is the text for an empty list. */
@@ -57,10 +57,10 @@ function emptyPools(listed) {
   if (total > pools.length)
     items.push(note(`Only the first ${pools.length} pools were checked.`));
   return sideList(
-    "Empty pools",
+    "Pools with nothing free",
     "waiting",
     items,
-    listed ? "No pool is empty." : "…",
+    listed ? "None." : "…",
   );
 }
 

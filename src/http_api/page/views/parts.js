@@ -2,7 +2,7 @@
 
 import { actionButton } from "../dialog.js";
 import { element, note } from "../elements.js";
-import { link, may, prefixesOf, rootOf, state } from "../state.js";
+import { link, may, prefixesOf, rootOf, splitOwner, state } from "../state.js";
 import {
   age,
   clockTime,
@@ -28,8 +28,8 @@ export const keyLink = (key, label = key) =>
 
 /** Returns the name of an owner. On a server with an access file, it begins with an identity, which becomes a label. */
 export function clientName(owner) {
-  const [, identity, name] = /^([^/]+)\/(.+)$/s.exec(owner) ?? [];
-  if (!identity || !state.server.has_access_file) return owner;
+  const { identity, name } = splitOwner(owner);
+  if (!identity) return name;
   return [
     element(
       "span",
@@ -165,7 +165,7 @@ export const startTime = (duration) =>
 /** Returns the length of a hold or wait that has not ended, and its start. */
 export const timeSince = (duration) => [
   age(seconds(duration)),
-  note(`since ${startTime(duration)}`),
+  note(`since ${startTime(duration)}`, "minor"),
 ];
 
 /** Returns a link to the keys of a freeze. */

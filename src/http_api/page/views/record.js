@@ -1,7 +1,7 @@
 // What a key remembers of its jobs, and which requests it skips because of that.
 
 import { actionButton } from "../dialog.js";
-import { element, note } from "../elements.js";
+import { element, note, table } from "../elements.js";
 import { correctionText, endText, isFailure, runId } from "../endings.js";
 import { clockTime, counted } from "../text.js";
 import { buttons, clientName } from "./parts.js";
@@ -56,22 +56,40 @@ function successTile(key, { latest_success, ids_total }, runs) {
   );
 }
 
-const highestTile = (key, highest) =>
-  recordTile(
-    "Highest number",
-    highest.sequence,
-    highest,
-    buttons(actionButton("forget number", key)),
+/** Returns the tile of the number below which requests are skipped. If an operator has chosen it, the tile names that operator. */
+function highestTile(key, highest) {
+  const { sequence, correction } = highest;
+  const isLowered = correction?.lowered_from != null;
+  const source = isLowered
+    ? { owner: correction.by || "an operator", time: correction.time }
+    : highest;
+  return recordTile(
+    "Skips numbers below",
+    sequence,
+    source,
+    isLowered && note(`lowered from ${correction.lowered_from}`),
+    buttons(actionButton("forget number", key, { highest: sequence })),
   );
+}
+
+/** True if a correction has lowered the number that made the server skip this request. */
+function isAboveCorrection({ sequence }, highest) {
+  const { lowered_from, lowered_to } = highest?.correction ?? {};
+  if (sequence == null || lowered_from == null) return false;
+  const number = BigInt(sequence);
+  return BigInt(lowered_to) <= number && number < BigInt(lowered_from);
+}
 
 /** Returns the tile of the latest skip. Only the `events` of the history have its reason. */
-function skipTile({ latest_skip, skips_total }, events) {
+function skipTile({ latest_skip, skips_total, highest }, events) {
   const past = events.find((event) => event.skipped);
   return recordTile(
     "Latest skip",
     runId(latest_skip) || "no number or id",
     latest_skip,
     past && element("p", {}, endText(past.event)),
+    isAboveCorrection(latest_skip, highest) &&
+      element("p", { class: "good" }, "It can run now, if you start it again."),
     note(`the history has ${counted(skips_total, "skipped request")}`),
   );
 }
@@ -106,3 +124,23 @@ export function recordSection({ key, jobs }, runs, events) {
     corrections,
   );
 }
+
+const RUN_COLUMNS = [
+  { title: "Job", cell: ({ run }) => runId(run) },
+  {
+    title: "Result",
+    cell: ({ event }) =>
+      element("span", { class: isFailure(event) && "bad" }, endText(event)),
+  },
+  { title: "Client", cell: ({ event }) => clientName(event.owner) },
+  { title: "End", cell: ({ time }) => clockTime(time), isNarrow: true },
+];
+
+/** Returns the table of the runs that have a number or an id, which the list of holds does not show. */
+export const runsTable = (runs) =>
+  table(
+    "Recent runs",
+    RUN_COLUMNS,
+    runs.filter(({ run }) => runId(run)),
+    { rowsShown: 5 },
+  );
