@@ -29,6 +29,9 @@ class TasksTest(SceneTest):
         expect(self.rows("Needs attention").first).to_contain_text(
             "Unusual holddeploy/web"
         )
+        expect(self.rows("Needs attention").first).to_contain_text(
+            "waits for db/schema"
+        )
         self.screenshot("manual-overview")
         self.follow("deploy/web")
         expect(self.region("What this key remembers")).to_contain_text(
@@ -46,6 +49,7 @@ class TasksTest(SceneTest):
         expect(self.rows("Jobs").filter(has_text="release/ios")).to_contain_text(
             "waiting for"
         )
+        expect(self.rows("Jobs").first).to_contain_text("waits for db/schema")
         self.screenshot("jobs")
         self.follow("Locks")
         expect(self.rows("Locks").filter(has_text="deploy/")).to_contain_text(
@@ -68,6 +72,9 @@ class TasksTest(SceneTest):
         record = self.region("What this key remembers")
         expect(record).to_contain_text("Skips numbers below87ops")
         expect(record).to_contain_text("It can run now")
+        self.follow("Overview")
+        expect(self.region("Skipped deployments")).to_contain_text("It can run now")
+        self.follow("deploy/api")
         self.deploy("deploy/api", 88)
         expect(self.region("What this key remembers")).to_contain_text(
             "Deployednumber 88"

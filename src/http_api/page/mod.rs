@@ -24,6 +24,7 @@ const SCRIPT: &str = concat!(
     include_str!("actions.js"),
     include_str!("dialog.js"),
     include_str!("views/parts.js"),
+    include_str!("views/blockers.js"),
     include_str!("views/graphs.js"),
     include_str!("views/findings.js"),
     include_str!("views/overview.js"),

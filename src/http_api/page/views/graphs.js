@@ -48,7 +48,7 @@ const GRAPHS = [
   },
   {
     title: "Contention",
-    text: (share) => `${Math.round(100 * share)} % had to wait`,
+    text: (share) => `${Math.round(100 * share)} % of grants waited`,
     of(intervals) {
       const contended = sum(intervals, (interval) => interval.contended_grants);
       const grants = sum(intervals, (interval) => interval.grants);
@@ -98,7 +98,7 @@ export function graphs(activity) {
     const recent = of(activity.slice(-RECENT_INTERVALS));
     const peak =
       highest > 0
-        ? `highest: ${text(highest).replace(" had to wait", "")}`
+        ? `highest: ${text(highest).replace(" of grants waited", "")}`
         : "";
     return element(
       "div",

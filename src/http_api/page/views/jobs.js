@@ -4,6 +4,7 @@ import { call } from "../api.js";
 import { element, note, table } from "../elements.js";
 import { correctionText, endText, isFailure, runId } from "../endings.js";
 import { badge } from "../icons.js";
+import { state } from "../state.js";
 import {
   age,
   clockTime,
@@ -12,6 +13,7 @@ import {
   seconds,
   visible,
 } from "../text.js";
+import { blockerNote, loadBlockers } from "./blockers.js";
 import {
   clientLink,
   heading,
@@ -65,7 +67,7 @@ function resultCell(runs) {
 }
 
 /** Says whether a job runs or waits now, and for how long. */
-function presentCell({ now }) {
+function presentCell({ key, now }, blockers) {
   if (!now) return null;
   const { holder, waiter, waiters_total, is_unusual, usual_hold, freeze } = now;
   if (!holder)
@@ -79,6 +81,7 @@ function presentCell({ now }) {
       `running for ${age(seconds(holder.held))}`,
     ),
     is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad minor"),
+    blockerNote(blockers, key),
     waiters_total > 0 && note(`${count(waiters_total)} waiting`, "minor"),
   ];
 }
@@ -112,9 +115,9 @@ export const FOUND_JOB_COLUMNS = [
   RUNS_COLUMN,
 ];
 
-const JOB_COLUMNS = [
+const jobColumns = (blockers) => [
   JOB_KEY_COLUMN,
-  { title: "Now", cell: presentCell },
+  { title: "Now", cell: (job) => presentCell(job, blockers) },
   LAST_RESULT_COLUMN,
   {
     title: "Ended",
@@ -138,10 +141,14 @@ function currentFirst(current, jobs) {
 
 export const jobsView = {
   load: ({ prefix, offset }) => call("jobs", { prefix, offset }),
-  render: ({ jobs, current, total, scope }, place) => [
+  loadExtra() {
+    const unusual = state.data.current.filter((job) => job.now?.is_unusual);
+    return loadBlockers(unusual.map((job) => job.key));
+  },
+  render: ({ jobs, current, total, scope }, place, blockers) => [
     heading("Jobs", place),
     scopeBanner(scope),
-    table("Jobs", JOB_COLUMNS, currentFirst(current, jobs), {
+    table("Jobs", jobColumns(blockers), currentFirst(current, jobs), {
       hasTitle: false,
     }) ??
       element(

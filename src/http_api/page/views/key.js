@@ -18,6 +18,7 @@ import {
   seconds,
   shownKey,
 } from "../text.js";
+import { awaitedKeys } from "./blockers.js";
 import { chain, holderButtons } from "./chain.js";
 import { fullBar } from "./graphs.js";
 import {
@@ -45,6 +46,8 @@ function verdict({ summary, lock, why }) {
   const sentences = [holdSentence(summary, Boolean(skips))];
   if (holder && !isManual(holder))
     sentences.push(assessment(summary, isDeadlock));
+  const awaited = awaitedKeys(why);
+  if (awaited) sentences.push(["Its holder waits for ", awaited, "."]);
   if (waiter)
     sentences.push(
       `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,

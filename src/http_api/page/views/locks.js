@@ -49,7 +49,7 @@ function holderCell(summary) {
   const { host, command } = holder.metadata;
   return [
     clientLink(holder.owner),
-    host && [" on ", clientLink(host)],
+    host && !holder.owner.endsWith(`@${host}`) && [" on ", clientLink(host)],
     holders_total > 1 && `, and ${count(holders_total - 1)} more`,
     command && note(command),
     urlNote(holder),
@@ -215,7 +215,15 @@ function listSummary(
     client &&
     element("a", { href: link({ view: "locks", prefix }) }, "Show all clients");
   const text = `${least}${counted(keys_total, "key")}${filter}, ${counted(holders_total, "holder")}, ${count(waiters_total)} waiting. `;
-  return element("p", { id: "summary", class: "muted" }, text, direct, all);
+  const idle = !filter && "Keys that nobody holds or waits for are not listed.";
+  return element(
+    "p",
+    { id: "summary", class: "muted" },
+    text,
+    direct,
+    all,
+    idle,
+  );
 }
 
 export const locksView = {

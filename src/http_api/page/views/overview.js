@@ -6,17 +6,24 @@ import { endText, runId } from "../endings.js";
 import { badge, icon } from "../icons.js";
 import { link, state } from "../state.js";
 import { clockTime, count, freezeText, isFree, quoted } from "../text.js";
+import { blockerNote, loadBlockers } from "./blockers.js";
 import { findingKeys, findings } from "./findings.js";
 import { graphs } from "./graphs.js";
 import { frozenKeys, heading, keyLink, scopeBanner } from "./parts.js";
+import { correctedSkipNote } from "./record.js";
 
 /** No row is lower than this, so a list with a row for each such part of the window fills it. */
 const ROW_PIXELS_MIN = 36;
+/** Each skip needs a request to learn if it was corrected. */
+const SKIPS_CHECKED = 5;
 
-const FINDING_COLUMNS = [
+const findingColumns = (blockers) => [
   { title: "What", cell: (row) => badge(row.kind, row.what), isNarrow: true },
   { title: "Key", cell: findingKeys },
-  { title: "Details", cell: (row) => row.text },
+  {
+    title: "Details",
+    cell: (row) => [row.text, blockerNote(blockers, row.keys[0])],
+  },
   { title: "When", cell: (row) => row.when, isNarrow: true, isMinor: true },
 ];
 
@@ -37,10 +44,12 @@ function sideList(title, kind, items, none) {
 
 const freezeItem = (freeze) => [frozenKeys(freeze), note(freezeText(freeze))];
 
-const skipItem = ({ event, skipped, time }) => [
+/** `records` has what some of the keys remember. */
+const skipItem = ({ event, skipped, time }, records) => [
   keyLink(event.key),
   ` ${runId(skipped)}`,
   note(`${clockTime(time)}, ${endText(event)}`),
+  correctedSkipNote(skipped, records?.get(event.key)),
 ];
 
 const emptyPoolItem = ({ key, capacity, out_total, waiters_total }) => [
@@ -111,7 +120,7 @@ function firstSteps({ prefix }) {
 }
 
 /** Returns the table of the findings, or a banner if there are none. */
-function attention(found, { are_lists_exact }) {
+function attention(found, { are_lists_exact }, blockers) {
   const partial =
     !are_lists_exact &&
     "There are too many keys to compare all waits. A longer prefix makes this list exact.";
@@ -122,7 +131,7 @@ function attention(found, { are_lists_exact }) {
       "Nothing needs attention: no deadlock, unusual hold, failed job or lost lock. ",
       partial,
     );
-  return table("Needs attention", FINDING_COLUMNS, found, {
+  return table("Needs attention", findingColumns(blockers), found, {
     rowsShown: Math.ceil(
       document.documentElement.clientHeight / ROW_PIXELS_MIN,
     ),
@@ -130,10 +139,27 @@ function attention(found, { are_lists_exact }) {
   });
 }
 
+/** Returns a map from the keys of the first skips to what they remember. */
+async function loadRecords(skips) {
+  const load = async ({ event: { key } }) => {
+    const { lock } = await call("report", { key });
+    return [key, lock.jobs];
+  };
+  return new Map(await Promise.all(skips.slice(0, SKIPS_CHECKED).map(load)));
+}
+
 export const overviewView = {
   load: ({ prefix }) => call("overview", { prefix }),
-  loadExtra: ({ prefix }) => call("pools", { prefix }),
-  render(data, place, pools) {
+  async loadExtra({ prefix }) {
+    const { unusual, skipped_jobs } = state.data;
+    const [pools, blockers, records] = await Promise.all([
+      call("pools", { prefix }),
+      loadBlockers(unusual.map((row) => row.key)),
+      loadRecords(skipped_jobs),
+    ]);
+    return { pools, blockers, records };
+  },
+  render(data, place, extra) {
     const found = findings(data);
     const isUnused =
       !found.length &&
@@ -151,7 +177,7 @@ export const overviewView = {
       element(
         "div",
         { class: "columns" },
-        isUnused ? firstSteps(place) : attention(found, data),
+        isUnused ? firstSteps(place) : attention(found, data, extra?.blockers),
         element(
           "div",
           { class: "sides" },
@@ -164,10 +190,10 @@ export const overviewView = {
           sideList(
             "Skipped deployments",
             "skipped",
-            data.skipped_jobs.map(skipItem),
+            data.skipped_jobs.map((skip) => skipItem(skip, extra?.records)),
             "None in the last 24 hours.",
           ),
-          emptyPools(pools),
+          emptyPools(extra?.pools),
         ),
       ),
     ];

@@ -72,24 +72,26 @@ function highestTile(key, highest) {
   );
 }
 
-/** True if a correction has lowered the number that made the server skip this request. */
-function isAboveCorrection({ sequence }, highest) {
-  const { lowered_from, lowered_to } = highest?.correction ?? {};
-  if (sequence == null || lowered_from == null) return false;
+/** Returns a note if a correction has lowered the number that made the server skip this request. `jobs` is what its key remembers. */
+export function correctedSkipNote({ sequence }, jobs) {
+  const { lowered_from, lowered_to } = jobs?.highest?.correction ?? {};
+  if (sequence == null || lowered_from == null) return null;
   const number = BigInt(sequence);
-  return BigInt(lowered_to) <= number && number < BigInt(lowered_from);
+  if (number < BigInt(lowered_to) || number >= BigInt(lowered_from))
+    return null;
+  return note("It can run now, if you start it again.", "good");
 }
 
 /** Returns the tile of the latest skip. Only the `events` of the history have its reason. */
-function skipTile({ latest_skip, skips_total, highest }, events) {
+function skipTile(jobs, events) {
+  const { latest_skip, skips_total } = jobs;
   const past = events.find((event) => event.skipped);
   return recordTile(
     "Latest skip",
     runId(latest_skip) || "no number or id",
     latest_skip,
     past && element("p", {}, endText(past.event)),
-    isAboveCorrection(latest_skip, highest) &&
-      element("p", { class: "good" }, "It can run now, if you start it again."),
+    correctedSkipNote(latest_skip, jobs),
     note(`the history has ${counted(skips_total, "skipped request")}`),
   );
 }
