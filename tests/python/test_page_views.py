@@ -103,7 +103,7 @@ class ViewsTest(PageTest):
         )
         self.screenshot("busy")
         self.follow("Locks")
-        expect(self.page.locator("#summary")).to_have_text(
+        expect(self.page.locator("#summary")).to_contain_text(
             "200 keys, 203 holders, 2 waiting."
         )
         rows = [

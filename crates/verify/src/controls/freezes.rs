@@ -19,6 +19,8 @@ struct Tickets {
     /// In the order of the queue.
     waiting: Vec<u64>,
     promoted: Vec<u64>,
+    /// True if the first promotion was not granted at once, as during a pause. The second one can overtake it then.
+    has_first_waited: bool,
     /// Those that a promotion has overtaken and removed.
     skipped: Vec<u64>,
     /// The number of all tickets that the server says it has removed.
@@ -94,6 +96,9 @@ async fn promote_any(round: &Round<'_>, tickets: &mut Tickets, mut skips: bool) 
         }
         result => result?,
     };
+    if tickets.promoted.is_empty() {
+        tickets.has_first_waited = result.as_ref().is_some_and(|promoted| !promoted.is_held);
+    }
     tickets.promoted.push(ticket);
     if let Some(promoted) = result
         && skips
@@ -108,7 +113,12 @@ impl Tickets {
     /// Checks that the tickets were granted in the expected order. Requests that have ended or were sent again do not count.
     fn check_order(&self, granted: &[u64]) -> Found {
         let expected = [self.promoted.as_slice(), &self.waiting].concat();
-        let position_in_queue = |ticket: &u64| expected.iter().position(|queued| queued == ticket);
+        let position_in_queue = |ticket: &u64| {
+            if self.has_first_waited && self.promoted.contains(ticket) {
+                return Some(0);
+            }
+            expected.iter().position(|queued| queued == ticket)
+        };
         if granted.iter().filter_map(position_in_queue).is_sorted() {
             return None;
         }

@@ -137,7 +137,11 @@ async fn take_free(
     definitions: &[Definition],
 ) -> Result<Found, Error> {
     let availability = round.availability().await;
-    if !matches!(availability, Availability::Free | Availability::Unknown) {
+    // During a move, the request fails or is sent again.
+    if !matches!(
+        availability,
+        Availability::Free | Availability::Moving | Availability::Unknown
+    ) {
         let text = format!("the pool has a free member, but its availability is {availability:?}");
         return Ok(Some((Property::NoLostWaiter, text)));
     }
