@@ -156,6 +156,7 @@ mod tests {
             promoted: vec![3],
             skipped: vec![1],
             skipped_total: 1,
+            has_first_waited: false,
         };
         assert!(tickets.check_order(&[3, 9, 4]).is_none());
         assert!(tickets.check_order(&[2, 3, 4]).is_some());
