@@ -49,7 +49,7 @@ function holderCell(summary) {
   const { host, command } = holder.metadata;
   return [
     clientLink(holder.owner),
-    host && !holder.owner.endsWith(`@${host}`) && [" on ", clientLink(host)],
+    host && [" on ", clientLink(host)],
     holders_total > 1 && `, and ${count(holders_total - 1)} more`,
     command && note(command),
     urlNote(holder),
