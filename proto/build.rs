@@ -42,6 +42,8 @@ mod generate {
             .boxed("LockInfo.jobs")
             .boxed("LockRequest.enclosing")
             .compile_fds(descriptors)?;
+        let code = out.join("ticketlock.v1.rs");
+        fs::write(&code, with_default_methods(&fs::read_to_string(&code)?)?)?;
         for name in ["descriptors.bin", "ticketlock.v1.rs"] {
             let (new, committed) = (fs::read(out.join(name))?, PathBuf::from("generated").join(name));
             if env::var_os("UPDATE_GENERATED").is_some() {
@@ -51,5 +53,24 @@ mod generate {
             }
         }
         Ok(())
+    }
+
+    /// The methods that were added to a released service. Existing implementations of its trait do not have them.
+    const ADDED_METHODS: [&str; 1] = ["forget"];
+
+    /// Gives the added methods a body. The generator's own option for that would change the types of all streams.
+    fn with_default_methods(code: &str) -> Result<String, Box<dyn Error>> {
+        let mut code = code.to_owned();
+        for method in ADDED_METHODS {
+            // The method of the client begins with `pub`.
+            let start = code.find(&format!("  async fn {method}("));
+            let end = start.and_then(|start| code.get(start..)?.find(';').map(|length| start + length));
+            let end = end.ok_or_else(|| format!("no service has the method {method}"))?;
+            let body = format!(
+                " {{\n            drop(request);\n            Err(tonic::Status::unimplemented(\"{method} is not implemented\"))\n        }}"
+            );
+            code.replace_range(end..=end, &body);
+        }
+        Ok(code)
     }
 }

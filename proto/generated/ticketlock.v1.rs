@@ -5910,7 +5910,10 @@ pub mod control_service_server {
         async fn forget(
             &self,
             request: tonic::Request<super::ForgetRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status> {
+            drop(request);
+            Err(tonic::Status::unimplemented("forget is not implemented"))
+        }
     }
     /// Controls which requests are granted, with freezes, pools, promotions and corrections of jobs. The server offers it like
     /// OperatorService, with the same rules for tokens and the audit log. All changes are stored, and it is safe to repeat each call.
