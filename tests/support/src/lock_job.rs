@@ -41,7 +41,8 @@ impl LockJob {
 
     /// Waits until the supervisor can tell who else receives a signal. On a busy machine, the command can be ready before that.
     pub fn wait_for_supervisor(&self) {
-        let supervisor = with_descendants(self.pid())[1].as_raw_nonzero();
+        let processes = with_descendants(self.pid());
+        let supervisor = processes.get(1).expect("a supervisor").as_raw_nonzero();
         wait_for("the supervisor has started its thread for signals", || {
             std::thread::yield_now();
             let threads = std::fs::read_dir(format!("/proc/{supervisor}/task")).expect("the supervisor runs");

@@ -88,9 +88,11 @@ function presentCell({ key, now }, blockers) {
 
 /** Describes the client of the present run, or else that of the latest one. */
 function jobClientCell({ now, runs }) {
-  const client = now?.holder ?? now?.waiter ?? runs[0]?.event;
+  const present = now?.holder ?? now?.waiter;
+  const client = present ?? runs[0]?.event;
   return (
     client && [
+      present && "now: ",
       clientLink(client.owner),
       note(client.metadata.command ?? ""),
       urlNote(client),

@@ -44,7 +44,7 @@ function successTile(key, { latest_success, ids_total }, runs) {
   const [latest] = runs;
   return recordTile(
     title,
-    parts.join(", ") || "no number or id",
+    parts.join(", ") || clockTime(latest_success.time),
     latest_success,
     latest &&
       isFailure(latest.event) &&
