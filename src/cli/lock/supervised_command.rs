@@ -26,8 +26,8 @@ pub struct SupervisedCommand {
     request: Option<OpenRequest>,
     /// The process id of the command, after the supervisor has started it.
     pid: Option<i32>,
-    /// Set if the command was told to stop. Signals that it has sent itself do not count.
-    stop: Option<Stop>,
+    /// How the command was told to stop, each with the process id of its sender if that is known.
+    stops: Vec<(Stop, Option<i32>)>,
 }
 
 /// The way in which a command was told to stop. If there were several, the greatest one counts.
@@ -75,7 +75,7 @@ impl SupervisedCommand {
             messages,
             request: None,
             pid: None,
-            stop: None,
+            stops: Vec::new(),
         })
     }
 
@@ -131,7 +131,7 @@ impl SupervisedCommand {
 
     /// Tells the command to stop with a signal, which the processes that it has started do not receive.
     pub fn ask_to_stop(&mut self, signal: Signal) {
-        self.stop = self.stop.max(Some(Stop::Interrupted));
+        self.stops.push((Stop::Interrupted, None));
         self.send(&Message::CommandSignal(signal.as_raw()), &[]);
     }
 
@@ -153,14 +153,17 @@ impl SupervisedCommand {
             } else {
                 Stop::Interrupted
             };
-            self.stop = self.stop.max(Some(stop));
+            self.stops.push((stop, received.sender));
         }
         self.send(&Message::Signal(received.signal.as_raw(), source), &[]);
     }
 
-    /// Returns how the command was told to stop, if it was.
+    /// Returns how the command was told to stop, if it was. Signals that it has sent itself do not count.
     pub fn stop(&self) -> Option<Stop> {
-        self.stop
+        // A short command can send a signal and end before its process id is known here.
+        let is_from_others = |sender: &Option<i32>| sender.is_none() || *sender != self.pid;
+        let from_others = self.stops.iter().filter(|(_, sender)| is_from_others(sender));
+        from_others.map(|(stop, _)| *stop).max()
     }
 
     /// Gives the supervisor a new connection to the server, which it keeps open instead of the old one.
