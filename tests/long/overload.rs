@@ -18,10 +18,12 @@ use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
 use ticketlock_client::{Client, Outcome};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, interval};
 
 const TTL: Duration = Duration::from_secs(10);
+/// The time after which a load without the expected events fails the test.
+const PATIENCE: Duration = Duration::from_secs(120);
 const HOLDERS: usize = 1_000;
 /// The number of clients with holders. Half of them also send the load.
 const CLIENTS: usize = 8;
@@ -51,17 +53,28 @@ async fn normal_throughput(clients: &[Client], duration: Duration) -> f64 {
     f64::from(join_all(workers).await.into_iter().sum::<u32>()) / started.elapsed().as_secs_f64()
 }
 
-/// Starts this many pairs per second, without waiting for replies. Returns the pairs per second that succeed, and the number of refusals.
-async fn overload(clients: &[Client], rate: f64, duration: Duration) -> (f64, u32) {
+/// Starts this many pairs per second, without waiting for replies. The operator begins to act at the first refusal, and the load lasts
+/// until the operator is done, but at least for `duration`. Returns the pairs per second that succeed, and the number of refusals.
+async fn overload(clients: &[Client], operator: &Client, rate: f64, duration: Duration) -> (f64, u32) {
     let (started, mut ticks) = (Instant::now(), interval(Duration::from_secs_f64(1.0 / rate)));
     let (mut requests, mut results) = (JoinSet::new(), Vec::new());
+    let mut actions: Option<JoinHandle<()>> = None;
     for (client, number) in clients.iter().cycle().zip(0_u32..) {
-        if ticks.tick().await > started + duration {
+        let now = ticks.tick().await;
+        if now > started + duration && actions.as_ref().is_some_and(JoinHandle::is_finished) {
             break;
         }
+        assert!(now < started + duration + PATIENCE, "no refusal, or the operator hangs");
         requests.spawn(lock_and_unlock(client.clone(), format!("load/{number:07}")));
-        results.extend(std::iter::from_fn(|| requests.try_join_next()).map(|it| it.expect("no other error")));
+        while let Some(result) = requests.try_join_next() {
+            let is_granted = result.expect("no other error");
+            if !is_granted {
+                actions.get_or_insert_with(|| tokio::spawn(act_and_look(operator.clone())));
+            }
+            results.push(is_granted);
+        }
     }
+    actions.expect("a refusal").await.expect("the operator is served");
     results.extend(requests.join_all().await);
     let count = |wanted| results.iter().map(|it| u32::from(*it == wanted)).sum::<u32>();
     (f64::from(count(true)) / started.elapsed().as_secs_f64(), count(false))
@@ -78,10 +91,8 @@ async fn slowest_pair(client: Client, is_over: watch::Receiver<()>) -> Duration 
     slowest
 }
 
-/// Waits for the overload, and then does what an operator would do. The list must not wait for the store once for each shard.
-async fn look_and_act(client: &Client) {
-    let refusal = async { while lock_and_unlock(client.clone(), "probe".to_owned()).await {} };
-    tokio::time::timeout(TTL * 3, refusal).await.expect("an overload");
+/// Does what an operator would do in an overload. The list must not wait for the store once for each shard.
+async fn act_and_look(client: Client) {
     for number in 0..3 {
         let hold = client.hold(&format!("frozen/{number}"), TTL, "incident", "ops").await;
         hold.expect("an operator is not refused");
@@ -134,8 +145,8 @@ async fn holders_keep_their_locks() {
     let (running, is_over) = watch::channel(());
     let neighbour = tokio::spawn(slowest_pair(neighbour, is_over));
     for factor in benchmark.map(|_| 2.0).into_iter().chain([10.0]) {
-        let load = overload(loading, normal * factor, benchmark.unwrap_or(TTL * 3 / 2));
-        let ((throughput, refused), ()) = tokio::join!(load, look_and_act(&clients[CLIENTS - 2]));
+        let duration = benchmark.unwrap_or(TTL * 3 / 2);
+        let (throughput, refused) = overload(loading, &clients[CLIENTS - 2], normal * factor, duration).await;
         let (lost, peak) = (
             guards.iter().filter(|it| !it.is_held()).count(),
             peak_mebibytes(&server),
