@@ -20,7 +20,7 @@
 #                    ONLY=NAME selects tests.
 #   test-databases   runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge.
 #   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
-#   test-systems     compiles for macOS and Windows, and runs a job under a lock on arm64 with qemu.
+#   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
 #   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #   test-outside     builds and runs an application outside of the workspace.
 #   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
@@ -30,10 +30,11 @@
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
-#   package          builds and tests two Debian packages, a wheel, an archive and a static program, and follows docs/production.md.
+#   package          runs `release`, uses each kind of its files, and follows docs/production.md with them.
 #   image            builds the container image without Docker, and tests it.
 #
 # Others:
+#   release          builds all files of a release, with their checksums, into target/package. ARCHITECTURES=x86_64 leaves out arm64.
 #   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
@@ -48,7 +49,7 @@ RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems t
   torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
-  release-checks $(RELEASE_CHECKS) samples bench bench-clients
+  release release-checks $(RELEASE_CHECKS) samples bench bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -193,10 +194,12 @@ image:
 	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/image.py
 	@echo "make image: passed"
 
-package:
+release:
+	scripts/release.sh $(ARCHITECTURES)
+
+package: release
 	scripts/prepare.sh package
-	scripts/package.sh
-	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose packages production
+	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose release_files packages production
 	@echo "make package: passed"
 
 bench:

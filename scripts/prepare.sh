@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Installs the dependencies of `make test`, `test-chart`, `test-kubernetes`, `test-pipelines`, `action`, `lint`, `verify`, `image` or
-# `bench`, or only the database servers. If they are installed, it does nothing. The goal `check` only says what `make test` needs and this
-# script cannot install.
+# Installs the dependencies of a target of the Makefile, or only the database servers. If they are installed, it does nothing. The goal
+# `check` only says what `make test` needs and this script cannot install.
 #
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goal=${1:?"usage: prepare.sh check|test|servers|chart|kubernetes|pipelines|action|systems|lint|verify|crates|compatibility|image|package|bench"}
+goals="check test servers chart kubernetes pipelines action systems lint verify crates compatibility image release arm64 package bench"
+goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
@@ -272,7 +272,6 @@ case $goal in
     ;;
   systems)
     conda systems rust=1.94 rust-std-{aarch64-apple-darwin,aarch64-unknown-linux-gnu,x86_64-pc-windows-msvc}=1.94 zig
-    unpack qemu . qemu-user-static libc6-arm64-cross libgcc-s1-arm64-cross
     ;;
   lint)
     need go golang-go
@@ -301,6 +300,20 @@ case $goal in
     prometheus
     python scripts/requirements.txt
     ;;
+  release)
+    command -v helm >/dev/null || conda helm kubernetes-helm
+    packages default-jdk-headless
+    need mvn maven
+    need node nodejs
+    need npm npm
+    node_packages clients/typescript
+    python scripts/requirements.txt
+    ;;
+  arm64)
+    conda rust-arm64 rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
+    packages gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+    unpack qemu . qemu-user-static
+    ;;
   package)
     need debootstrap debootstrap
     need ip iproute2
@@ -323,7 +336,7 @@ case $goal in
     fi
     ;;
   *)
-    echo "prepare: unknown goal '$goal': expected check, test, servers, chart, kubernetes, pipelines, action, systems, lint, verify, crates, compatibility, image, package or bench" >&2
+    echo "prepare: unknown goal '$goal': expected one of: $goals" >&2
     exit 2
     ;;
 esac

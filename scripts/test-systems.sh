@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Checks that the code compiles for macOS and Windows, builds the program for Linux on arm64, and runs a job under a lock with qemu.
-# Arguments select among macos, windows and arm64.
+# Checks that the code compiles for other systems. Arguments select among macos, windows and arm64.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scripts/prepare.sh systems
@@ -28,46 +27,22 @@ SCRIPT
   echo "$CARGO_TARGET_DIR/$1"
 }
 
-# compile COMMAND RUST_TARGET ZIG_TARGET ARGUMENTS…
+# compile RUST_TARGET ZIG_TARGET ARGUMENTS…
 compile() {
-  local name=${2//-/_} cc archiver=ar
-  cc=$(zig_program "cc-$3" cc -target "$3" -fno-sanitize=undefined)
-  if [[ $2 = *-msvc ]]; then archiver=lib; fi
-  env "CC_$name=$cc" "AR_$name=$(zig_program $archiver $archiver)" "CARGO_TARGET_${name^^}_LINKER=$cc" \
-    "$tools/systems/bin/cargo" "$1" --locked --target "$2" "${@:4}"
+  local name=${1//-/_} cc archiver=ar
+  cc=$(zig_program "cc-$2" cc -target "$2" -fno-sanitize=undefined)
+  if [[ $1 = *-msvc ]]; then archiver=lib; fi
+  env "CC_$name=$cc" "AR_$name=$(zig_program $archiver $archiver)" "$tools/systems/bin/cargo" check --locked --target "$1" "${@:3}"
 }
 
 recipes=(-p ticketlock-client -p ticketlock-recipes -Fticketlock-recipes/{etcd,mysql,postgres,redis,json,yaml,toml})
 all=("${recipes[@]}" -pticketlock{,-content,-fencing,-migrate} -Fticketlock-recipes/embedded -Fticketlock-fencing/{client,object-store})
 
-macos() { compile check aarch64-apple-darwin aarch64-macos "${all[@]}"; }
+macos() { compile aarch64-apple-darwin aarch64-macos "${all[@]}"; }
 
-windows() { compile check x86_64-pc-windows-msvc x86_64-windows-gnu "${recipes[@]}"; }
+windows() { compile x86_64-pc-windows-msvc x86_64-windows-gnu "${recipes[@]}"; }
 
-arm64() {
-  compile build aarch64-unknown-linux-gnu aarch64-linux-gnu "${all[@]}"
-  # The program starts itself again as the supervisor, so the kernel has to know qemu. The namespace keeps that from other processes.
-  QEMU=$tools/qemu/usr/bin/qemu-aarch64-static QEMU_LD_PREFIX=$tools/qemu/usr/aarch64-linux-gnu \
-    PATH=$CARGO_TARGET_DIR/aarch64-unknown-linux-gnu/debug:$PATH \
-    unshare --map-root-user --mount bash -euo pipefail -c "$(declare -f run_job); run_job"
-}
-
-run_job() {
-  local folder ready token
-  folder=$(mktemp -d)
-  mkdir "$folder/formats"
-  mount -t binfmt_misc none "$folder/formats"
-  # The bytes at offset 18 of an ELF file name the processor.
-  echo ":arm64:M:18:\\xb7\\x00::$QEMU:F" >"$folder/formats/register"
-  coproc server { exec ticketlock serve --store "file:$folder/store" --listen 127.0.0.1:0 --http 127.0.0.1:0 --admin-socket "$folder/admin"; }
-  # shellcheck disable=SC2064,SC2154
-  trap "kill $server_PID; wait; umount '$folder/formats'; rm -r '$folder'" EXIT
-  read -r ready <&"${server[0]}"
-  [[ $ready =~ grpc=([^ ]+) ]]
-  token=$(ticketlock lock job --endpoint "http://${BASH_REMATCH[1]}" -- printenv TICKETLOCK_FENCING_TOKEN)
-  [ "$token" -gt 0 ]
-  echo "arm64: a job has run with the fencing token $token"
-}
+arm64() { compile aarch64-unknown-linux-gnu aarch64-linux-gnu "${all[@]}"; }
 
 for system in ${*:-macos windows arm64}; do
   case $system in

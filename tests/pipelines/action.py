@@ -9,7 +9,7 @@ from pathlib import Path
 
 import cases
 import yaml
-from agents import TARGET, wait_for
+from agents import ROOT, TARGET, wait_for
 from cases import PAGE, Changes
 from github_runs import ACTION, ActRun, GithubModelRun, workflow_with
 from manual import blocks
@@ -154,6 +154,10 @@ class ModelTest(cases.SignalCases):
 
 
 class LintTest(unittest.TestCase):
+    def test_actionlint_accepts_the_workflow_of_this_repository(self) -> None:
+        workflow = ROOT / ".github/workflows/ci.yml"
+        self.assertEqual(output_of("actionlint", workflow, cwd=ROOT), "")
+
     def test_actionlint_accepts_the_workflows_and_the_action(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         output_of("git", "init", folder)

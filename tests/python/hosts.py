@@ -11,6 +11,7 @@ from agents import ROOT, TARGET
 from processes import Child
 
 PACKAGES = TARGET / "package"
+DEBIAN_PACKAGES = f"'{PACKAGES}'/*_amd64.deb"
 
 
 def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:

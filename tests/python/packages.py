@@ -1,4 +1,4 @@
-"""Tests what `make package` has built."""
+"""Tests the Debian packages and the static program that `make release` has built for x86-64."""
 
 import os
 import shutil
@@ -6,7 +6,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 from agents import ROOT, wait_for
-from hosts import PACKAGES, Host, HostsTest, shell
+from hosts import DEBIAN_PACKAGES, PACKAGES, Host, HostsTest, shell
 from manual import blocks
 from processes import Child
 
@@ -18,7 +18,7 @@ class JobHost(Host):
 
     def __init__(self, test: HostsTest, number: int) -> None:
         super().__init__(test, number)
-        shell(f"cp '{PACKAGES}'/*.deb {self.root}/root")
+        shell(f"cp {DEBIAN_PACKAGES} {self.root}/root")
         for program, script in [
             ("usr/sbin/sendmail", "cat >>/root/mail"),
             ("usr/local/bin/nightly", "echo >>/root/runs"),
@@ -93,7 +93,7 @@ class PackagesTest(HostsTest):
         host = JobHost(self, 1)
         shutil.copy(
             os.environ.get("EARLIER_PACKAGE")
-            or next(PACKAGES.glob("ticketlock_*.deb")),
+            or next(PACKAGES.glob("ticketlock_*_amd64.deb")),
             host.root / "root/earlier.deb",
         )
         host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
@@ -105,7 +105,7 @@ class PackagesTest(HostsTest):
         root = self.folder / "root"
         for name in "etc", "proc", "dev":
             (root / name).mkdir(parents=True)
-        program = shutil.copy(next(PACKAGES.glob("*-static")), root / "ticketlock")
+        program = shutil.copy(next(PACKAGES.glob("*-x86_64-static")), root / "ticketlock")
         certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks.example.com \
             -addext subjectAltName=DNS:locks.example.com -addext basicConstraints=critical,CA:FALSE -keyout server.key -out root/ca.pem"""
         shell(certificate, folder=self.folder)
@@ -138,12 +138,3 @@ class PackagesTest(HostsTest):
         # These services are libraries of the host, which the program must not load.
         (root / "etc/nsswitch.conf").write_text("hosts: mdns4 myhostname\n")
         check_lock()
-
-    def test_the_wheel_runs_a_job_and_a_server_for_pytest(self) -> None:
-        job = '\n\ndef test_a_job(ticketlock_server):\n    assert os.system("venv/bin/ticketlock lock job -- touch done") == 0\n'
-        (self.folder / "test_app.py").write_text(
-            "import os\n" + blocks("docs/install.md", "python")[0] + job
-        )
-        shutil.copytree(ROOT / "clients/python", self.folder / "client")
-        script = f"'{sys.executable}' -m venv venv; venv/bin/pip install '{PACKAGES}'/*.whl ./client pytest; venv/bin/pytest test_app.py"
-        self.assertIn("2 passed", shell(script + "; test -e done", folder=self.folder))

@@ -1,4 +1,4 @@
-"""Follows docs/production.md with the packages that `make package` has built: unchanged, in its order, and on one host for each machine."""
+"""Follows docs/production.md with the packages that `make release` has built: unchanged, in its order, and on one host for each machine."""
 
 import json
 import shlex
@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 from agents import ROOT, wait_for
-from hosts import PACKAGES, Host, HostsTest, shell
+from hosts import DEBIAN_PACKAGES, Host, HostsTest, shell
 from manual import Terminal, blocks
 from pauses import pause
 from processes import BOUND_SECONDS
@@ -75,7 +75,7 @@ class ProductionTest(HostsTest):
         self.computer.type(
             "sudo install -m 600 -o admin /root/key .ssh/id_ed25519; echo 'StrictHostKeyChecking accept-new' >.ssh/config"
         )
-        shell(f"cp '{PACKAGES}'/*.deb {self.computer.home}")
+        shell(f"cp {DEBIAN_PACKAGES} {self.computer.home}")
 
     def next_block(self, place: str) -> str:
         """Returns the next block of the page, which has to be for this place."""
