@@ -7,7 +7,7 @@ import { resolve } from "node:path";
 import * as tls from "node:tls";
 
 /** A test compares the version with that in package.json, which a bundle lacks. */
-export const USER_AGENT = "ticketlock-typescript/0.3.0";
+export const USER_AGENT = "ticketlock-typescript/0.4.0";
 
 /** The certificate authorities of Debian and Alpine, Red Hat, SUSE, and macOS. */
 const SYSTEM_FILES = [
