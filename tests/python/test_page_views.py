@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 VARIANTS: dict[str, dict[str, object]] = {
     "-dark": {"color_scheme": "dark"},
     "-phone": {"width": 390},
+    "-phone-dark": {"width": 390, "color_scheme": "dark"},
     "": {},
 }
 
