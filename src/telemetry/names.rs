@@ -91,12 +91,12 @@ metrics! {
     FORGOTTEN_JOB_IDS = Counter, "ticketlock_forgotten_job_ids_total", [],
         "Successful ids of once that were forgotten because of ids-per-key-max or job-ids-max, so that they can run again.";
     LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
-        "Time of the latest recorded run of any key that has failed or lost its lock, also before a restart. 0 if there is none. \
+        "Time of the latest recorded run that has failed or lost its lock, for all keys together, also before a restart. 0 if there is none. \
          Keys below permanent-prefixes do not count.";
     JOB_SUCCESS = Gauge, "ticketlock_job_last_success_timestamp_seconds", ["job_key"],
         "Time of the last success of each key in monitored-jobs, or 0. Missing on a standby, and for keys of other partitions.";
     JOB_FAILURE = Gauge, "ticketlock_job_last_failure_timestamp_seconds", ["job_key"],
-        "Time of the last remembered run of each key in monitored-jobs that has failed or lost its lock, or 0.";
+        "For each key in monitored-jobs, the time of the last remembered run that has failed or lost its lock, or 0.";
     FREEZES = Gauge, "ticketlock_freezes", [],
         "Freezes that apply now.";
     FROZEN_WAITERS = Gauge, "ticketlock_frozen_waiters", [],
