@@ -105,7 +105,9 @@ class PackagesTest(HostsTest):
         root = self.folder / "root"
         for name in "etc", "proc", "dev":
             (root / name).mkdir(parents=True)
-        program = shutil.copy(next(PACKAGES.glob("*-x86_64-static")), root / "ticketlock")
+        program = shutil.copy(
+            next(PACKAGES.glob("*-x86_64-static")), root / "ticketlock"
+        )
         certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks.example.com \
             -addext subjectAltName=DNS:locks.example.com -addext basicConstraints=critical,CA:FALSE -keyout server.key -out root/ca.pem"""
         shell(certificate, folder=self.folder)

@@ -125,7 +125,9 @@ class ReleaseFilesTest(unittest.TestCase):
     def test_helm_renders_the_chart_like_its_source(self) -> None:
         helm = shutil.which("helm") or TARGET / "tools/helm/bin/helm"
         packed, source = (
-            shell(f"'{helm}' template ticketlock '{chart}' --set image.repository=example/ticketlock,insecure=true")
+            shell(
+                f"'{helm}' template ticketlock '{chart}' --set image.repository=example/ticketlock,insecure=true"
+            )
             for chart in (only_file("*-chart-*.tgz"), "packaging/helm/ticketlock")
         )
         self.assertIn("kind: StatefulSet", packed)
