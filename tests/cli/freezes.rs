@@ -166,7 +166,7 @@ fn the_hotfix_is_the_last_deployment() {
         &promoted,
         &[
             "has the lock now",
-            "skipped 2 overtaken requests: a (ticket",
+            "cancelled 2 overtaken requests: a (ticket",
             ", b (ticket",
         ],
     );

@@ -125,7 +125,8 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
     })
     .await?;
     let (message, code) = if released {
-        ("released".to_owned(), 0)
+        // The response does not say whether the hold had the lock, or still waited for it.
+        ("the hold has ended".to_owned(), 0)
     } else {
         (not_found("release"), exit::NOT_ACQUIRED)
     };

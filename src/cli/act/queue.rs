@@ -196,7 +196,7 @@ fn report_overtaken(key: &str, promoted: &Promoted) {
     let mut names = String::new();
     if promoted.skipped_total > 0 {
         print_message(&format!(
-            "skipped {}: {}",
+            "cancelled {}: {}",
             counted(promoted.skipped_total, "overtaken request"),
             name_waiters(&promoted.overtaken, promoted.skipped_total)
         ));

@@ -104,7 +104,7 @@ pub enum Command {
     Backup(BackupArgs),
     /// Create a new store from a backup.
     Restore(RestoreArgs),
-    /// Check a store, and list its contents.
+    /// Check a store, and show its holders and waiters.
     Inspect(InspectArgs),
     /// List the partitions of a database, with their servers and their keys.
     Partitions(super::server::partitions::PartitionsArgs),
