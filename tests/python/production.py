@@ -6,6 +6,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import yaml
 from agents import ROOT, wait_for
@@ -131,6 +132,13 @@ class ProductionTest(HostsTest):
 
         wait_for(message, lambda: any(map(has_message, SERVERS)), 0.5)
 
+    def check_no_secret_is_left(self) -> None:
+        """The page leaves no secret in a home directory, except on the computer of its reader."""
+        for name in [*SERVERS, "db"]:
+            self.machines[name].type(
+                "test -z \"$(find . -name '*.key' -o -name '*.password')\""
+            )
+
     def test_the_page_leads_to_servers_that_survive_the_drill(self) -> None:
         self.install_servers()
         self.connect_clients()
@@ -139,6 +147,7 @@ class ProductionTest(HostsTest):
         with_backup = self.take_backup()
         self.kill_the_active_server()
         self.add_an_operator()
+        self.renew_certificates()
         self.restore(with_backup)
         self.assertEqual(self.unused, [])
 
@@ -149,11 +158,7 @@ class ProductionTest(HostsTest):
         self.on_both_servers()
         for name in SERVERS:
             self.machines[name].run("systemctl is-enabled ticketlock")
-        # The page leaves no secret in a home directory, except on the computer of its reader.
-        for name in [*SERVERS, "db"]:
-            self.machines[name].type(
-                "test -z \"$(find . -name '*.key' -o -name '*.password')\""
-            )
+        self.check_no_secret_is_left()
         query = "select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where usename = 'ticketlock'"
         self.assertEqual(
             self.machines["db"].type(f'sudo -iu postgres psql -Atc "{query}"'), "t\n"
@@ -279,11 +284,32 @@ class ProductionTest(HostsTest):
         self.wait_for_log("the same access tokens and rules as the active server again")
         self.computer.type("ticketlock ls --token-file eve.token")
 
+    def renew_certificates(self) -> None:
+        self.computer.type(blocks(PAGE, "sh", "1. Create the certificates")[1])
+        self.on(COMPUTER)
+        self.on_both_servers()
+        self.on("db")
+        self.check_no_secret_is_left()
+        for name, port, option in [
+            ("locks1", 8476, ""),
+            ("locks2", 8476, ""),
+            ("db", 5432, "-starttls postgres"),
+        ]:
+            served = f"openssl s_client -connect {name}.example.com:{port} {option} 2>/dev/null | openssl x509"
+            compare = f"{served} | cmp -s - {name}.pem && echo same || true"
+            wait_for(
+                f"the new certificate of {name}",
+                partial(self.computer.type, compare),
+                0.5,
+            )
+
     def restore(self, with_backup: str) -> None:
         self.on_both_servers()
         self.machines["db"].type(
-            "sudo -iu postgres psql -c 'DROP DATABASE ticketlock' -c 'CREATE DATABASE ticketlock OWNER ticketlock'"
+            "sudo -iu postgres psql -c 'DROP DATABASE ticketlock' -c 'DROP USER ticketlock'"
         )
+        self.on(COMPUTER)
+        self.machines["db"].type(*blocks(PAGE, "sh", "3. Set up PostgreSQL"))
         self.machines[with_backup].type(
             self.next_block("the server with the newest backup")
         )
