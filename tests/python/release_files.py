@@ -111,7 +111,7 @@ class ReleaseFilesTest(unittest.TestCase):
             f"""'{sys.executable}' -m venv venv; . venv/bin/activate; npm init --yes
             export MAVEN_OPTS="-Dmaven.repo.local=$PWD/repository $MAVEN_OPTS"
             {install}
-            mvn --batch-mode dependency:3.8.1:copy-dependencies -DoutputDirectory=jars""",
+            mvn --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=jars""",
             folder=self.folder,
         )
         self.assertTrue(list(self.folder.glob("jars/ticketlock-shedlock-*.jar")))
