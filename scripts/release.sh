@@ -19,7 +19,9 @@ for architecture in "${architectures[@]}"; do
   if [ "$architecture" = x86_64 ]; then fail "only an x86-64 machine can build for x86_64: add ARCHITECTURES=aarch64"; fi
   scripts/prepare.sh arm64
 done
-if [ "${TAG:-v$version}" != "v$version" ]; then fail "the tag is '$TAG', but Cargo.toml has the version $version: tag it as v$version"; fi
+if [ "${RELEASE_TAG:-v$version}" != "v$version" ]; then
+  fail "RELEASE_TAG is '$RELEASE_TAG', but Cargo.toml has the version $version: tag the commit as v$version"
+fi
 scripts/prepare.sh release
 rm -rf "$output"
 mkdir -p "$output"

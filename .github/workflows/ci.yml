@@ -45,7 +45,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: make release
         env:
-          TAG: ${{ github.ref_name }}
+          RELEASE_TAG: ${{ github.ref_name }}
       - uses: actions/upload-artifact@v4
         with:
           name: ticketlock-${{ github.ref_name }}

@@ -136,7 +136,7 @@ def declarations(tree: Path) -> Iterator[str]:
                 for feature in manifest.get("features", [])
             )
     for reason, code in re.findall(
-        r"^\| `(\w+)` \| ([A-Z_]+ )?",
+        r"^\| `(\w+)` \| ([A-Z_]{2,} )?",
         (tree / "docs/errors.md").read_text(),
         re.MULTILINE,
     ):
