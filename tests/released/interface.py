@@ -136,7 +136,7 @@ def declarations(tree: Path) -> Iterator[str]:
                 for feature in manifest.get("features", [])
             )
     for reason, code in re.findall(
-        r"^\| `(\w+)` \| ([A-Z_]{2,} )?",
+        r"^\| `(\w+)` \| ([A-Z_]+ )?",
         (tree / "docs/errors.md").read_text(),
         re.MULTILINE,
     ):
