@@ -101,9 +101,6 @@ impl Fields {
     /// three long numbers.
     #[inline(never)]
     fn long_varint(&mut self, value: u64) {
-        if value >> 14 == 0 {
-            return self.0.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]);
-        }
         if value >> 56 != 0 {
             return encode_varint(value, &mut self.0);
         }

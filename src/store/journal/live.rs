@@ -167,7 +167,7 @@ impl LiveRecords {
     }
 
     /// Applies a change to the records of a shard, and notes that the current entry contains it with this size.
-    #[inline(always)] // Saves a copy of each change.
+    #[inline]
     fn apply(&mut self, shard: u32, change: RecordChange, notes: TicketNotes, bytes: usize) {
         let Some(content) = self.entries.back_mut() else { return };
         let Some(records) = self.shards.get_mut(shard as usize) else {
