@@ -122,8 +122,8 @@ impl Client {
     }
 
     /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is still at work.
-    /// `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone. Otherwise it ends as a failure.
-    /// Any other lock ends with a failure, and the second value is then true. An older server accepts `outcome` for all locks.
+    /// `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone. Any other lock ends with a
+    /// failure, and the second value is then true. An older server accepts `outcome` for all locks.
     ///
     /// # Errors
     /// The same errors as `unlock_token`.

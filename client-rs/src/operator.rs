@@ -78,19 +78,23 @@ impl ClientState {
         if let Some(option) = option {
             self.check_server_knows(option)?;
         }
-        let socket_error = match self.admin_channel(&info).await {
-            Ok(channel) => {
-                let response = channel.unary(paths.socket, self.with_timeout(request.clone())).await;
-                match response.map_err(Error::from) {
-                    Ok(response) => return Ok(response.into_inner()),
-                    Err(error) if error.reason() == "UNIMPLEMENTED" => error,
-                    Err(error) => return Err(error),
+        let has_token = self.transport.token.is_some();
+        // A server on another machine names no socket, and would log a call that is meant for it as a refusal.
+        if !has_token || !info.admin_socket.is_empty() {
+            let socket_error = match self.admin_channel(&info).await {
+                Ok(channel) => {
+                    let response = channel.unary(paths.socket, self.with_timeout(request.clone())).await;
+                    match response.map_err(Error::from) {
+                        Ok(response) => return Ok(response.into_inner()),
+                        Err(error) if error.reason() == "UNIMPLEMENTED" => error,
+                        Err(error) => return Err(error),
+                    }
                 }
+                Err(error) => error,
+            };
+            if !has_token {
+                return Err(socket_error);
             }
-            Err(error) => error,
-        };
-        if self.transport.token.is_none() {
-            return Err(socket_error);
         }
         let (channel, _) = self.pool.unary_channel()?;
         let response = channel.unary(paths.port, self.with_timeout(request)).await?;

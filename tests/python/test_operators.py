@@ -24,7 +24,7 @@ class OperatorsTest(unittest.TestCase):
         self.environment["TICKETLOCK_ENDPOINT"] = f"http://{server.grpc}"
         return server
 
-    def start_on_another_machine(self, *flags: str) -> None:
+    def start_on_another_machine(self, *flags: str) -> Server:
         here, there = Namespace(self, "here"), Namespace(self, "there")
         there.connect("to-here", here, "10.92.1")
         certificate, key = (
@@ -57,6 +57,7 @@ class OperatorsTest(unittest.TestCase):
             "TICKETLOCK_CA": certificate,
         }
         self.program = [*here.prefix(), *self.program]
+        return server
 
     def run_command(self, *arguments: object, token: str = "", status: int = 0) -> str:
         environment = (
@@ -180,6 +181,31 @@ class OperatorsTest(unittest.TestCase):
                 "release", "deploy/web", "--reason", "x", token=ops, status=75
             ),
         )
+
+    def test_a_permitted_action_is_not_logged_as_a_refusal(self) -> None:
+        access = self.folder / "access.toml"
+        ops = self.run_command("new-token", "ops", "--access", access)
+        with access.open("a") as file:
+            file.write(
+                '[[rule]]\nidentity = "ops"\nallow = ["acquire", "revoke", "hold"]\n'
+            )
+        server = self.start_on_another_machine("--access", str(access))
+        token = self.run_command("lock", "web", "--detach", "--ttl", "10m", token=ops)
+        for action in [["force-unlock", "--token", token], ["hold", "--for", "1h"]]:
+            self.run_command(*action, "web", "--reason", "x", token=ops)
+        self.run_command("thaw", "web", token=ops, status=77)
+        self.assertIn("may not freeze", server.expect("request refused.*").group())
+
+    def test_an_operator_on_the_machine_of_the_server_needs_no_usable_token(
+        self,
+    ) -> None:
+        access = self.folder / "access.toml"
+        self.run_command("new-token", "ops", "--access", access)
+        server = self.enterContext(Server("--access", str(access)))
+        self.environment["TICKETLOCK_ENDPOINT"] = f"http://{server.grpc}"
+        self.run_command("hold", "web", "--for", "1h", "--reason", "x", token="wrong")
+        missing = self.folder / "missing.token"
+        self.run_command("release", "web", "--reason", "x", "--token-file", missing)
 
     def test_freezes_pools_and_promotions_need_permissions_of_their_own(self) -> None:
         access, audit = self.folder / "access.toml", self.folder / "audit.log"

@@ -9,21 +9,31 @@ use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::client::{connect, operator_builder};
 use crate::cli::output::{Format, print_json, printable};
 
-/// Runs `act` with a client that has no token, which reaches a server on this machine over its socket for operators. If that has no
-/// effect, runs it again with the token. The token is not tried first, because it could be invalid.
+/// Runs `act` with the access token, if there is one. The socket for operators needs no token, so an unusable token only is an error if
+/// that socket cannot be reached either.
 pub async fn as_operator<T>(
     connection: &ConnectionArgs,
     act: impl AsyncFn(&Client) -> Result<T, Error>,
 ) -> anyhow::Result<T> {
     let had_no_effect = |error: &Error| {
-        matches!(error, Error::Connect(_)) || ["UNIMPLEMENTED", "PERMISSION_DENIED"].contains(&error.reason())
+        let reasons = ["UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
+        matches!(error, Error::Connect(_)) || reasons.contains(&error.reason())
     };
+    // Order: connect first, so that the command only waits once for a server that is down.
     let without_token = operator_builder(connection).connect().await?;
+    if !connection.server.credentials.has_token() {
+        return Ok(act(&without_token).await?);
+    }
+    let token_error = match connect(connection).await {
+        Ok(with_token) => match act(&with_token).await {
+            // The key can belong to a partition that does not know the token.
+            Err(error) if matches!(error, Error::Connect(_)) || error.reason() == "UNAUTHENTICATED" => error.into(),
+            result => return Ok(result?),
+        },
+        Err(error) => error,
+    };
     match act(&without_token).await {
-        Err(error) if had_no_effect(&error) && connection.server.credentials.has_token() => {
-            let with_token = connect(connection).await?;
-            Ok(act(&with_token).await?)
-        }
+        Err(error) if had_no_effect(&error) => Err(token_error),
         result => Ok(result?),
     }
 }
