@@ -58,6 +58,7 @@ fn journeys_keep_the_guarantees() {
     let mut random = Rng::with_seed(seed);
     let mut summary = Summary::default();
     let mut broken_rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut stories = String::new();
     for number in (0..).take_while(|_| now() < end) {
         let round = play_round(&site, &Keys::new(number), end.min(now() + ROUND), &mut random);
         summary.add(&round);
@@ -70,12 +71,15 @@ fn journeys_keep_the_guarantees() {
             let names = broken_rules.entry(finding.rule).or_default();
             names.push(name);
             if names.len() <= STORIES_PER_RULE {
-                println!("SEED={seed}, {}", finding.story(&round));
+                let story = finding.story(&round);
+                println!("SEED={seed}, {story}");
+                stories += &story;
             }
         }
     }
     println!("{summary}");
-    assert!(broken_rules.is_empty(), "SEED={seed}: {broken_rules:#?}");
+    // The stories are repeated, because the summary is long, and a shortened log may only have its end.
+    assert!(broken_rules.is_empty(), "SEED={seed}: {broken_rules:#?}\n{stories}");
     assert_eq!(summary.grants.len(), Interface::ALL.len(), "an interface got no lock");
 }
 

@@ -121,6 +121,11 @@ fn lacks_skip(round: &Round, journey: &Journey) -> bool {
     if !journey.is_skipped() || !journey.plan.is_recorded() || has_skip(journey) {
         return false;
     }
+    // A request that has missed its grant can be repeated after somebody has unlocked it. Its own run is then its trace.
+    let is_unlocked_by_other = |entry| round.foreign_unlock(entry).is_some();
+    if round.entries(journey).any(is_unlocked_by_other) {
+        return false;
+    }
     let key = &journey.plan.key;
     let kept = round.history.iter().filter(|entry| entry.key == *key && entry.is_skip);
     let mut older = round.journeys.iter().filter(|other| {

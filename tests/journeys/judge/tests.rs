@@ -321,6 +321,23 @@ fn only_finished_work_is_a_success() {
 }
 
 #[test]
+fn only_a_repeated_unlock_can_miss_that_of_an_operator() {
+    let repeated = || {
+        let mut round = success("always").with_act(1, "unlock_holder", |act| act.token = Some(1));
+        round.last_journey().interruptions.push("cut_holding");
+        round.last_entry().outcome = "FAILURE".to_owned();
+        round
+    };
+    check(repeated(), effects::HISTORY, |round| round.acts.clear());
+    check(repeated(), effects::HISTORY, |round| {
+        round.last_journey().interruptions.clear()
+    });
+    check(repeated(), effects::HISTORY, |round| {
+        round.last_journey().plan.options.push(TABLE.option("once"))
+    });
+}
+
+#[test]
 fn a_holder_has_members_of_its_own() {
     let holder = || {
         let mut round = success("member_below");
