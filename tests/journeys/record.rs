@@ -276,6 +276,17 @@ impl Round {
         acts.find(|act| act.name == "unlock_holder" && act.token == entry.token)
     }
 
+    /// Returns true if a program can have taken the operator's `ticketlock unlock` for its own. A client does that if it may have repeated
+    /// its call, unless other jobs depend on its success. The Rust client assumes a repetition for each lock that has its own stream.
+    pub fn may_mistake_unlock(&self, journey: &Journey, hold: &Hold) -> bool {
+        let plan = &journey.plan;
+        let is_foreign = |act: &Act| act.name == "unlock_holder" && act.token == Some(hold.token);
+        let has_own_stream =
+            plan.interface == Interface::RustPlain || (plan.interface == Interface::Rust && plan.reenters());
+        let needs_record = plan.depends_on_runs() && hold.outcome() == Some("SUCCESS");
+        self.acts_on(&plan.key).any(is_foreign) && (has_own_stream || self.is_disturbed(journey)) && !needs_record
+    }
+
     /// Returns the earliest time at which the server can have got a success for a journey, from its program or from the operator.
     pub fn success_sent_at(&self, journey: &Journey) -> Time {
         let foreign = self.entries(journey).find_map(|entry| self.foreign_unlock(entry));

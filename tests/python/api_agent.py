@@ -236,7 +236,9 @@ class Lock:
         for kind in event.keys() & {"lost", "refused"}:
             if self._end():
                 reason = event[kind]["reason"].partition("_REASON_")[2]
-                report(self.name, f"{kind} {reason}")
+                # A holder that is refused when it reconnects has lost its lock.
+                word = "lost" if self.valid_until else kind
+                report(self.name, f"{word} {reason}")
 
     def _renew(self) -> None:
         """Reports the grant after the first renewal, because the client does not know how long the grant was on its way."""

@@ -62,8 +62,7 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
         // The server keeps other locks only for a short time.
         return (hold.is_unlocked() && journey.plan.is_recorded()).then_some("a confirmed run is missing");
     };
-    let has_outcome = Some(entry.outcome.as_str()) == hold.outcome()
-        || (round.foreign_unlock(entry).is_some() && may_miss_foreign_unlock(round, journey, hold));
+    let has_outcome = Some(entry.outcome.as_str()) == hold.outcome() || round.may_mistake_unlock(journey, hold);
     if hold.is_unlocked() && (entry.event != "released" || !has_outcome) {
         return Some("the unlock was confirmed, but the history has another end");
     }
@@ -72,15 +71,6 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
         return Some("the job has run, but the history has neither a result nor a loss");
     }
     None
-}
-
-/// A client that may have repeated its unlock takes "already released" for its own release, unless other jobs depend on its success.
-/// With a stream for each lock, the Rust client never knows if it has repeated the call.
-fn may_miss_foreign_unlock(round: &Round, journey: &Journey, hold: &Hold) -> bool {
-    let plan = &journey.plan;
-    let may_have_repeated = round.is_disturbed(journey) || plan.interface == Interface::RustPlain;
-    let needs_record = plan.depends_on_runs() && hold.outcome() == Some("SUCCESS");
-    may_have_repeated && !needs_record
 }
 
 /// Returns true if `ticketlock unlock` can report a success for the lock of a journey. The server cannot tell if a library has detached

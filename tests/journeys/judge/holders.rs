@@ -70,6 +70,8 @@ fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Tim
         .entry(&journey.plan.key, token)
         .is_some_and(|entry| entry.event != "released");
     match unlock.answer {
+        // This answer does not prove that the lock has lasted until the unlock.
+        Some((_, Answer::Unlocked)) if round.may_mistake_unlock(journey, hold) => {}
         Some((at, Answer::Unlocked)) => events.push((at, EventKind::Unlocked(UnlockAnswer::Released))),
         Some((at, Answer::Lost)) => events.push((at, EventKind::Unlocked(UnlockAnswer::AlreadyReleased))),
         Some((at, Answer::NotHeld)) if is_recorded_as_lost => {
