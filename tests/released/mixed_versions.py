@@ -113,7 +113,7 @@ class MixedWithLatestReleaseTest(MixedVersionsTest):
     version = "0.3"
 
     def test_the_release_opens_runs_freezes_and_pools_of_this_version(self) -> None:
-        stored_extras.write(PRESENT, self.folder)
+        stored_extras.write(PRESENT, self.folder, viewer=self.old)
         output_of("tar", "-xf", "extras-killed.tar.gz", cwd=self.folder)
         stored_extras.check(self.folder, self.folder, server_program=self.old)
 

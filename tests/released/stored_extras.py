@@ -93,7 +93,8 @@ def deployment(owner: str) -> dict:
     return {"key": "deploy/web", "owner": owner, "request_id": owner.encode().ljust(16)}
 
 
-def write(program: Path, samples: Path) -> None:
+def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
+    """Stores samples with a program. With an older `viewer`, only the fields that it knows are expected later."""
     with (
         tempfile.TemporaryDirectory() as folder,
         Server(program, f"file:{folder}") as server,
@@ -108,7 +109,7 @@ def write(program: Path, samples: Path) -> None:
             views = VIEWS + VIEWS_OF_0_3
         expected = {
             "unix_seconds": int(time.time()),
-            "views": {line: view(program, server, line) for line in views},
+            "views": {line: view(viewer or program, server, line) for line in views},
         }
         output_of(program, "backup", samples / "extras.backup", env=server.environment)
         server.process.kill()
