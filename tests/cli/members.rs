@@ -67,5 +67,6 @@ fn a_pool_that_would_grant_nothing_is_not_free() {
     let mut behind = Running::waiting(&server, "lab --permits 1", "true");
     assert!(!behind.message_with("waiting for lab").contains("free"));
     expect_obstacle();
+    assert_has(&check(&server, "why lab", 0), &["the first waiter needs 2 members"]);
     assert_eq!(show(&server, "lab")["availability"], "TOO_FEW_MEMBERS");
 }

@@ -76,6 +76,11 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
 
 pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
+    let reported = if args.failed.is_some() {
+        "a failure"
+    } else {
+        "a success"
+    };
     let (result, was_connected) = match args.failed {
         Some(note) => (
             client
@@ -94,7 +99,9 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
             let message = "unlocked. The lock was not detached, so its holder may not have finished, and its work counts as failed";
             Verdict::success("RELEASED", message)
         }
-        UnlockResult::Released { claims_left: 0 } => Verdict::success("RELEASED", "unlocked"),
+        UnlockResult::Released { claims_left: 0 } => {
+            Verdict::success("RELEASED", &format!("unlocked, and reported {reported}"))
+        }
         UnlockResult::Released { claims_left } => {
             let message = format!("still held by {claims_left} other requests of the same owner");
             Verdict::success("RELEASED", &message)

@@ -34,7 +34,7 @@ pub struct ForgetArgs {
     /// Count the successes with a higher `--sequence` as this number, so that it and all higher ones can run.
     #[arg(long, value_name = "NUMBER", group = "success")]
     lower_to: Option<u64>,
-    /// Reason, which the history shows and the server writes to its log.
+    /// Reason, which the history shows and the server writes to its audit log.
     #[arg(long)]
     reason: String,
     /// Format of the output.

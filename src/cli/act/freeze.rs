@@ -108,7 +108,7 @@ pub struct FreezeArgs {
     /// Fail instead of replacing a freeze of the same keys that has another operator or reason.
     #[arg(long)]
     no_replace: bool,
-    /// Reason, which waiting clients see and the server writes to its log.
+    /// Reason, which waiting clients see and the server writes to its audit log.
     #[arg(long)]
     reason: String,
     /// Format of the output.
@@ -123,7 +123,7 @@ pub struct FreezeArgs {
 pub struct ThawArgs {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Reason, which the server writes to its log.
+    /// Reason, which the server writes to its audit log.
     #[arg(long, default_value = "")]
     reason: String,
     /// Format of the output.

@@ -19,7 +19,7 @@ pub struct ManualArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     key: String,
-    /// Reason, which other users see and the server writes to its log.
+    /// Reason, which other users see and the server writes to its audit log.
     #[arg(long)]
     reason: String,
     /// Format of the output.

@@ -77,7 +77,7 @@ struct ChangeArgs {
     /// Key of the pool, as in `ticketlock lock KEY`.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     key: String,
-    /// Reason, which the server writes to its log.
+    /// Reason, which the server writes to its audit log.
     #[arg(long)]
     reason: Option<String>,
 }

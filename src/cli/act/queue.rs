@@ -46,7 +46,7 @@ pub struct PromoteArgs {
     /// Remove the requests that have joined the queue before this one, as `cancel` does, so that no older deployment runs after it.
     #[arg(long)]
     skip_overtaken: bool,
-    /// Reason, which the other waiting clients see and the server writes to its log.
+    /// Reason, which the other waiting clients see and the server writes to its audit log.
     #[arg(long)]
     reason: String,
     /// Format of the output.
@@ -67,7 +67,7 @@ pub struct CancelArgs {
     key: String,
     #[command(flatten)]
     waiter: WaiterArgs,
-    /// Reason, which the removed client sees and the server writes to its log.
+    /// Reason, which the removed client sees and the server writes to its audit log.
     #[arg(long)]
     reason: String,
     /// Do not ask for confirmation.

@@ -186,7 +186,7 @@ pub struct BackupArgs {
                   memory store."
 )]
 pub struct DrainArgs {
-    /// Reason, which the server writes to its log.
+    /// Reason, which the server writes to its audit log.
     #[arg(long, default_value = "")]
     pub reason: String,
     /// Format of the output.
@@ -246,7 +246,7 @@ pub struct RenewArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Without --failed, the work under a detached lock counts as a success. If the holder is still connected, it loses \
-    the lock, and its work counts as failed.\n\n\
+    the lock, and its work counts as failed. The lock of a crashed program can look detached, so use --failed or force-unlock for it.\n\n\
     Exit status: 0 released, 76 not held with this token, 69 server unavailable."
 )]
 pub struct UnlockArgs {
@@ -256,7 +256,7 @@ pub struct UnlockArgs {
     /// The token that `lock --detach` printed.
     #[arg(long)]
     pub token: u64,
-    /// Report to the next client in the queue that the work under this lock failed. NOTE can describe the failure.
+    /// Report a failure instead of a success, so that a job with --once can run again. NOTE can describe the failure.
     #[arg(long, value_name = "NOTE", num_args = 0..=1, default_missing_value = "")]
     pub failed: Option<String>,
     /// Format of the output.
@@ -397,7 +397,7 @@ pub struct ForceUnlockArgs {
     /// Fencing token of the holder, as `show` prints it. If the lock is not held with this token, nothing is changed.
     #[arg(long)]
     pub token: u64,
-    /// Reason, which the holder sees and the server writes to its log.
+    /// Reason, which the holder sees and the server writes to its audit log.
     #[arg(long)]
     pub reason: String,
     /// Do not ask for confirmation.
@@ -422,7 +422,7 @@ pub struct RevokeArgs {
     /// Time that the holders have to release the lock.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_positive)]
     pub within: Duration,
-    /// Reason, which the holders see and the server writes to its log.
+    /// Reason, which the holders see and the server writes to its audit log.
     #[arg(long)]
     pub reason: String,
     /// Format of the output.

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
-use ticketlock_client::{Availability, Explanation, WaitStep};
+use ticketlock_client::{Availability, Explanation, Mode, WaitStep};
 
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
@@ -12,8 +12,8 @@ use crate::cli::lock::progress::describe_holders;
 use crate::cli::output::jobs::{StalledJob, describe_record};
 use crate::cli::output::json::detailed_info_json;
 use crate::cli::output::{
-    Format, describe_freeze, describe_obstacle, names_and_more, print_json, print_message, printable, short_duration,
-    shown_key,
+    Format, counted, describe_freeze, describe_obstacle, names_and_more, print_json, print_message, printable,
+    short_duration, shown_key,
 };
 
 /// Prints the holders of a key, and the keys for which they wait themselves.
@@ -87,6 +87,13 @@ fn describe(step: &WaitStep) -> String {
     if lock.waiters_total > 0 {
         let names = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
         text += &format!("; waiting: {}", names_and_more(names, lock.waiters_total));
+    }
+    if step.details.has_pool
+        && let Some(next) = lock.waiters.first()
+        && let Mode::Permits { permits, .. } = next.mode
+    {
+        let members = counted(permits.into(), "member");
+        text += &format!("; the first waiter needs {members}, and `ticketlock pool show` says which are in use or out");
     }
     if step.is_guessed {
         text += " (a guess: only the name of the owner links this wait to the holder above)";

@@ -38,8 +38,10 @@ impl<D: JournalDriver> JournalWriter<D> {
             match self.take_over(&newest).await {
                 Ok(()) => {
                     let took = self.clock.now().since(started);
+                    // A restored backup also has only one entry.
+                    let is_new = newest.id.number == 0 && self.live.records_of_extras().next().is_none();
                     match self.live.holders() {
-                        0 if newest.id.number == 0 => tracing::info!("new store"),
+                        0 if is_new => tracing::info!("new store"),
                         locks => tracing::info!(locks, "existing store"),
                     }
                     let partition = self.partition.as_ref().map(|partition| partition.name());
