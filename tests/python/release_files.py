@@ -61,7 +61,7 @@ class ReleaseFilesTest(unittest.TestCase):
                 processor = {"x86_64": 0x3E, "aarch64": 0xB7}[machine]
                 self.assertEqual(program.read_bytes()[18], processor)
                 url = self.serve(*prefix, program, folder=folder)
-                job = f"'{program}' lock job --quiet --endpoint {url} -- printenv TICKETLOCK_FENCING_TOKEN"
+                job = f"'{program}' lock job --quiet --wait 2m --endpoint {url} -- printenv TICKETLOCK_FENCING_TOKEN"
                 self.assertGreater(int(shell(job, *prefix)), 0)
 
     def test_each_file_has_its_checksum(self) -> None:
