@@ -71,8 +71,10 @@ func TestUnusualExceptions(t *testing.T) {
 		}
 	}
 	check(t, findProxy("LOCALHOST.:1", environment("https_proxy=b")), nil)
-	// Only net/http takes the end of an address for a domain.
-	check(t, findProxy("10.1.2.3:1", environment("https_proxy=b;no_proxy=.2.3")), &proxy{address: "b:80", optional: true})
+	// Only older versions of golang.org/x/net take the end of an address for a domain. With those, the proxy is optional.
+	getenv := environment("https_proxy=b;no_proxy=.2.3")
+	optional := !isProxiedByNetHTTP("10.1.2.3:1", getenv)
+	check(t, findProxy("10.1.2.3:1", getenv), &proxy{address: "b:80", optional: optional})
 }
 
 // httpProxy leads to one server. The user name of a login selects a fault.
