@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use ticketlock_proto::v1;
+use tonic::Code;
 
 use crate::channel::Channel;
 use crate::client::Client;
@@ -97,7 +98,14 @@ impl ClientState {
             }
         }
         let (channel, _) = self.pool.unary_channel()?;
-        let response = channel.unary(paths.port, self.with_timeout(request)).await?;
+        let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
+        let response = match send(paths.port).await {
+            // A server up to 0.2 that lets all clients be operators has no socket, and serves the socket's path on its port.
+            Err(status) if status.code() == Code::Unimplemented && info.admin_socket.is_empty() => {
+                send(paths.socket).await?
+            }
+            response => response?,
+        };
         Ok(response.into_inner())
     }
 }
