@@ -149,8 +149,8 @@ soak:
 	TICKETLOCK_SOAK=400 cargo test --release --locked --test long kept_by_heartbeats -- --nocapture
 
 torture:
-	TICKETLOCK_CUTS=1000 cargo test --locked --test load cuts -- --nocapture
-	TICKETLOCK_KILLS=500 cargo test --locked --test long killed -- --nocapture
+	TICKETLOCK_CUTS=1000 $(CARGO_TEST) --test load cuts -- --nocapture
+	TICKETLOCK_KILLS=500 $(CARGO_TEST) --test long killed -- --nocapture
 	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
 	  $(TARGET)/venv/bin/python -m unittest etcd_failures
 
