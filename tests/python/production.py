@@ -316,6 +316,9 @@ class ProductionTest(HostsTest):
         self.on_both_servers()
         self.wait_for_roles()
         self.assertIn("jobs/frozen", self.computer.type("ticketlock ls"))
+        since_start = "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID ticketlock)"
+        logs = "".join(self.machines[name].run(since_start) for name in SERVERS)
+        self.assertIn("existing store", logs)
         # The job has succeeded before the backup, so it is skipped.
         self.machines["app"].type(
             "sudo ticketlock lock jobs/nightly --once first -- false"

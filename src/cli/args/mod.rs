@@ -81,6 +81,8 @@ pub enum Command {
     /// Let a job run again that an earlier success would skip.
     Forget(ForgetArgs),
     /// Stop all grants for the keys with a prefix, with a reason and an end.
+    ///
+    /// `ticketlock thaw` ends the freeze earlier.
     Freeze(FreezeArgs),
     /// End a freeze.
     Thaw(ThawArgs),

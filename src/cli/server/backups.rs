@@ -97,7 +97,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 store
             };
             print_line(&format!(
-                "restored {shards} shards. Start the server with: ticketlock serve --store {store}"
+                "restored the backup. Start your service if it uses this store, or run: ticketlock serve --store {store}"
             ))?;
             print_line(&format!("fencing tokens start above {tokens_above}"))?;
         }
