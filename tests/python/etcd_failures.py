@@ -12,12 +12,14 @@ import subprocess
 import tempfile
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 from processes import BOUND_SECONDS, Child, binary
 from test_partition import Namespace
 
 RUNS = int(os.environ.get("TICKETLOCK_RUNS", "10"))
-INTERRUPTION_MAX_SECONDS = 5.0
+# Counts from the moment at which etcd responds, because an election can take any number of rounds.
+RECOVERY_MAX_SECONDS = 5.0
 PROGRAMS = pathlib.Path(binary("TICKETLOCK_BIN")).parents[1] / "tools" / "servers" / "usr"
 ETCD_ENVIRONMENT = {**os.environ, "ETCDCTL_API": "3", "LD_LIBRARY_PATH": str(next(PROGRAMS.glob("lib/*-linux-gnu")))}
 ETCD_URLS = [f"http://10.92.0.{number}:2379" for number in (1, 2, 3)]
@@ -67,10 +69,29 @@ class FailuresTest(unittest.TestCase):
         health, _ = self.client("health", "-o", "json").communicate()
         return SERVER_URLS.index(json.loads(health)["server"])
 
+    def etcdctl(self, urls, *arguments):
+        command = [*self.machines[2].prefix(), PROGRAMS / "bin" / "etcdctl", "--endpoints", ",".join(urls), *arguments]
+        return subprocess.run(command, env=ETCD_ENVIRONMENT, capture_output=True)
+
+    def etcd_responds(self, failed_node):
+        """Returns whether the other nodes answer a read, for which they need a leader."""
+        urls = [url for index, url in enumerate(ETCD_URLS) if index != failed_node]
+        return self.etcdctl(urls, "--command-timeout", "200ms", "get", "probe").returncode == 0
+
+    def lock_works(self):
+        probe = self.client("lock", "probe", "--wait", "5s", "--", "true")
+        probe.communicate()
+        return probe.returncode == 0
+
+    def seconds_until(self, condition, *arguments):
+        started = time.monotonic()
+        while not condition(*arguments):
+            self.assertLess(time.monotonic() - started, BOUND_SECONDS, condition.__name__)
+        return time.monotonic() - started
+
     def leader(self):
         """Returns the index of the etcd node that is the leader, or `None` if not all nodes respond."""
-        command = [*self.machines[2].prefix(), PROGRAMS / "bin" / "etcdctl", "--endpoints", ",".join(ETCD_URLS)]
-        done = subprocess.run([*command, "endpoint", "status", "-w", "json"], env=ETCD_ENVIRONMENT, capture_output=True)
+        done = self.etcdctl(ETCD_URLS, "endpoint", "status", "-w", "json")
         nodes = [node["Status"] for node in json.loads(done.stdout)] if done.returncode == 0 else []
         leaders = [index for index, node in enumerate(nodes) if node.get("leader") == node["header"]["member_id"]]
         return leaders[0] if len(nodes) == len(ETCD_URLS) and leaders else None
@@ -84,20 +105,23 @@ class FailuresTest(unittest.TestCase):
     def test_locks_survive_the_failure_of_any_machine(self):
         verify = self.client("verify", "--for", "10h", "--ttl", "4s", "--rate", "200", "-o", "json")
         self.addCleanup(verify.kill)
+        background = self.enterContext(ThreadPoolExecutor())
         interruptions = {}
+        recoveries = []
         for _ in range(RUNS):
             for name in ("active server separated", "standby separated", "leader killed", "leader paused"):
                 leader = self.wait_until_complete()
                 active = self.active_server()
-                port = f"port{1 + (active if name.startswith('active') else 1 - active)}"
+                failed = {"active server separated": active, "standby separated": 1 - active}.get(name, leader)
+                port = f"port{1 + failed}"
                 if "separated" in name:
                     self.switch.run("ip", "link", "set", port, "down")
                 else:
                     self.nodes[leader].process.send_signal(signal.SIGKILL if "killed" in name else signal.SIGSTOP)
-                started = time.monotonic()
-                while self.client("lock", "probe", "--wait", "5s", "--", "true").wait() != 0:
-                    self.assertLess(time.monotonic() - started, BOUND_SECONDS, name)
-                interruptions.setdefault(name, []).append(time.monotonic() - started)
+                election = background.submit(self.seconds_until, self.etcd_responds, failed)
+                interruption = self.seconds_until(self.lock_works)
+                interruptions.setdefault(name, []).append(interruption)
+                recoveries.append(interruption - election.result())
                 if "separated" in name:
                     self.switch.run("ip", "link", "set", port, "up")
                 elif "killed" in name:
@@ -110,7 +134,8 @@ class FailuresTest(unittest.TestCase):
         print(f"{json.loads(report)['grants']} grants")
         for name, seconds in interruptions.items():
             print(f"{name}: {', '.join(f'{it:.1f}' for it in sorted(seconds))} s")
-        self.assertLess(max(map(max, interruptions.values())), INTERRUPTION_MAX_SECONDS)
+        print(f"longest pause after etcd responded: {max(recoveries):.1f} s")
+        self.assertLess(max(recoveries), RECOVERY_MAX_SECONDS)
 
 
 if __name__ == "__main__":
