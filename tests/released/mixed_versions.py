@@ -57,6 +57,9 @@ class MixedVersionsTest(unittest.TestCase):
             check=True,
         )
 
+    def test_operators_reach_the_own_server_of_an_application(self) -> None:
+        cargo_test_in_release(self.version, "own_server", TICKETLOCK_BIN=PRESENT)
+
     def test_other_clients_work_with_the_other_server(self) -> None:
         tree = self.old.parent
         subprocess.run(
