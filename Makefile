@@ -26,7 +26,7 @@
 #   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
 #   sim              runs the simulation with SEEDS=A..B, or with a single seed.
 #   journeys         checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
-#   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for ten minutes.
+#   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
