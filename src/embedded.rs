@@ -1,7 +1,7 @@
 //! A server inside of an application process, without network connections.
 //!
-//! Its clients are the usual clients, and are connected by in-memory pipes. So tests and single-process applications have the
-//! same rules, limits and errors as with a separate server.
+//! Its clients are the usual clients, and are connected by in-memory pipes. So tests and single-process applications
+//! have the same rules, limits and errors as with a separate server.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,8 +48,8 @@ pub enum EmbeddedError {
     Serve(#[from] ServeError),
 }
 
-/// An embedded server. It runs in the tokio runtime in which it was created, until [`Embedded::stop`] is called, or this object,
-/// its clones and all clients are dropped.
+/// An embedded server. It runs in the tokio runtime in which it was created, until [`Embedded::stop`] is called, or
+/// this object, its clones and all clients are dropped.
 #[derive(Clone)]
 pub struct Embedded {
     /// Opens a connection. It also keeps the server running.
@@ -81,8 +81,8 @@ impl Embedded {
         Self::start(Arc::new(store), config, ids, std::future::pending()).await
     }
 
-    /// Starts a server with a file store in this directory. Locks are kept after a crash or a restart. Only one process can use a
-    /// directory at a time.
+    /// Starts a server with a file store in this directory. Locks are kept after a crash or a restart. Only one process
+    /// can use a directory at a time.
     ///
     /// # Errors
     /// Returns an error if the directory cannot be used, or if the server cannot be started.
@@ -174,7 +174,8 @@ impl Embedded {
         self.has_stopped()
     }
 
-    /// Shuts the server down, and waits until this is complete. Calls in progress are completed, and clients are notified.
+    /// Shuts the server down, and waits until this is complete. Calls in progress are completed, and clients are
+    /// notified.
     pub async fn stop(&self) {
         self.control.stop.send_replace(true);
         // This returns an error if the task has ended with its runtime.

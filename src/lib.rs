@@ -1,9 +1,10 @@
-//! The Ticketlock server as a library. The rules of locks are in `ticketlock-core`; this crate adds network, storage and time.
+//! The Ticketlock server as a library. The rules of locks are in `ticketlock-core`; this crate adds network, storage
+//! and time.
 //!
 //! [`grpc`] converts a request to a command, and [`http_api`] offers the same calls with JSON.
-//! [`service`] applies the command to the shard of its key. A [`store`] commits the
-//! changes, and only then are replies and events sent. [`monitoring`] and [`telemetry`] provide metrics, health checks and logs. Start
-//! reading at [`service`]. The settings are in [`config`] and [`limits`].
+//! [`service`] applies the command to the shard of its key. A [`store`] commits the changes, and only then are replies
+//! and events sent. [`monitoring`] and [`telemetry`] provide metrics, health checks and logs. Start reading at
+//! [`service`]. The settings are in [`config`] and [`limits`].
 
 pub mod access;
 pub mod config;

@@ -1,7 +1,8 @@
 //! The HTTP server: `/metrics` for Prometheus, `/healthz` and `/readyz` for orchestrators such as Kubernetes.
 //!
-//! `/healthz` always succeeds while the process responds. `/readyz` succeeds if all shards respond, and otherwise returns the
-//! reasons. Other requests are redirected to the port for clients, which has the HTTP API. The server has its own thread, so it responds even if the clients of the API keep all others busy.
+//! `/healthz` always succeeds while the process responds. `/readyz` succeeds if all shards respond, and otherwise
+//! returns the reasons. Other requests are redirected to the port for clients, which has the HTTP API. The server has
+//! its own thread, so it responds even if the clients of the API keep all others busy.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,13 +28,15 @@ use crate::service::{Clock, Service};
 use crate::sync::oneshot;
 use crate::telemetry::Telemetry;
 
-/// Bound: open connections. A further one replaces the oldest, so that clients that send nothing cannot keep others out.
+/// Bound: open connections. A further one replaces the oldest, so that clients that send nothing cannot keep others
+/// out.
 const CONNECTIONS_MAX: usize = 64;
 /// A connection without a request is closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// The pause after a connection could not be accepted, for example because there are no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// After `/metrics` was rendered, the thread has time for other requests, for this many times the duration of the rendering.
+/// After `/metrics` was rendered, the thread has time for other requests, for this many times the duration of the
+/// rendering.
 const PAUSE_FACTOR: u32 = 9;
 
 #[derive(Clone)]
@@ -58,7 +61,8 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Starts the thread of the server. Requests for the HTTP API are redirected to its port; `has_tls` tells if that is encrypted.
+    /// Starts the thread of the server. Requests for the HTTP API are redirected to its port; `has_tls` tells if that
+    /// is encrypted.
     pub fn start(
         listener: TcpListener,
         service: Service,
@@ -160,8 +164,8 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
     (headers, text)
 }
 
-/// Returns `ready`, or the reasons why the server is not ready, one per line. Then come the partition if there is one, and the
-/// store with its durability.
+/// Returns `ready`, or the reasons why the server is not ready, one per line. Then come the partition if there is one,
+/// and the store with its durability.
 async fn readiness(State(state): State<HttpState>) -> impl IntoResponse {
     let store = state.service.store();
     let partition = store

@@ -28,7 +28,8 @@ fn is_ambiguous(key: &str) -> bool {
         || words.any(mixes_alphabets)
 }
 
-/// Returns true for characters that are not printable, and for joiners, variation selectors, and dashes that look like a hyphen.
+/// Returns true for characters that are not printable, and for joiners, variation selectors, and dashes that look like
+/// a hyphen.
 fn is_hard_to_see(letter: char) -> bool {
     !is_printable(letter) || matches!(letter, '\u{200c}'..='\u{2015}' | '\u{fe00}'..='\u{fe0f}')
 }
@@ -66,7 +67,8 @@ fn replace_unless(text: &str, is_allowed: impl Fn(char) -> bool) -> String {
         .collect()
 }
 
-/// False for control characters, line separators, and invisible characters such as those that reverse the direction of the text.
+/// False for control characters, line separators, and invisible characters such as those that reverse the direction of
+/// the text.
 fn is_printable(letter: char) -> bool {
     let is_invisible = matches!(
         letter,
@@ -88,7 +90,8 @@ fn is_printable(letter: char) -> bool {
 mod tests {
     use super::*;
 
-    /// Goal: control characters and those that change the direction of the text are replaced. Visible characters stay as they are.
+    /// Goal: control characters and those that change the direction of the text are replaced. Visible characters stay
+    /// as they are.
     #[test]
     fn only_visible_characters_are_printed() {
         for letter in '\0'..=char::MAX {

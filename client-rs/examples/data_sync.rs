@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Start it several times at once. An unlock passes its outcome to the next process in the queue, which passes it on.
-//! Therefore, a process that was waiting during the copy does not copy again. After a failure, the next process tries it.
-//! A process that starts later finds a free lock and no previous outcome, so it copies again.
+//! Therefore, a process that was waiting during the copy does not copy again. After a failure, the next process tries
+//! it. A process that starts later finds a free lock and no previous outcome, so it copies again.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 

@@ -4,9 +4,10 @@
 //! cargo run -p ticketlock-client --example shared_resource [ENDPOINT [FILE [TIMES]]]
 //! ```
 //!
-//! Start it several times at once: no count is lost. The file contains the highest token so far. Therefore, a process that
-//! was suspended for longer than its lease cannot overwrite the changes of the next holder. A real resource should check
-//! the token and write in one step, for example in a database transaction. With a file, there is a short gap in between.
+//! Start it several times at once: no count is lost. The file contains the highest token so far. Therefore, a process
+//! that was suspended for longer than its lease cannot overwrite the changes of the next holder. A real resource should
+//! check the token and write in one step, for example in a database transaction. With a file, there is a short gap in
+//! between.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Start it twice. Each run has its own key, which contains the number of the period. The node that locks the key first
-//! does the run. It does not unlock afterwards, so that late nodes cannot repeat the run before the lease ends. If the node
-//! crashes, no other node does its run.
+//! does the run. It does not unlock afterwards, so that late nodes cannot repeat the run before the lease ends. If the
+//! node crashes, no other node does its run.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 

@@ -17,8 +17,8 @@ use crate::error::{ConnectFailure, Error};
 use crate::platform::{Dial, Io};
 
 impl ClientState {
-    /// Connects as an operator to the server that has sent `info`: over its unix socket if it names one, and otherwise over the current
-    /// connection, which only embedded servers accept.
+    /// Connects as an operator to the server that has sent `info`: over its unix socket if it names one, and otherwise
+    /// over the current connection, which only embedded servers accept.
     pub(crate) async fn admin_channel(&self, info: &v1::GetServerInfoResponse) -> Result<Channel, Error> {
         if info.admin_socket.is_empty() {
             let (channel, _) = self.pool.unary_channel()?;
@@ -53,7 +53,8 @@ impl ClientState {
     }
 }
 
-/// Only opens one connection. A channel would reconnect by itself, and could then reach another process than the one that was checked.
+/// Only opens one connection. A channel would reconnect by itself, and could then reach another process than the one
+/// that was checked.
 fn dial_once(path: String) -> Dial {
     let is_used = AtomicBool::new(false);
     Arc::new(move |_, _| {

@@ -1,5 +1,5 @@
-//! Calls that do not wait for a lock: calls by token, queries, backups and shutdowns. Each call runs to completion in the
-//! client's own runtime, even if the caller stops waiting. If the connection fails, most calls are sent once more,
+//! Calls that do not wait for a lock: calls by token, queries, backups and shutdowns. Each call runs to completion in
+//! the client's own runtime, even if the caller stops waiting. If the connection fails, most calls are sent once more,
 //! because they are safe to repeat.
 
 use std::future::Future;
@@ -121,9 +121,10 @@ impl Client {
         convert::unlock(self.send_unlock(self.unlock_request(key, token, outcome)).await?)
     }
 
-    /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is still at work.
-    /// `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone. Any other lock ends with a
-    /// failure, and the second value is then true. An older server accepts `outcome` for all locks.
+    /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is
+    /// still at work. `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone.
+    /// Any other lock ends with a failure, and the second value is then true. An older server accepts `outcome` for all
+    /// locks.
     ///
     /// # Errors
     /// The same errors as `unlock_token`.
@@ -221,7 +222,8 @@ impl Client {
         Ok(holders)
     }
 
-    /// As [`holders`](Self::holders), with the details of the key. Its promotions are only those of the holders and the first waiter.
+    /// As [`holders`](Self::holders), with the details of the key. Its promotions are only those of the holders and the
+    /// first waiter.
     ///
     /// # Errors
     /// The same errors as `holders`.
@@ -262,7 +264,8 @@ impl Client {
         Ok(locks)
     }
 
-    /// As [`list`](Self::list). If the store has partitions, the list only covers one of them, so this also returns whose keys are missing.
+    /// As [`list`](Self::list). If the store has partitions, the list only covers one of them, so this also returns
+    /// whose keys are missing.
     ///
     /// # Errors
     /// The same errors as `list`.
@@ -398,8 +401,8 @@ impl Client {
     }
 }
 
-/// Calls `read` with the largest page size that servers allow by default. If this server has a lower limit, its error contains that
-/// limit, and `read` is called again with it.
+/// Calls `read` with the largest page size that servers allow by default. If this server has a lower limit, its error
+/// contains that limit, and `read` is called again with it.
 async fn with_largest_page<T, F: Future<Output = Result<T, Error>>>(read: impl Fn(u32) -> F) -> Result<T, Error> {
     let limit = match read(1_000).await {
         Err(Error::Failed(failure)) if failure.reason == "INVALID_PAGE" => failure.metadata.get("limit").cloned(),
@@ -438,8 +441,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first event, and updates it
-    /// after a part of the keys was moved.
+    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first
+    /// event, and updates it after a part of the keys was moved.
     #[must_use]
     pub fn scope(&self) -> Option<&PartitionScope> {
         self.scope.as_ref()

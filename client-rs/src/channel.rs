@@ -130,7 +130,8 @@ fn is_unauthenticated(response: &Response<Body>) -> bool {
     Status::from_header_map(response.headers()).is_some_and(|status| status.code() == Code::Unauthenticated)
 }
 
-/// Replaces the web page of a proxy by an error. The gRPC library would take it for the start of a stream, and try to decode it.
+/// Replaces the web page of a proxy by an error. The gRPC library would take it for the start of a stream, and try to
+/// decode it.
 fn require_grpc(response: Response<Body>) -> Response<Body> {
     let content_type = response.headers().get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));

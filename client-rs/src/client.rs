@@ -163,8 +163,8 @@ impl Client {
     ///
     /// # Errors
     /// The reason that the lock was not granted, or [`Error::Lost`] if the lock was lost before `work` ended, even if
-    /// the client only learns this afterwards. [`Error::Argument`] for a lock with `once` or `sequence`, because this method cannot know
-    /// whether the work has succeeded.
+    /// the client only learns this afterwards. [`Error::Argument`] for a lock with `once` or `sequence`, because this
+    /// method cannot know whether the work has succeeded.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.depends_on_runs() {
             let problem = "once and sequence need the outcome of the work: await the lock, and call `guard.unlock(Outcome::success())`";

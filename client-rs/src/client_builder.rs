@@ -100,8 +100,8 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Takes the settings that this builder does not get otherwise from the environment, as the clients for other languages do. By
-    /// default, the client reads none of these variables. An empty variable counts as missing.
+    /// Takes the settings that this builder does not get otherwise from the environment, as the clients for other
+    /// languages do. By default, the client reads none of these variables. An empty variable counts as missing.
     ///
     /// | variables | setting |
     /// |---|---|
@@ -111,16 +111,16 @@ impl ClientBuilder {
     /// | the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY`, `http_proxy` | an HTTP proxy, `http://[USER:PASSWORD@]HOST[:PORT]` |
     /// | the first of `no_grpc_proxy`, `no_proxy`, `NO_PROXY` | the names, addresses and ranges that need no proxy, besides loopback |
     ///
-    /// If the proxy fails, or has not opened a tunnel within a second, the client also tries to reach the server directly.
-    /// [`connect`](Self::connect) returns [`Error::Argument`] if a variable with credentials cannot be used.
+    /// If the proxy fails, or has not opened a tunnel within a second, the client also tries to reach the server
+    /// directly. [`connect`](Self::connect) returns [`Error::Argument`] if a variable with credentials cannot be used.
     #[must_use]
     pub fn use_environment(mut self) -> Self {
         self.uses_environment = true;
         self.proxy_from_environment()
     }
 
-    /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST[:PORT]`, whose default port is 443. Endpoints are tried in order.
-    /// Default: `http://127.0.0.1:8476`.
+    /// Adds an endpoint of the form `http://HOST:PORT` or `https://HOST[:PORT]`, whose default port is 443. Endpoints
+    /// are tried in order. Default: `http://127.0.0.1:8476`.
     #[must_use]
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
         self.endpoints.push(endpoint.into());
@@ -134,16 +134,16 @@ impl ClientBuilder {
         self
     }
 
-    /// Changes the settings for endpoints of the form `https://HOST:PORT`. By default, the certificates of the operating system are
-    /// trusted.
+    /// Changes the settings for endpoints of the form `https://HOST:PORT`. By default, the certificates of the
+    /// operating system are trusted.
     #[must_use]
     pub fn tls(mut self, tls: ClientTls) -> Self {
         self.tls = tls;
         self
     }
 
-    /// Encrypts with the application's own settings of rustls 0.23, instead of the files of [`tls`](Self::tls). The client sets ALPN and
-    /// the name of the server itself.
+    /// Encrypts with the application's own settings of rustls 0.23, instead of the files of [`tls`](Self::tls). The
+    /// client sets ALPN and the name of the server itself.
     #[must_use]
     pub fn tls_config(mut self, config: ClientConfig) -> Self {
         self.tls_config = Some(config);
@@ -170,9 +170,10 @@ impl ClientBuilder {
 
     /// Gets the token from a function, instead of [`token`](Self::token) or [`token_file`](Self::token_file).
     ///
-    /// The function is called for each call and each new stream, so it should cache its token. It runs in the runtime that renews the
-    /// locks, so it must not block its thread. If it fails, or needs more than half a second, the client uses the previous token. It drops a
-    /// call after 10 s. The client never shows the function's error, which can contain secrets, so log it in the function.
+    /// The function is called for each call and each new stream, so it should cache its token. It runs in the runtime
+    /// that renews the locks, so it must not block its thread. If it fails, or needs more than half a second, the
+    /// client uses the previous token. It drops a call after 10 s. The client never shows the function's error, which
+    /// can contain secrets, so log it in the function.
     ///
     /// ```no_run
     /// # async fn ask_vault() -> std::io::Result<String> { Ok(String::new()) }
@@ -191,8 +192,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds a header to all calls and streams, for example for a gateway. Unlike a token, it is also sent to an endpoint without
-    /// encryption. A later header replaces an earlier one with the same name. A `user-agent` is appended to that of the client.
+    /// Adds a header to all calls and streams, for example for a gateway. Unlike a token, it is also sent to an
+    /// endpoint without encryption. A later header replaces an earlier one with the same name. A `user-agent` is
+    /// appended to that of the client.
     ///
     /// # Errors
     /// [`Error::Argument`] if the name or the value is invalid, or if HTTP/2 or gRPC reserves the name.
@@ -228,8 +230,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Also connects to a standby server, instead of searching for the active one. It only accepts calls about itself, such as
-    /// [`Client::drain`]. Default: false.
+    /// Also connects to a standby server, instead of searching for the active one. It only accepts calls about itself,
+    /// such as [`Client::drain`]. Default: false.
     #[must_use]
     pub fn accept_standby(mut self, accept: bool) -> Self {
         self.transport.accepts_standby = accept;
@@ -258,9 +260,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sends calls for the keys of other partitions to the servers that `WRONG_PARTITION` names, so that a prefix can be moved without
-    /// a new configuration. They receive the same credentials, but an encrypted client never follows to a plain address. Lists and
-    /// watches still cover only one partition. Default: false.
+    /// Sends calls for the keys of other partitions to the servers that `WRONG_PARTITION` names, so that a prefix can
+    /// be moved without a new configuration. They receive the same credentials, but an encrypted client never follows
+    /// to a plain address. Lists and watches still cover only one partition. Default: false.
     #[must_use]
     pub fn follow_partitions(mut self, follow: bool) -> Self {
         self.follows_partitions = follow;
@@ -299,7 +301,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Replaces the function that opens connections. It receives host names, unless [`resolve`](Self::resolve) is called afterwards.
+    /// Replaces the function that opens connections. It receives host names, unless [`resolve`](Self::resolve) is
+    /// called afterwards.
     #[doc(hidden)]
     #[must_use]
     pub fn dial(mut self, dial: Dial) -> Self {

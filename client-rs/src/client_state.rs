@@ -108,7 +108,8 @@ impl ClientState {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            // If the search for a server fails, return the error of the call, because the server may have processed the request.
+            // If the search for a server fails, return the error of the call, because the server may have processed the
+            // request.
             let retry = self.pool.prepare_retry(&error, generation, &mut retries).await;
             if !matches!(retry, Ok(true)) {
                 return Err(error);
@@ -116,8 +117,9 @@ impl ClientState {
         }
     }
 
-    /// Opens a stream with `call`, and waits for at most `limit` for its start. If the connection fails, it tries once more, on the
-    /// next endpoint if there is one. This sets no gRPC deadline, which a proxy would apply to the whole stream.
+    /// Opens a stream with `call`, and waits for at most `limit` for its start. If the connection fails, it tries once
+    /// more, on the next endpoint if there is one. This sets no gRPC deadline, which a proxy would apply to the whole
+    /// stream.
     pub(crate) async fn open_stream<A, F: Future<Output = Result<Response<A>, Status>>>(
         &self,
         limit: Duration,

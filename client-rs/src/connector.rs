@@ -81,7 +81,8 @@ pub(crate) struct KnownServer {
 }
 
 impl KnownServer {
-    /// Returns this server once for each address of its host name, beginning with the one in use. Each can be another process.
+    /// Returns this server once for each address of its host name, beginning with the one in use. Each can be another
+    /// process.
     pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
         let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let mut addresses = match resolve {
@@ -144,12 +145,14 @@ impl KnownServer {
         self.new_endpoint().connect_with_connector_lazy(self.connector.clone())
     }
 
-    /// Returns the endpoint for a new channel, with an executor that runs all background work of that channel in one task.
+    /// Returns the endpoint for a new channel, with an executor that runs all background work of that channel in one
+    /// task.
     fn new_endpoint(&self) -> Endpoint {
         self.endpoint.clone().executor(TaskGroup::default())
     }
 
-    /// Closes all connections to this server, so that their calls and streams continue elsewhere. A server that hangs does not close them.
+    /// Closes all connections to this server, so that their calls and streams continue elsewhere. A server that hangs
+    /// does not close them.
     pub(crate) fn close_connections(&self) {
         self.connector.closing.send_replace(());
     }

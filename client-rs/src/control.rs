@@ -1,5 +1,5 @@
-//! Freezes, pools, promotions and corrections of jobs, with which operators control the grants. Changes use the unix socket of the server,
-//! or else the token of the client. It is safe to repeat each of them.
+//! Freezes, pools, promotions and corrections of jobs, with which operators control the grants. Changes use the unix
+//! socket of the server, or else the token of the client. It is safe to repeat each of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +26,12 @@ const PROMOTE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Promot
 const FORGET: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Forget");
 
 impl Client {
-    /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting clients see `reason` and
-    /// `by`. The keys of the `other_partitions` in the result are not frozen.
+    /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting
+    /// clients see `reason` and `by`. The keys of the `other_partitions` in the result are not frozen.
     ///
     /// # Errors
-    /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not know the call.
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not
+    /// know the call.
     pub async fn freeze(
         &self,
         scope: &FreezeScope,
@@ -43,11 +44,12 @@ impl Client {
         Ok((frozen.freeze, frozen.scope))
     }
 
-    /// As [`freeze`](Self::freeze), but also returns the keys that the freeze covers, and the freeze that it has replaced.
+    /// As [`freeze`](Self::freeze), but also returns the keys that the freeze covers, and the freeze that it has
+    /// replaced.
     ///
     /// # Errors
-    /// The same errors as `freeze`. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another operator or reason,
-    /// and `UNIMPLEMENTED` if the server is too old for that option.
+    /// The same errors as `freeze`. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another
+    /// operator or reason, and `UNIMPLEMENTED` if the server is too old for that option.
     pub async fn freeze_and_report(
         &self,
         scope: &FreezeScope,
@@ -139,7 +141,8 @@ impl Client {
         Ok(Pool::new(answer.pool.unwrap_or_default()))
     }
 
-    /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Returns `None` if there is no such member.
+    /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Returns `None` if there is
+    /// no such member.
     ///
     /// # Errors
     /// The same errors as [`freeze`](Self::freeze).
@@ -219,8 +222,8 @@ impl Client {
         }
     }
 
-    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion, and true if the ticket holds the lock
-    /// now. Returns `None` if it does not wait for this key.
+    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion, and true if the
+    /// ticket holds the lock now. Returns `None` if it does not wait for this key.
     ///
     /// # Errors
     /// The same errors as [`freeze`](Self::freeze).
@@ -236,8 +239,8 @@ impl Client {
         Ok(promoted.map(|promoted| (promoted.promotion, promoted.is_held)))
     }
 
-    /// As [`promote`](Self::promote), but also returns the tickets that it overtakes. With `skip_overtaken`, the server removes the first
-    /// 1,000 of them, which also needs the permission `cancel`.
+    /// As [`promote`](Self::promote), but also returns the tickets that it overtakes. With `skip_overtaken`, the server
+    /// removes the first 1,000 of them, which also needs the permission `cancel`.
     ///
     /// # Errors
     /// The same errors as `promote`, and `UNIMPLEMENTED` if the server is too old for `skip_overtaken`.
@@ -273,7 +276,8 @@ impl Client {
         }))
     }
 
-    /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction with `reason` and `by`.
+    /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction with `reason`
+    /// and `by`.
     ///
     /// # Errors
     /// The same errors as [`freeze`](Self::freeze). It is not an error if no success matches.
@@ -303,8 +307,9 @@ impl Client {
         if !may_lack_control_options(&info.version) {
             return Ok(());
         }
-        // The servers that know these options also know the call Forget. They reject one without a key before they check its permission
-        // or write an audit record, but they log the refusal. All calls that would tell the same need the permission `inspect`.
+        // The servers that know these options also know the call Forget. They reject one without a key before they
+        // check its permission or write an audit record, but they log the refusal. All calls that would tell the same
+        // need the permission `inspect`.
         let answer: Result<v1::ForgetResponse, Error> = self.operate(FORGET, key, v1::ForgetRequest::default()).await;
         match answer {
             Err(error) if error.reason() == "UNIMPLEMENTED" => Err(Error::too_old_for(option)),
@@ -324,8 +329,8 @@ fn offset_after<T>(items: &[T]) -> u32 {
     u32::try_from(items.len()).unwrap_or(u32::MAX)
 }
 
-/// Returns true if no page follows the one that was read at `offset` and appended to `items`. A list can become shorter while it is
-/// read, so an empty page also ends it.
+/// Returns true if no page follows the one that was read at `offset` and appended to `items`. A list can become shorter
+/// while it is read, so an empty page also ends it.
 fn is_complete<T>(items: &[T], offset: u32, total: u32) -> bool {
     let next_offset = offset_after(items);
     let was_page_empty = next_offset == offset;

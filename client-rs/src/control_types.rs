@@ -72,8 +72,8 @@ pub struct Frozen {
     pub scope: Option<PartitionScope>,
 }
 
-/// The known keys of a freeze: those that are held or awaited, or have recorded runs or a pool. The lists have at most 20 entries, and
-/// are empty unless the client may inspect the keys.
+/// The known keys of a freeze: those that are held or awaited, or have recorded runs or a pool. The lists have at most
+/// 20 entries, and are empty unless the client may inspect the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FrozenKeys {
@@ -83,7 +83,8 @@ pub struct FrozenKeys {
     pub is_total_exact: bool,
     /// Keys in which the last word of the prefix goes on, such as `deploy/webhooks` for `deploy/web`.
     pub longer_keys: Vec<String>,
-    /// The `permanent-prefixes` of the server that have keys in common with the freeze. Their holders cannot be replaced.
+    /// The `permanent-prefixes` of the server that have keys in common with the freeze. Their holders cannot be
+    /// replaced.
     pub permanent_prefixes: Vec<String>,
     /// Keys that are held. Their holders go on, but have to wait if they request another frozen key.
     pub held_keys: Vec<String>,
@@ -178,7 +179,8 @@ pub struct Promoted {
     pub promotion: Promotion,
     /// True if the ticket holds the lock now. Otherwise it waits for the present holders.
     pub is_held: bool,
-    /// The first 20 tickets that have joined the queue before it. Their owners are empty unless the client may inspect the key.
+    /// The first 20 tickets that have joined the queue before it. Their owners are empty unless the client may inspect
+    /// the key.
     pub overtaken: Vec<Waiter>,
     /// The number of all such tickets. An older server reports 0.
     pub overtaken_total: u64,
@@ -205,7 +207,8 @@ impl WaitDetails {
     }
 }
 
-/// Tells if a request would be granted now: one for a single member if the key has a pool, and otherwise an exclusive one.
+/// Tells if a request would be granted now: one for a single member if the key has a pool, and otherwise an exclusive
+/// one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Availability {
@@ -222,7 +225,8 @@ pub enum Availability {
     LockDelay,
     /// An operator has frozen the key.
     Frozen,
-    /// It would wait until an operator changes the pool: all members are out, or the first waiter needs more than are in service.
+    /// It would wait until an operator changes the pool: all members are out, or the first waiter needs more than are
+    /// in service.
     TooFewMembers,
     /// The key is being moved to another partition.
     Moving,
@@ -335,7 +339,8 @@ pub struct Pool {
     pub freeze: Option<Freeze>,
     /// Tells if a request for one member would be granted now.
     pub availability: Availability,
-    /// The number of members that a request would be granted now. It is 0 unless `availability` is [`Availability::Free`].
+    /// The number of members that a request would be granted now. It is 0 unless `availability` is
+    /// [`Availability::Free`].
     pub available_total: u32,
 }
 

@@ -270,7 +270,8 @@ impl Holder {
     }
 }
 
-/// Returns all members of a holder. An older server, or a shortened response, only has the first one, which is empty without a pool.
+/// Returns all members of a holder. An older server, or a shortened response, only has the first one, which is empty
+/// without a pool.
 pub(crate) fn members(first: String, all: Vec<String>) -> Vec<String> {
     if all.is_empty() && !first.is_empty() {
         return vec![first];

@@ -208,7 +208,8 @@ impl Error {
         }
     }
 
-    /// An additional value that the server has sent with the error, such as `partition` or `endpoints` for `WRONG_PARTITION`.
+    /// An additional value that the server has sent with the error, such as `partition` or `endpoints` for
+    /// `WRONG_PARTITION`.
     #[must_use]
     pub fn metadata(&self, name: &str) -> Option<&str> {
         match self {
@@ -287,7 +288,8 @@ impl Error {
 }
 
 impl Failure {
-    /// Returns true if the error comes from the network or a proxy. Their codes mean nothing, and only the server sends a reason.
+    /// Returns true if the error comes from the network or a proxy. Their codes mean nothing, and only the server sends
+    /// a reason.
     fn is_transport(&self) -> bool {
         self.reason.is_empty()
     }

@@ -6,8 +6,9 @@ use crate::control_types::LockDetails;
 use crate::convert;
 use crate::types::LockInfo;
 
-/// The keys that delay a request. A holder waits for the requests that name its key in [`enclosing`](crate::LockBuilder::enclosing).
-/// Without that option, the server guesses that clients with the same owner are one.
+/// The keys that delay a request. A holder waits for the requests that name its key in
+/// [`enclosing`](crate::LockBuilder::enclosing). Without that option, the server guesses that clients with the same
+/// owner are one.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Explanation {
@@ -15,7 +16,8 @@ pub struct Explanation {
     pub steps: Vec<WaitStep>,
     /// Keys whose holders wait for each other, so that none of them can continue. Empty if there is no such deadlock.
     pub cycle: Vec<String>,
-    /// True if `cycle` need not be a deadlock, because one of its waits is guessed, or another holder of permits can make room.
+    /// True if `cycle` need not be a deadlock, because one of its waits is guessed, or another holder of permits can
+    /// make room.
     pub is_cycle_guessed: bool,
 }
 

@@ -95,13 +95,15 @@ impl Guard {
         self.members().first().map(String::as_str)
     }
 
-    /// For a key with a pool: the names of the members that no other holder has, one for each permit. An older server only names one.
+    /// For a key with a pool: the names of the members that no other holder has, one for each permit. An older server
+    /// only names one.
     #[must_use]
     pub fn members(&self) -> &[String] {
         &self.grant.members
     }
 
-    /// Returns true if the key has a pool, also if this lock has no permits, and therefore no member. An older server does not tell.
+    /// Returns true if the key has a pool, also if this lock has no permits, and therefore no member. An older server
+    /// does not tell.
     #[must_use]
     pub fn has_pool(&self) -> bool {
         self.grant.has_pool
@@ -215,8 +217,8 @@ impl Guard {
     ///
     /// # Errors
     /// An error if the server did not respond in time. The client then keeps trying in the background until it is
-    /// dropped. At the latest, the lock ends with its lease. For the success of a job with `once` or `sequence`, also an error if the
-    /// lock has ended, but the response that would confirm the success was lost.
+    /// dropped. At the latest, the lock ends with its lease. For the success of a job with `once` or `sequence`, also
+    /// an error if the lock has ended, but the response that would confirm the success was lost.
     pub async fn unlock(mut self, outcome: Outcome) -> Result<Unlocked, Error> {
         if let Some(reason) = self.lost_reason() {
             return Ok(Unlocked::AlreadyLost(reason));
@@ -231,8 +233,9 @@ impl Guard {
         self.lost_reason().map(Unlocked::AlreadyLost).ok_or(Error::Closed)
     }
 
-    /// Unlocks after the caller has ended its work because [`max_hold`](crate::LockBuilder::max_hold) is almost over. The server counts
-    /// this as the loss [`LostReason::MaxHold`], but adds no lock delay. An older server counts it as a failure.
+    /// Unlocks after the caller has ended its work because [`max_hold`](crate::LockBuilder::max_hold) is almost over.
+    /// The server counts this as the loss [`LostReason::MaxHold`], but adds no lock delay. An older server counts it as
+    /// a failure.
     ///
     /// # Errors
     /// The same errors as [`unlock`](Self::unlock).
@@ -241,9 +244,9 @@ impl Guard {
         self.unlock(Outcome::failure(LostReason::MaxHold.to_string())).await
     }
 
-    /// Unlocks after the work was stopped on purpose, for example by SIGTERM. Its [recorded run](crate::LockBuilder::record_run) keeps
-    /// `outcome`, but counts neither as a success nor as a failure. For a job with `once` or `sequence`, and on an older server, this is
-    /// the same as [`unlock`](Self::unlock).
+    /// Unlocks after the work was stopped on purpose, for example by SIGTERM. Its [recorded
+    /// run](crate::LockBuilder::record_run) keeps `outcome`, but counts neither as a success nor as a failure. For a
+    /// job with `once` or `sequence`, and on an older server, this is the same as [`unlock`](Self::unlock).
     ///
     /// # Errors
     /// The same errors as `unlock`.

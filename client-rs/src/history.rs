@@ -64,8 +64,8 @@ pub struct History {
 }
 
 impl Client {
-    /// Returns the latest locks and waits of a key that have ended, the latest first. The server keeps the last runs of jobs for each
-    /// key, and the last few thousand other events.
+    /// Returns the latest locks and waits of a key that have ended, the latest first. The server keeps the last runs of
+    /// jobs for each key, and the last few thousand other events.
     ///
     /// # Errors
     /// An error if the key is malformed or the server does not respond.

@@ -12,7 +12,8 @@ use crate::convert;
 pub struct JobRecord {
     /// The latest run that has succeeded.
     pub latest_success: Option<JobSummary>,
-    /// The success with the highest [`sequence`](crate::LockBuilder::sequence). Requests with a lower number are skipped.
+    /// The success with the highest [`sequence`](crate::LockBuilder::sequence). Requests with a lower number are
+    /// skipped.
     pub highest: Option<JobSummary>,
     /// The number of successful [`once`](crate::LockBuilder::once) ids. Requests with one of them are skipped.
     pub ids_total: u32,
@@ -147,7 +148,8 @@ pub enum Forget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forgotten {
-    /// The run that this call or an earlier one has corrected. `None` if no success matches, so that nothing was changed.
+    /// The run that this call or an earlier one has corrected. `None` if no success matches, so that nothing was
+    /// changed.
     pub corrected: Option<JobSummary>,
     /// What the key remembers now.
     pub jobs: JobRecord,

@@ -84,7 +84,8 @@ macro_rules! shared_options {
                 self
             }
 
-            /// Takes `permits` of the `of` permits that the key has. If `of` is 0, the pool of the key defines their number.
+            /// Takes `permits` of the `of` permits that the key has. If `of` is 0, the pool of the key defines their
+            /// number.
             pub fn permits(mut self, permits: u32, of: u32) -> Self {
                 self.options().mode = Mode::Permits {
                     permits,
@@ -93,7 +94,8 @@ macro_rules! shared_options {
                 self
             }
 
-            /// Takes one member of the pool that an operator has defined for the key. [`Guard::member`] returns its name.
+            /// Takes one member of the pool that an operator has defined for the key. [`Guard::member`] returns its
+            /// name.
             pub fn member(self) -> Self {
                 self.permits(1, 0)
             }
@@ -124,14 +126,16 @@ macro_rules! shared_options {
             }
 
             /// Names the job, for example by its date. If a holder of the key with the same id has unlocked with
-            /// [`Outcome::success`](crate::Outcome::success), the request ends with [`RefusedReason::AlreadyDone`], also while it waits.
-            /// A job that dies between its work and its unlock runs again. Only for exclusive locks.
+            /// [`Outcome::success`](crate::Outcome::success), the request ends with [`RefusedReason::AlreadyDone`],
+            /// also while it waits. A job that dies between its work and its unlock runs again. Only for exclusive
+            /// locks.
             pub fn once(mut self, id: impl Into<String>) -> Self {
                 self.options().once = Some(id.into());
                 self
             }
 
-            /// Keeps the end of this lock in the [history](crate::Client::history), where other locks cannot push it out.
+            /// Keeps the end of this lock in the [history](crate::Client::history), where other locks cannot push it
+            /// out.
             pub fn record_run(mut self) -> Self {
                 self.options().record_run = true;
                 self
@@ -183,38 +187,40 @@ impl LockBuilder {
     /// Lets a newer request for the same key replace this one while it waits, if both set this option. Use this for
     /// deployments, because only the latest one matters.
     ///
-    /// If this request misses its grant or loses its place, it ends with [`RefusedReason::NotAcked`] or [`RefusedReason::Disconnected`],
-    /// because it would count as the newest one again. A request with [`sequence`](Self::sequence) joins the queue again instead.
+    /// If this request misses its grant or loses its place, it ends with [`RefusedReason::NotAcked`] or
+    /// [`RefusedReason::Disconnected`], because it would count as the newest one again. A request with
+    /// [`sequence`](Self::sequence) joins the queue again instead.
     pub fn newest(mut self) -> Self {
         self.options().newest = true;
         self
     }
 
-    /// As [`newest`](Self::newest), but the higher number counts as newer, such as that of a pipeline. The request ends with
-    /// [`RefusedReason::Replaced`] if a higher one waits, holds the key, or has unlocked with [`Outcome::success`](crate::Outcome::success).
+    /// As [`newest`](Self::newest), but the higher number counts as newer, such as that of a pipeline. The request ends
+    /// with [`RefusedReason::Replaced`] if a higher one waits, holds the key, or has unlocked with
+    /// [`Outcome::success`](crate::Outcome::success).
     pub fn sequence(mut self, number: u64) -> Self {
         self.options().sequence = Some(number);
         self.newest()
     }
 
-    /// Refuses this request instead of waiting forever, if the holder of the lock waits for this owner, directly or through others.
-    /// Use this for owners that do one thing at a time, with a [`Client`](crate::Client) for each of them, and in all of their
-    /// requests.
+    /// Refuses this request instead of waiting forever, if the holder of the lock waits for this owner, directly or
+    /// through others. Use this for owners that do one thing at a time, with a [`Client`](crate::Client) for each of
+    /// them, and in all of their requests.
     pub fn detect_deadlock(mut self) -> Self {
         self.options().detect_deadlock = true;
         self
     }
 
-    /// Names the locks that cannot be released until this request has ended, the innermost last. An empty list is a statement, too. If
-    /// all requests within this lock use this option, [`explain_wait`](crate::Client::explain_wait) need not guess by their owners. Only
-    /// the last 100 keys are sent, with at most 6 KiB.
+    /// Names the locks that cannot be released until this request has ended, the innermost last. An empty list is a
+    /// statement, too. If all requests within this lock use this option, [`explain_wait`](crate::Client::explain_wait)
+    /// need not guess by their owners. Only the last 100 keys are sent, with at most 6 KiB.
     pub fn enclosing<K: Into<String>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
         self.options().set_enclosing(keys.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. By default, a ticket
-    /// is kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
+    /// Sets the policy for a ticket or a hold if this process ends or its connection is lost. By default, a ticket is
+    /// kept for 10 s, and a hold until its lease ends. If the server has removed the ticket, the client joins the queue
     /// again, at its end, except with [`newest`](Self::newest).
     pub fn on_disconnect(mut self, policy: OnDisconnect) -> Self {
         self.options().on_disconnect = Some(policy);
@@ -247,8 +253,9 @@ impl LockBuilder {
         self
     }
 
-    /// Calls `callback` with the request or the run that has won, before this request ends with [`RefusedReason::AlreadyDone`] or
-    /// [`RefusedReason::Replaced`]. An older server does not name it. The callback must not block.
+    /// Calls `callback` with the request or the run that has won, before this request ends with
+    /// [`RefusedReason::AlreadyDone`] or [`RefusedReason::Replaced`]. An older server does not name it. The callback
+    /// must not block.
     pub fn on_skipped(mut self, callback: impl Fn(JobSummary) + Send + Sync + 'static) -> Self {
         self.options().on_skipped = Some(Arc::new(callback));
         self
@@ -282,8 +289,8 @@ impl IntoFuture for LockBuilder {
             let mut handle = request_lock(inner, options);
             loop {
                 match wait_for_grant(&handle).await {
-                    // The server has removed the request, because this process was paused when it was granted the lock, or did not
-                    // reach the server. The caller still waits, so join the queue again.
+                    // The server has removed the request, because this process was paused when it was granted the lock,
+                    // or did not reach the server. The caller still waits, so join the queue again.
                     Err(Error::NotAcquired {
                         reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
                         ..
@@ -301,7 +308,8 @@ impl IntoFuture for LockBuilder {
     }
 }
 
-/// Returns the future of `acquire` in the partition of the key. Each further partition gets what is left of the time to wait.
+/// Returns the future of `acquire` in the partition of the key. Each further partition gets what is left of the time to
+/// wait.
 fn start<F>(
     inner: Arc<ClientState>,
     options: Arc<LockOptions>,

@@ -12,7 +12,8 @@ use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 /// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,920
 /// bytes.
 const TEXT_BYTES_MAX: usize = 2_800;
-/// Bound: the number of enclosing locks that the server accepts, and the bytes of their keys that fit into a message beside that text.
+/// Bound: the number of enclosing locks that the server accepts, and the bytes of their keys that fit into a message
+/// beside that text.
 const ENCLOSING_KEYS_MAX: usize = 100;
 const ENCLOSING_BYTES_MAX: usize = 6 * 1024;
 
@@ -113,8 +114,8 @@ impl LockOptions {
         self.once.is_some() || self.sequence.is_some()
     }
 
-    /// Returns true if only its time of arrival says how new the request is. It must never get a second ticket, which would replace
-    /// requests that are really newer.
+    /// Returns true if only its time of arrival says how new the request is. It must never get a second ticket, which
+    /// would replace requests that are really newer.
     pub(crate) fn depends_on_arrival(&self) -> bool {
         self.newest && self.sequence.is_none()
     }
@@ -131,8 +132,8 @@ impl LockOptions {
         Ok(())
     }
 
-    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would mean not to wait
-    /// at all.
+    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would
+    /// mean not to wait at all.
     pub(crate) fn set_wait_from(&mut self, at: Duration) {
         let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
         self.wait = self.deadline.map(left);

@@ -1,7 +1,8 @@
-//! The status of one lock, and the answers to its request and its unlock. The session writes them, and the caller reads them.
+//! The status of one lock, and the answers to its request and its unlock. The session writes them, and the caller reads
+//! them.
 //!
-//! All of them share one allocation. An answer wakes only the task that waits for it, and a change of the status wakes nobody unless
-//! somebody has asked for changes.
+//! All of them share one allocation. An answer wakes only the task that waits for it, and a change of the status wakes
+//! nobody unless somebody has asked for changes.
 
 use std::future::poll_fn;
 use std::ops::Deref;

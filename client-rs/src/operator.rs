@@ -68,8 +68,8 @@ const EXTEND_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/E
 const RELEASE_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ReleaseHold");
 
 impl ClientState {
-    /// Sends a call that takes effect at most once. It uses the unix socket, or the port for clients if the socket cannot take the call
-    /// and the client has a token. `option` is refused if the server would ignore it.
+    /// Sends a call that takes effect at most once. It uses the unix socket, or the port for clients if the socket
+    /// cannot take the call and the client has a token. `option` is refused if the server would ignore it.
     async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
     where
         Q: Message + Clone + 'static,
@@ -100,7 +100,8 @@ impl ClientState {
         let (channel, _) = self.pool.unary_channel()?;
         let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
         let response = match send(paths.port).await {
-            // A server up to 0.2 that lets all clients be operators has no socket, and serves the socket's path on its port.
+            // A server up to 0.2 that lets all clients be operators has no socket, and serves the socket's path on its
+            // port.
             Err(status) if status.code() == Code::Unimplemented && info.admin_socket.is_empty() => {
                 send(paths.socket).await?
             }
@@ -120,7 +121,8 @@ impl Client {
         self.operate_with_option(paths, key, request, None).await
     }
 
-    /// As [`operate`](Self::operate). `option` names an option of the request that a server of version 0.1 would ignore.
+    /// As [`operate`](Self::operate). `option` names an option of the request that a server of version 0.1 would
+    /// ignore.
     async fn operate_with_option<Q, A>(
         &self,
         paths: CallPaths,
@@ -196,7 +198,8 @@ impl Client {
     /// Returns the deadlines that [`revoke`](Self::revoke) has set for the first 100 holders of a key.
     ///
     /// # Errors
-    /// An error if the key is malformed, the client may not inspect it, or the server does not respond or has version 0.2 or older.
+    /// An error if the key is malformed, the client may not inspect it, or the server does not respond or has version
+    /// 0.2 or older.
     pub async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, Error> {
         let request = v1::GetKeyReportRequest { key: key.to_owned() };
         let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
@@ -209,8 +212,8 @@ impl Client {
         Ok(pending.collect())
     }
 
-    /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews it. If the key is in
-    /// use, the request waits in its queue. Waiting clients see `reason` and `by`.
+    /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews
+    /// it. If the key is in use, the request waits in its queue. Waiting clients see `reason` and `by`.
     ///
     /// # Errors
     /// An error if an argument is malformed, the client may not do this, or the server does not respond.
@@ -229,8 +232,8 @@ impl Client {
         })
     }
 
-    /// Lets a lock that was taken by hand end after `duration` from now. Without a ticket, it must be the only one of the key. Returns the
-    /// new end, or `None` if the lock was not found.
+    /// Lets a lock that was taken by hand end after `duration` from now. Without a ticket, it must be the only one of
+    /// the key. Returns the new end, or `None` if the lock was not found.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
@@ -253,8 +256,8 @@ impl Client {
         Ok(answer.until.map(|until| convert::time(Some(until))))
     }
 
-    /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one of the key. Returns
-    /// false if the lock was not found.
+    /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one
+    /// of the key. Returns false if the lock was not found.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).

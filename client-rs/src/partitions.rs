@@ -11,7 +11,8 @@ use crate::{Error, session};
 
 /// Bound: the partitions that one call asks.
 const HOPS_MAX: usize = 8;
-/// The pause before a third partition is asked. Two partitions can refer to each other until both have read the assignment.
+/// The pause before a third partition is asked. Two partitions can refer to each other until both have read the
+/// assignment.
 const HOP_PAUSE: Duration = Duration::from_millis(200);
 
 impl ClientState {

@@ -1,7 +1,8 @@
 //! The connections to the server. The pool uses one endpoint of an ordered list at a time, and opens as many channels
 //! to it as the locks need. It also notices if the current server becomes silent, and leaves it for another one.
 //!
-//! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as ready.
+//! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as
+//! ready.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -20,7 +21,8 @@ use crate::error::{ConnectFailure, Error};
 use crate::platform::Dial;
 use crate::probe::{ASK_NEXT_AFTER, Answer, Problem, TRY_OTHER_WAY_AFTER, probe, probe_addresses};
 
-/// Bound: the streams on one connection, even if it allows more. A proxy can have a lower limit towards the server than it announces.
+/// Bound: the streams on one connection, even if it allows more. A proxy can have a lower limit towards the server than
+/// it announces.
 const STREAMS_MAX: u32 = 100;
 /// The time between two searches for a server.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
@@ -55,8 +57,8 @@ struct PoolState {
     finished_searches: u64,
     /// The error of the last search, if it failed.
     last_error: Option<Error>,
-    /// True for a short time after a failed search. Until then, other callers get the same error, because many calls that are repeated
-    /// would otherwise cause as many searches.
+    /// True for a short time after a failed search. Until then, other callers get the same error, because many calls
+    /// that are repeated would otherwise cause as many searches.
     is_pausing: bool,
     store: Option<KnownStore>,
     /// The current server has version 0.1.
@@ -201,11 +203,13 @@ impl Pool {
         Ok((pooled.channel.clone(), state.generation))
     }
 
-    /// Reserves capacity for a session, a watch or the stream of a lock, on a new channel if necessary. Also returns the generation.
+    /// Reserves capacity for a session, a watch or the stream of a lock, on a new channel if necessary. Also returns
+    /// the generation.
     pub(crate) fn reserve_channel(&self) -> Result<(PooledChannel, u64), Error> {
         let mut state = self.state();
         let server = state.servers.get(state.index).ok_or(Error::Closed)?;
-        // Renewals, unlocks and other short calls need a fifth of the streams. If there is only one, they need the whole first channel.
+        // Renewals, unlocks and other short calls need a fifth of the streams. If there is only one, they need the
+        // whole first channel.
         let long_streams_max = (server.streams_max().min(STREAMS_MAX) * 4 / 5) as usize;
         if long_streams_max == 0 {
             return Ok((self.lazy_channel(server), state.generation));
@@ -247,8 +251,8 @@ impl Pool {
         }
     }
 
-    /// Fails over after `error` on a connection of `generation`. Returns true if the call should be sent again, and an error if no
-    /// server was found.
+    /// Fails over after `error` on a connection of `generation`. Returns true if the call should be sent again, and an
+    /// error if no server was found.
     pub(crate) async fn prepare_retry(
         self: &Arc<Self>,
         error: &Error,
@@ -260,7 +264,8 @@ impl Pool {
             self.fail_over(generation).await?;
             return Ok(true);
         }
-        // The active server has just responded on this connection, so a load balancer chooses a server for each request.
+        // The active server has just responded on this connection, so a load balancer chooses a server for each
+        // request.
         Ok(error.reason() == "NOT_ACTIVE" && *retries <= STANDBY_RETRIES_MAX)
     }
 
@@ -286,8 +291,8 @@ impl Pool {
         }
     }
 
-    /// Searches for a server, starting with the endpoint after the current one. If another caller has just finished a search, this
-    /// returns the result of that search instead.
+    /// Searches for a server, starting with the endpoint after the current one. If another caller has just finished a
+    /// search, this returns the result of that search instead.
     async fn find_server_after(&self, seen_generation: u64) -> Result<(), Error> {
         let finished_searches = self.state().finished_searches;
         let _guard = self.search_lock.lock().await;
@@ -305,8 +310,8 @@ impl Pool {
         self.find_server(next).await
     }
 
-    /// Searches for the active server, starting with the endpoint of index `from`. If there are only standby servers, one of them is
-    /// about to take over, so this repeats the search. Takes at most the connect timeout.
+    /// Searches for the active server, starting with the endpoint of index `from`. If there are only standby servers,
+    /// one of them is about to take over, so this repeats the search. Takes at most the connect timeout.
     async fn find_server(&self, from: usize) -> Result<(), Error> {
         let mut deadline = pin!(sleep(self.transport.connect_timeout));
         let mut failures = Vec::new();
@@ -338,7 +343,8 @@ impl Pool {
         }
     }
 
-    /// Asks the endpoints until one belongs to the active server. If an endpoint does not answer soon, the next one is asked, too.
+    /// Asks the endpoints until one belongs to the active server. If an endpoint does not answer soon, the next one is
+    /// asked, too.
     async fn ask_servers(&self, search: &mut Search) -> bool {
         let mut probes = FuturesUnordered::new();
         loop {
@@ -414,8 +420,9 @@ impl Pool {
         }
     }
 
-    /// Checks the current server while there are others. A server that hangs closes no connections, but its clients must continue
-    /// with the next active one before their leases end. The same applies to a network that has forgotten a connection.
+    /// Checks the current server while there are others. A server that hangs closes no connections, but its clients
+    /// must continue with the next active one before their leases end. The same applies to a network that has forgotten
+    /// a connection.
     pub(crate) async fn watch_server(pool: Weak<Self>) {
         let mut pause = CHECK_PAUSE;
         loop {
@@ -426,7 +433,8 @@ impl Pool {
         }
     }
 
-    /// Opens new connections, or changes to another active server, if the current connection is silent. Returns true if it is.
+    /// Opens new connections, or changes to another active server, if the current connection is silent. Returns true if
+    /// it is.
     async fn replace_silent_server(&self) -> bool {
         let (servers, current, generation, store_id) = {
             let state = self.state();

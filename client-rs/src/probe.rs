@@ -55,18 +55,20 @@ impl Problem {
 
 /// Looks for the active server at an endpoint. Otherwise, returns the answer of a standby.
 ///
-/// If a proxy applies, this tries the ways with and without it, beginning with the one in use. Only the answer of a server proves a way,
-/// because a proxy can also accept a tunnel and then close it, or inspect TLS.
+/// If a proxy applies, this tries the ways with and without it, beginning with the one in use. Only the answer of a
+/// server proves a way, because a proxy can also accept a tunnel and then close it, or inspect TLS.
 pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
     let Some(other) = server.by_other_way() else {
         return probe_addresses(server, transport).await;
     };
     // The second way needs a part of a short connect timeout.
     let patience = TRY_OTHER_WAY_AFTER.min(transport.connect_timeout / 2);
-    // End before the caller's timeout. Otherwise, a firewall that drops the direct attempt would hide the answer of the proxy.
+    // End before the caller's timeout. Otherwise, a firewall that drops the direct attempt would hide the answer of the
+    // proxy.
     let first_limit = transport.connect_timeout - transport.connect_timeout / 10;
     let second_limit = match other.proxy() {
-        // The direct way has worked before, so the server is probably restarting. A silent proxy must not delay the next attempt.
+        // The direct way has worked before, so the server is probably restarting. A silent proxy must not delay the
+        // next attempt.
         Some(_) => patience,
         None => first_limit - patience,
     };
@@ -90,7 +92,8 @@ async fn probe_way(way: &KnownServer, transport: &TransportOptions, limit: Durat
     Err(problem)
 }
 
-/// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a standby.
+/// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a
+/// standby.
 pub(crate) async fn probe_addresses(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
     let addresses = server.for_each_address(transport.resolve).await;
     let probes = addresses.into_iter().map(|server| probe_address(server, transport));
@@ -98,7 +101,8 @@ pub(crate) async fn probe_addresses(server: &KnownServer, transport: &TransportO
     found.map_err(|problems| Problem::join(problems, "; at another address: "))
 }
 
-/// Runs the probes until one finds the active server. The next one starts when an earlier one ends, or after `patience`.
+/// Runs the probes until one finds the active server. The next one starts when an earlier one ends, or after
+/// `patience`.
 async fn first_active(
     probes: Vec<impl Future<Output = Result<Answer, Problem>>>,
     patience: Duration,

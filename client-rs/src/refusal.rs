@@ -15,7 +15,8 @@ pub enum RefusedReason {
     WaitTimeout,
     /// The request was cancelled.
     Cancelled,
-    /// Clients would wait for each other's locks. See [`LockBuilder::detect_deadlock`](crate::LockBuilder::detect_deadlock).
+    /// Clients would wait for each other's locks. See
+    /// [`LockBuilder::detect_deadlock`](crate::LockBuilder::detect_deadlock).
     Deadlock,
     /// An operator removed the ticket.
     Revoked,
@@ -23,7 +24,8 @@ pub enum RefusedReason {
     NotHeld,
     /// The connection was lost for too long.
     Disconnected,
-    /// The client was granted the lock, but did not confirm this in time, for example because the machine was suspended.
+    /// The client was granted the lock, but did not confirm this in time, for example because the machine was
+    /// suspended.
     NotAcked,
     /// A newer request replaced this one, or has a higher [`sequence`](crate::LockBuilder::sequence).
     Replaced,

@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-/// Bound: remembered prefixes. A store has at most 1,000, but older servers do not name them, and then each key needs an entry.
+/// Bound: remembered prefixes. A store has at most 1,000, but older servers do not name them, and then each key needs
+/// an entry.
 const PREFIXES_MAX: usize = 2_000;
 
 /// `C` is a client for one partition.
@@ -31,7 +32,8 @@ impl<C> Routes<C> {
             .map(|(_, client)| client)
     }
 
-    /// Records that `key` belongs to `client`, like other keys with this prefix. Longer prefixes of the key are out of date.
+    /// Records that `key` belongs to `client`, like other keys with this prefix. Longer prefixes of the key are out of
+    /// date.
     pub(crate) fn add(&mut self, key: &str, prefix: &str, client: C) {
         let prefix = if key.starts_with(prefix) { prefix } else { key };
         let is_outdated = |known: &str| key.starts_with(known) && known.len() >= prefix.len();

@@ -1,7 +1,8 @@
 //! Learns how many streams a server or its proxy allows on one connection.
 //!
-//! The HTTP/2 stack keeps that limit, but does not reveal it. It lets further calls wait, and they would wait forever behind streams that
-//! never end. So this reads the limit from the first frame of each connection, which is always `SETTINGS` (RFC 9113, sections 3.4 and 6.5).
+//! The HTTP/2 stack keeps that limit, but does not reveal it. It lets further calls wait, and they would wait forever
+//! behind streams that never end. So this reads the limit from the first frame of each connection, which is always
+//! `SETTINGS` (RFC 9113, sections 3.4 and 6.5).
 
 use std::io;
 use std::pin::Pin;

@@ -12,8 +12,8 @@ use tokio_rustls::TlsConnector;
 use crate::Error;
 use crate::platform::Io;
 
-/// Settings for encrypted connections. The files are read for each new connection, so they can be replaced at any time. While
-/// they are unusable, the client keeps using their previous content.
+/// Settings for encrypted connections. The files are read for each new connection, so they can be replaced at any time.
+/// While they are unusable, the client keeps using their previous content.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), ticketlock_client::Error> {
@@ -163,7 +163,8 @@ impl Encryption {
         }
     }
 
-    /// Returns a message if the client's certificate has expired. A server that refuses it often closes the connection without a reason.
+    /// Returns a message if the client's certificate has expired. A server that refuses it often closes the connection
+    /// without a reason.
     pub(crate) fn find_expired(&self) -> Option<String> {
         let path = &self.files.identity.as_ref()?.certificate;
         let chain = pem::certificates(path).ok()?;
@@ -187,8 +188,8 @@ impl Encryption {
         Ok(Box::new(stream))
     }
 
-    /// Returns the settings for a new connection. A certificate and its key are not replaced at the same instant, so unusable files are
-    /// only an error if they have never worked.
+    /// Returns the settings for a new connection. A certificate and its key are not replaced at the same instant, so
+    /// unusable files are only an error if they have never worked.
     fn config(&self) -> io::Result<Arc<ClientConfig>> {
         if let Some(config) = &self.own {
             return Ok(Arc::clone(config));

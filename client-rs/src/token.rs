@@ -73,8 +73,8 @@ impl ClientToken {
         self.header() == "Bearer "
     }
 
-    /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier token
-    /// remains in use.
+    /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier
+    /// token remains in use.
     pub(crate) fn header(&self) -> HeaderValue {
         let mut current = self.header.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(path) = &self.file

@@ -95,7 +95,8 @@ impl TokenFunction {
         {
             return call.clone();
         }
-        // In its own task, a late result still serves the next request, and a panic does not end the task that renews the locks.
+        // In its own task, a late result still serves the next request, and a panic does not end the task that renews
+        // the locks.
         let running = tokio::spawn(Arc::clone(self).call());
         let task = running.abort_handle();
         let result = running.unwrap_or_else(|_| Err(TokenFunctionError::new("it has panicked")));

@@ -422,7 +422,8 @@ pub struct ServerInfo {
     pub limits: BTreeMap<String, u64>,
 }
 
-/// The part of the requested keys that a list or a watch covers. Keys of other partitions are missing in it, whether they are free or not.
+/// The part of the requested keys that a list or a watch covers. Keys of other partitions are missing in it, whether
+/// they are free or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionScope {

@@ -11,7 +11,8 @@ use super::{Rule, Token};
 /// The digest of a server without an access file.
 pub(crate) const UNRESTRICTED: u64 = 0;
 
-/// Returns the start of a hash that does not depend on the order of the entries, or on how the permissions are divided into rules.
+/// Returns the start of a hash that does not depend on the order of the entries, or on how the permissions are divided
+/// into rules.
 pub(super) fn of(tokens: &HashMap<String, Token>, rules: &[Rule]) -> u64 {
     let mut entries = BTreeSet::new();
     for (hash, token) in tokens {

@@ -1,7 +1,7 @@
 //! Identities and permissions: who a client is, and which keys it may use.
 //!
-//! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream checks the
-//! current rules. Without the file, all clients may do everything.
+//! A file contains hashes of tokens and rules. It is loaded again when it changes, and every call and every open stream
+//! checks the current rules. Without the file, all clients may do everything.
 
 pub(crate) mod digest;
 mod file;
@@ -313,7 +313,8 @@ impl Caller {
         self.current_rules().is_ok()
     }
 
-    /// Returns the rules that apply now, or `None` if the client may do everything. Fails if its token has expired or was removed.
+    /// Returns the rules that apply now, or `None` if the client may do everything. Fails if its token has expired or
+    /// was removed.
     fn current_rules(&self) -> Result<Option<CurrentRules<'_>>, Failure> {
         let Some(caller) = &self.0 else { return Ok(None) };
         let rules = caller.access.current();
@@ -349,7 +350,8 @@ impl Caller {
         Ok(identity)
     }
 
-    /// Returns the names of `inspect` and of the actions, each with the prefixes for which the client has this permission.
+    /// Returns the names of `inspect` and of the actions, each with the prefixes for which the client has this
+    /// permission.
     pub(crate) fn prefix_permissions(&self) -> Vec<PrefixPermission> {
         /// Bound: prefixes of each permission.
         const PREFIXES_MAX: usize = 100;
@@ -387,8 +389,8 @@ impl Caller {
         }
     }
 
-    /// Checks that a rule gives the client the permission for all keys with the prefix. If possible, the error names a prefix that is
-    /// allowed.
+    /// Checks that a rule gives the client the permission for all keys with the prefix. If possible, the error names a
+    /// prefix that is allowed.
     fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), Failure> {
         let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
             return Ok(());
@@ -417,7 +419,8 @@ impl Caller {
         Err(Failure::new(ErrorReason::PermissionDenied, text))
     }
 
-    /// Returns the full name of an owner that this client has stated. It begins with the identity, so nobody else can use it.
+    /// Returns the full name of an owner that this client has stated. It begins with the identity, so nobody else can
+    /// use it.
     pub fn full_owner(&self, stated: &str, bytes_max: usize) -> Result<Arc<str>, Failure> {
         let Some(caller) = &self.0 else {
             return Ok(stated.into());

@@ -38,7 +38,8 @@ impl StreamAccess {
         }
     }
 
-    /// Adds a key that a session was allowed to use. Only the prefix of its rule is kept, so the list does not grow with the locks.
+    /// Adds a key that a session was allowed to use. Only the prefix of its rule is kept, so the list does not grow
+    /// with the locks.
     pub(crate) fn add_key(&mut self, key: &str) {
         if self.prefixes.iter().any(|prefix| key.starts_with(&**prefix)) {
             return;

@@ -19,7 +19,8 @@ pub fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Erro
     Ok(builder_without_owner(&connection.server)?.owner(owner))
 }
 
-/// Returns a builder for commands that only need the socket for operators. It ignores the token, which could be invalid.
+/// Returns a builder for commands that only need the socket for operators. It ignores the token, which could be
+/// invalid.
 pub fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
     let owner = connection.owner.clone().unwrap_or_else(default_owner);
     let builder = builder_for(&connection.server.endpoint);
@@ -71,13 +72,15 @@ pub struct Redirect {
 }
 
 impl Redirects {
-    /// Returns the partition that an error refers to. Returns `None` for other errors, and after [`REDIRECTS_MAX`] redirects.
+    /// Returns the partition that an error refers to. Returns `None` for other errors, and after [`REDIRECTS_MAX`]
+    /// redirects.
     pub fn follow(&mut self, error: &Error) -> Option<Redirect> {
         let endpoints = error.metadata("endpoints")?;
         if endpoints.is_empty() || error.reason() != "WRONG_PARTITION" || self.followed >= REDIRECTS_MAX {
             return None;
         }
-        // Two partitions can refer to each other until both have read the assignment, so only the first redirect has no pause.
+        // Two partitions can refer to each other until both have read the assignment, so only the first redirect has no
+        // pause.
         let pause = if self.followed == 0 {
             Duration::ZERO
         } else {

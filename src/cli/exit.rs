@@ -13,7 +13,8 @@ pub const UNAVAILABLE: u8 = 69;
 pub const NOT_ACQUIRED: u8 = 75;
 /// The lock was acquired, but lost.
 pub const LOST: u8 = 76;
-/// The rules of the server do not allow this (EX_NOPERM). If it refuses the token itself, no connection is possible: UNAVAILABLE.
+/// The rules of the server do not allow this (EX_NOPERM). If it refuses the token itself, no connection is possible:
+/// UNAVAILABLE.
 const NOT_PERMITTED: u8 = 77;
 /// The server cannot start with this configuration (EX_CONFIG).
 const CONFIGURATION: u8 = 78;

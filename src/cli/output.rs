@@ -27,7 +27,8 @@ pub enum Format {
     Json,
 }
 
-/// Prints a message for people to standard error. It can have several lines, so texts that may contain line ends need [`printable`].
+/// Prints a message for people to standard error. It can have several lines, so texts that may contain line ends need
+/// [`printable`].
 pub fn print_message(text: &str) {
     // Write the whole line in one call, so that it is not mixed with lines of other processes.
     let _ = io::stderr()
@@ -47,7 +48,8 @@ pub fn printable_lines(text: &str) -> String {
     result
 }
 
-/// Returns a text as one argument for POSIX shells and fish. Characters that cannot be printed are written as their bytes.
+/// Returns a text as one argument for POSIX shells and fish. Characters that cannot be printed are written as their
+/// bytes.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@%+:,./-_".contains(letter);
     if !text.is_empty() && text.chars().all(is_plain) {
@@ -68,7 +70,8 @@ pub fn shell_word(text: &str) -> String {
     format!("'{quoted}'")
 }
 
-/// Tells the reader of a list which keys it does not contain. Prints nothing without a scope, which only servers with partitions send.
+/// Tells the reader of a list which keys it does not contain. Prints nothing without a scope, which only servers with
+/// partitions send.
 pub fn print_scope(scope: Option<&PartitionScope>) {
     let Some(scope) = scope else { return };
     let mut text = format!("these are the keys of the partition {}", scope.partition);
@@ -163,7 +166,8 @@ pub fn table_with_details(rows: Vec<DetailedRow>) -> String {
     text
 }
 
-/// Appends details to a row. On a terminal, they continue on indented lines. Otherwise, the row stays one line, for tools such as `grep`.
+/// Appends details to a row. On a terminal, they continue on indented lines. Otherwise, the row stays one line, for
+/// tools such as `grep`.
 pub fn with_details(row: String, details: &[String]) -> String {
     wrapped(row, details, DETAILS_INDENT, terminal_width().unwrap_or(usize::MAX))
 }

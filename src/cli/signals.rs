@@ -12,8 +12,8 @@ use signal_hook::iterator::{Signals, SignalsInfo};
 use signal_hook::low_level::siginfo::Cause;
 use tokio::sync::mpsc;
 
-/// Signals that `ticketlock lock` forwards to its command. Other signals have their default effect, for example those of Ctrl-Z
-/// and `fg`.
+/// Signals that `ticketlock lock` forwards to its command. Other signals have their default effect, for example those
+/// of Ctrl-Z and `fg`.
 pub const FORWARDED: [Signal; 7] = [
     Signal::HUP,
     Signal::INT,
@@ -36,7 +36,8 @@ pub struct ReceivedSignal {
     pub sender: Option<i32>,
 }
 
-/// Receives the signals in [`FORWARDED`]. Signals that were ignored when the program started stay ignored, as `nohup` requires.
+/// Receives the signals in [`FORWARDED`]. Signals that were ignored when the program started stay ignored, as `nohup`
+/// requires.
 pub struct ForwardedSignals {
     received: mpsc::UnboundedReceiver<ReceivedSignal>,
     /// True if SIGINT was received.
@@ -99,8 +100,9 @@ impl ForwardedSignals {
         self.has_unread_termination.load(Ordering::SeqCst)
     }
 
-    /// Converts the exit code of the program. If the program ends because of SIGINT, this process kills itself with SIGINT
-    /// instead of returning: a shell ends its loop or script after Ctrl-C only if the signal has ended the program.
+    /// Converts the exit code of the program. If the program ends because of SIGINT, this process kills itself with
+    /// SIGINT instead of returning: a shell ends its loop or script after Ctrl-C only if the signal has ended the
+    /// program.
     pub fn exit_with(&self, code: u8) -> ExitCode {
         if self.was_interrupted && code == exit_code(Signal::INT) {
             let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
@@ -119,8 +121,8 @@ impl ForwardedSignals {
     }
 }
 
-/// Installs a handler for SIGCHLD. Some service managers start programs with SIGCHLD ignored, and then the kernel does not report
-/// the exit status of children.
+/// Installs a handler for SIGCHLD. Some service managers start programs with SIGCHLD ignored, and then the kernel does
+/// not report the exit status of children.
 pub fn handle_child_signals() -> io::Result<()> {
     signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default()).map(drop)
 }
@@ -141,7 +143,8 @@ pub fn is_ignored_by(process: impl std::fmt::Display, signal: Signal) -> bool {
     mask & (1 << (signal.as_raw() - 1)) != 0
 }
 
-/// Receives the signals of the server: SIGHUP, and those that ask it to stop. They do not end the process any more as soon as this exists.
+/// Receives the signals of the server: SIGHUP, and those that ask it to stop. They do not end the process any more as
+/// soon as this exists.
 pub struct ServerSignals {
     received: mpsc::UnboundedReceiver<Signal>,
 }
@@ -174,7 +177,8 @@ impl ServerSignals {
     }
 }
 
-/// Blocks this thread for `delay`, and then ends the process with an error. An orderly shutdown ends the process before that.
+/// Blocks this thread for `delay`, and then ends the process with an error. An orderly shutdown ends the process before
+/// that.
 fn exit_later(delay: Duration) -> ! {
     // Nothing is sent on this channel, so the wait always lasts until its timeout.
     let (_sender, never) = std::sync::mpsc::channel::<()>();

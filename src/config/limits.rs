@@ -1,4 +1,5 @@
-//! The limits of a server: one table for their defaults, the options of `ticketlock serve`, and the response to `GetServerInfo`.
+//! The limits of a server: one table for their defaults, the options of `ticketlock serve`, and the response to
+//! `GetServerInfo`.
 
 use std::fmt;
 use std::time::Duration;
@@ -90,13 +91,15 @@ limits! {
     waiters_per_connection_max: u32 = 10_000;
     /// Maximum number of locks and waiting requests of all clients with the same address.
     tickets_per_address_max: usize = 100_000;
-    /// Maximum size of the responses that all clients with the same address have not read yet, and of their incomplete requests, in bytes.
+    /// Maximum size of the responses that all clients with the same address have not read yet, and of their incomplete
+    /// requests, in bytes.
     unread_bytes_per_address_max: usize = 64 * 1024 * 1024;
     /// Maximum size of a request message in bytes.
     request_bytes_max: usize = 64 * 1024;
     /// Maximum size of a response message in bytes. Longer responses are split into pages.
     reply_bytes_max: usize = 1024 * 1024;
-    /// Maximum number of keys in a page, of waiting clients shown for a key, of renewals in a request, and of calls in a message.
+    /// Maximum number of keys in a page, of waiting clients shown for a key, of renewals in a request, and of calls in
+    /// a message.
     page_max: usize = 1_000;
     /// Number of keys in a page if the request specifies none.
     page_default: usize = 100;

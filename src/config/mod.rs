@@ -1,6 +1,7 @@
 //! The settings of a server, each with a default.
 //!
-//! This module reads no command line options, files or environment variables. The code that starts a server sets the fields.
+//! This module reads no command line options, files or environment variables. The code that starts a server sets the
+//! fields.
 
 pub mod limits;
 #[doc(hidden)]
@@ -19,8 +20,8 @@ use limits::Limits;
 pub struct ServerConfig {
     /// Records metrics for `/metrics`. Default `true`.
     pub metrics: bool,
-    /// Clients on other machines may join a lock by stating the name of its owner (`REENTER`). Anybody who can connect can then take
-    /// part in any lock. Default `false`.
+    /// Clients on other machines may join a lock by stating the name of its owner (`REENTER`). Anybody who can connect
+    /// can then take part in any lock. Default `false`.
     pub trust_owners: bool,
     /// The certificate for encrypted connections. `None` disables TLS. Default `None`.
     pub tls: Option<TlsFiles>,
@@ -38,13 +39,13 @@ pub struct ServerConfig {
     pub keepalive_timeout: Duration,
     /// The maximum duration of a shutdown, from the first signal to the end of the last stream. Default 10 s.
     pub shutdown_timeout: Duration,
-    /// After a failure, the server acquires the shard from the store again, at first without delay. This is the delay after the
-    /// second failure; it doubles with each further one. Default 50 ms.
+    /// After a failure, the server acquires the shard from the store again, at first without delay. This is the delay
+    /// after the second failure; it doubles with each further one. Default 50 ms.
     pub shard_retry_min: Duration,
     /// The maximum delay between two attempts to acquire a shard. Default 2 s.
     pub shard_retry_max: Duration,
-    /// Limits of requests, connections and buffers, when the server starts. [`Service::limits`](crate::Service::limits) returns the
-    /// current ones.
+    /// Limits of requests, connections and buffers, when the server starts. [`Service::limits`](crate::Service::limits)
+    /// returns the current ones.
     pub limits: Limits,
     /// The settings of the lock rules. The server replaces the hash seed by a random one whenever it opens a shard.
     pub core: ticketlock_core::Config,
@@ -58,7 +59,8 @@ pub struct ServerOptions {
     pub name: String,
     /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
     pub runs: RunLimits,
-    /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of leaders. Default: none.
+    /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
+    /// leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
     /// The keys that get metrics with the times of their last success and failure. Default: none.
     pub monitored_jobs: Vec<String>,
@@ -84,7 +86,8 @@ pub struct TlsFiles {
 /// The clients that can call `AdminService`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminAccess {
-    /// The user of this process, over a unix socket in the directory for such files. Its name contains the port of the server.
+    /// The user of this process, over a unix socket in the directory for such files. Its name contains the port of the
+    /// server.
     UserSocket,
     /// The user of this process, over a unix socket at this path.
     Socket(PathBuf),

@@ -1,5 +1,5 @@
-//! Parsers for the values of command-line options. They are in the library so that `tools/fuzz/` can call them, and are not part
-//! of its stable interface.
+//! Parsers for the values of command-line options. They are in the library so that `tools/fuzz/` can call them, and are
+//! not part of its stable interface.
 
 use std::path::PathBuf;
 use std::time::Duration;

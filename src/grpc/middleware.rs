@@ -1,7 +1,8 @@
-//! Middleware for all calls: measures their latency, limits buffers and time, logs refused requests, and adds missing error reasons.
+//! Middleware for all calls: measures their latency, limits buffers and time, logs refused requests, and adds missing
+//! error reasons.
 //!
-//! The gRPC library rejects some requests itself, for example if they are too large, cannot be decoded, or belong to an unknown
-//! call. Its statuses contain no details, but clients need a reason to decide by.
+//! The gRPC library rejects some requests itself, for example if they are too large, cannot be decoded, or belong to an
+//! unknown call. Its statuses contain no details, but clients need a reason to decide by.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -198,8 +199,8 @@ impl<S> ObservedService<S> {
     }
 }
 
-/// Identifies the sender of a request. Apart from the calls for locks and operators, which check the permission for their key, only
-/// health checks are allowed.
+/// Identifies the sender of a request. Apart from the calls for locks and operators, which check the permission for
+/// their key, only health checks are allowed.
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
     // Pages of other servers must not use a server that only the machine of the browser can reach.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
@@ -237,7 +238,8 @@ fn add_missing_reason(
     (status.code(), response)
 }
 
-/// Returns a response with another status. After a refused compression, it still names the encodings that the client can use.
+/// Returns a response with another status. After a refused compression, it still names the encodings that the client
+/// can use.
 fn replace_status(earlier: &http::Response<Body>, status: Status) -> http::Response<Body> {
     let mut response = status.into_http();
     if let Some(encodings) = earlier.headers().get(ACCEPTED_ENCODINGS) {

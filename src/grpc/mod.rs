@@ -1,8 +1,9 @@
 //! The gRPC API over HTTP/2. It validates and converts messages, and makes no decisions about locks.
 //!
-//! No other module uses the generated message types. [`requests`] validates all lengths, ranges and encodings of requests, and
-//! converts them into the types of the core; [`responses`] converts the results back. Only [`status`](crate::status) maps error
-//! reasons to gRPC codes. Only [`connection`] knows why a connection has ended. Start reading at [`server`].
+//! No other module uses the generated message types. [`requests`] validates all lengths, ranges and encodings of
+//! requests, and converts them into the types of the core; [`responses`] converts the results back. Only
+//! [`status`](crate::status) maps error reasons to gRPC codes. Only [`connection`] knows why a connection has ended.
+//! Start reading at [`server`].
 
 mod convert;
 mod locks;

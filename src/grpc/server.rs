@@ -41,7 +41,8 @@ use crate::telemetry::Telemetry;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// The shutdown time divided by this number is reserved for closing connections.
 const CLOSING_DIVISOR: u32 = 5;
-/// The only call of `LockService` on the socket for operators. With it, they check that the socket belongs to the server they mean.
+/// The only call of `LockService` on the socket for operators. With it, they check that the socket belongs to the
+/// server they mean.
 const SERVER_INFO_CALL: &str = "/ticketlock.v1.LockService/GetServerInfo";
 /// Bound: the size of a request that lists the members of a pool.
 const POOL_REQUEST_BYTES_MAX: usize = POOL_TEXT_BYTES_MAX + 64 * 1024;
@@ -178,8 +179,8 @@ impl Server {
         }
     }
 
-    /// Serves until `shutdown` completes or an operator calls `Drain`, and then shuts down. This takes at most the configured
-    /// time, whatever clients do.
+    /// Serves until `shutdown` completes or an operator calls `Drain`, and then shuts down. This takes at most the
+    /// configured time, whatever clients do.
     pub fn run(
         self,
         listener: impl Listen,
@@ -189,7 +190,8 @@ impl Server {
         self.run_boxed(Box::new(listener), http, Box::pin(shutdown))
     }
 
-    /// A function that is neither generic nor `async`, so the server is compiled with this library, and not again in each program.
+    /// A function that is neither generic nor `async`, so the server is compiled with this library, and not again in
+    /// each program.
     fn run_boxed(
         self,
         listener: Box<dyn Listen>,
@@ -371,7 +373,8 @@ impl Server {
         Routes::new(operator).add_service(control).add_service(console)
     }
 
-    /// Returns the routes for all clients: the gRPC services for locks, operators, health and reflection, and the HTTP API.
+    /// Returns the routes for all clients: the gRPC services for locks, operators, health and reflection, and the HTTP
+    /// API.
     fn routes(
         &self,
         health: &HealthReporter,
@@ -452,7 +455,8 @@ impl Server {
         );
     }
 
-    /// Lets time pass for the statistics, and adds the history of the store whenever this server has become active. Never ends.
+    /// Lets time pass for the statistics, and adds the history of the store whenever this server has become active.
+    /// Never ends.
     async fn maintain_statistics(&self) {
         let mut has_history = false;
         loop {
@@ -470,8 +474,8 @@ impl Server {
         }
     }
 
-    /// Shuts down within the configured time. First, the service notifies all streams, and clients can still unlock. Then the
-    /// server asks clients to close their connections, and at last it closes them itself.
+    /// Shuts down within the configured time. First, the service notifies all streams, and clients can still unlock.
+    /// Then the server asks clients to close their connections, and at last it closes them itself.
     async fn shut_down(&self, health: &HealthReporter, stop: watch::Sender<bool>, connections: &Connections) {
         let clock = self.service.clock();
         let timeout = self.service.config().shutdown_timeout;

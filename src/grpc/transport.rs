@@ -1,8 +1,9 @@
-//! Accepts connections, serves them with HTTP/2 or HTTP/1.1, and asks their clients to leave if this server cannot help them.
+//! Accepts connections, serves them with HTTP/2 or HTTP/1.1, and asks their clients to leave if this server cannot help
+//! them.
 //!
-//! All relevant settings are explicit. With the defaults of the library, one client could harm others, or one unread stream could end a
-//! whole connection. The server of tonic is not used, because it can neither close a single connection gracefully nor keep an idle
-//! HTTP/1.1 connection for more than 30 s.
+//! All relevant settings are explicit. With the defaults of the library, one client could harm others, or one unread
+//! stream could end a whole connection. The server of tonic is not used, because it can neither close a single
+//! connection gracefully nor keep an idle HTTP/1.1 connection for more than 30 s.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,19 +31,21 @@ use crate::status::{ErrorReason, REASON_TRAILER};
 use crate::store::Role;
 use crate::sync::{Notify, watch};
 
-/// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows with it.
+/// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows
+/// with it.
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
-/// The HTTP/2 flow control window of a stream. A session whose client does not read its responses leaves this much unread.
+/// The HTTP/2 flow control window of a stream. A session whose client does not read its responses leaves this much
+/// unread.
 const STREAM_WINDOW: u32 = 64 * 1024;
 /// A connection is closed if the client has cancelled more streams than this that the server has not accepted yet.
 const PENDING_RESETS_MAX: usize = 200;
-/// A connection is closed after this many stream errors that the server has detected. The library counts them from the beginning
-/// of the connection, so the limit must be high enough for long-lived connections.
+/// A connection is closed after this many stream errors that the server has detected. The library counts them from the
+/// beginning of the connection, so the limit must be high enough for long-lived connections.
 const LOCAL_ERROR_RESETS_MAX: usize = 1_000_000;
 /// The pause after a connection could not be accepted, for example because there are no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// An HTTP/1.1 connection without a request is closed after this time. Load balancers keep theirs for 60 to 600 s, and a request fails
-/// if the server closes the connection at the same moment.
+/// An HTTP/1.1 connection without a request is closed after this time. Load balancers keep theirs for 60 to 600 s, and
+/// a request fails if the server closes the connection at the same moment.
 const HTTP1_IDLE_MAX: Duration = Duration::from_secs(620);
 
 const LOCK_CALLS: &str = "/ticketlock.v1.LockService/";
@@ -83,8 +86,8 @@ impl Transport {
         }
     }
 
-    /// Serves one connection until it ends. Asks the client to close it if the server stops, becomes a standby or has too many
-    /// connections.
+    /// Serves one connection until it ends. Asks the client to close it if the server stops, becomes a standby or has
+    /// too many connections.
     async fn serve(self: Arc<Self>, io: TrackedIo, task: TaskGroup) {
         let connection = io.connect_info();
         let io = match self.tls.clone() {
@@ -107,7 +110,8 @@ impl Transport {
             () = self.until_replaced() => {}
             () = self.until_stopped() => {}
         }
-        // Open streams continue, so this is no disconnect. A load balancer chooses a server again for the client's next connection.
+        // Open streams continue, so this is no disconnect. A load balancer chooses a server again for the client's next
+        // connection.
         serving.as_mut().graceful_shutdown();
         let _ = serving.await;
     }

@@ -16,7 +16,8 @@ pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
     })
 }
 
-/// Converts a request id that is a UUID, with or without hyphens. As Base64, neither form would have the required 16 bytes.
+/// Converts a request id that is a UUID, with or without hyphens. As Base64, neither form would have the required 16
+/// bytes.
 pub(super) fn convert_uuid(fields: &mut Map<String, Value>) {
     for name in ["request_id", "requestId"] {
         let Some(Value::String(id)) = fields.get_mut(name) else {
@@ -38,7 +39,8 @@ pub(super) struct InvalidField {
     pub problem: String,
 }
 
-/// Finds the first field that cannot be converted, by converting each one alone. The error for the whole message does not name it.
+/// Finds the first field that cannot be converted, by converting each one alone. The error for the whole message does
+/// not name it.
 pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Value>) -> Option<InvalidField> {
     for (name, value) in fields {
         let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));

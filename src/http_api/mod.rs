@@ -1,7 +1,8 @@
 //! The HTTP API: the calls of the gRPC services for clients and operators with JSON, for programs without gRPC.
 //!
-//! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore the same, and a new
-//! field works without changes here. The JSON format is that of Protocol Buffers, with the names of the `.proto` files.
+//! Each request is converted into a gRPC request to the same service. Validation, permissions and limits are therefore
+//! the same, and a new field works without changes here. The JSON format is that of Protocol Buffers, with the names of
+//! the `.proto` files.
 //!
 //! It uses the port for clients, so that TLS exists once and monitoring keeps its own thread. The page sends its token
 //! in a header, because browsers would also send a cookie to other applications with the same host name.
@@ -47,7 +48,8 @@ const SERVICES: [&str; 4] = [
 ];
 /// Bound: the size of a request. The service has a smaller limit for the converted message.
 const BODY_BYTES_MAX: usize = 256 * 1024;
-/// Bound: the same for the members of a pool. Escapes and indentation can make JSON several times as long as their names.
+/// Bound: the same for the members of a pool. Escapes and indentation can make JSON several times as long as their
+/// names.
 const POOL_BODY_BYTES_MAX: usize = 4 * POOL_TEXT_BYTES_MAX;
 
 /// A path of the API, and the gRPC call that it stands for.
@@ -119,7 +121,8 @@ struct HttpApi {
 /// How the messages of a call reach the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
-    /// The response only contains the result. A lock has to outlast it, so it is kept by its lease unless the request says otherwise.
+    /// The response only contains the result. A lock has to outlast it, so it is kept by its lease unless the request
+    /// says otherwise.
     Result,
     /// The response stays open, and each message is a server-sent event.
     Events,
@@ -170,7 +173,8 @@ pub fn error_response(status: Status) -> http::Response<tonic::body::Body> {
     Problem::from(status).into_response().map(tonic::body::Body::new)
 }
 
-/// Reads the rest of a request that is refused. Some versions of curl lose a response that arrives before they have sent everything.
+/// Reads the rest of a request that is refused. Some versions of curl lose a response that arrives before they have
+/// sent everything.
 pub async fn read_rest(body: Body) {
     let mut data = body.into_data_stream();
     let mut left = BODY_BYTES_MAX;
@@ -282,8 +286,8 @@ impl HttpApi {
         Err(Status::unavailable("the server has ended the request without a result").into())
     }
 
-    /// Converts a request with JSON into one with a message. Its fields come from the query, the path and the body, and later ones
-    /// replace earlier ones.
+    /// Converts a request with JSON into one with a message. Its fields come from the query, the path and the body, and
+    /// later ones replace earlier ones.
     async fn convert(
         &self,
         call: &str,
@@ -372,7 +376,8 @@ fn find_method(types: &DescriptorPool, call: &str) -> Option<MethodDescriptor> {
     services.find_map(|service| service.methods().find(|method| method.name() == call))
 }
 
-/// Escapes the characters with which the texts of other clients could control a terminal, in which people read the output of curl.
+/// Escapes the characters with which the texts of other clients could control a terminal, in which people read the
+/// output of curl.
 fn json_response(message: &Value) -> impl IntoResponse + use<> {
     let content_type = [(header::CONTENT_TYPE, "application/json")];
     (content_type, printable_json(&message.to_string()))

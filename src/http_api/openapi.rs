@@ -155,7 +155,8 @@ fn field_comment(field: &FieldDescriptor) -> String {
     comment(&field.parent_message().parent_file(), field.path())
 }
 
-/// Adds the schema of a message, and those of its fields. A response contains all fields for which zero is the same as no value.
+/// Adds the schema of a message, and those of its fields. A response contains all fields for which zero is the same as
+/// no value.
 fn add_schema(message: &MessageDescriptor, direction: Direction, schemas: &mut Map<String, Value>) {
     let mut properties = Map::new();
     let mut required = Vec::new();

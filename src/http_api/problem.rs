@@ -84,7 +84,8 @@ impl Problem {
         }
     }
 
-    /// Returns a response with the status and the reason of this error. The reason distinguishes it from the errors of a proxy.
+    /// Returns a response with the status and the reason of this error. The reason distinguishes it from the errors of
+    /// a proxy.
     pub(super) fn with_body(&self, body: impl IntoResponse) -> Response {
         let challenge = (self.status == StatusCode::UNAUTHORIZED)
             .then_some([(header::WWW_AUTHENTICATE, "Bearer realm=\"ticketlock\"")]);

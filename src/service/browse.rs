@@ -90,7 +90,8 @@ impl Service {
         let mut walk = None;
         let shards = u64::from(self.shards().get());
         let scan = shard::scan(&self.shards, |rules, step| {
-            // The first step adds all keys of a shard if there are few. Otherwise it only decides how the further steps read them.
+            // The first step adds all keys of a shard if there are few. Otherwise it only decides how the further steps
+            // read them.
             if step == 0 {
                 let keys = rules.scan_in_order(query.prefix, None, KEYS_AT_ONCE);
                 if keys.len() < KEYS_AT_ONCE {
@@ -172,7 +173,8 @@ impl BrowseQuery<'_> {
         self.order == Order::Key && !self.has_filter()
     }
 
-    /// Returns true if a key matches the search and the client. Adds the number of tickets that it has checked to `compared`.
+    /// Returns true if a key matches the search and the client. Adds the number of tickets that it has checked to
+    /// `compared`.
     fn matches(&self, key: KeyRef<'_>, compared: &mut usize) -> bool {
         let is_key_found = !self.has_filter() || key.name().contains(self.search);
         if is_key_found && self.client.is_empty() {

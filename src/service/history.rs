@@ -1,4 +1,5 @@
-//! The holds and waits that have ended: the few latest ones of the store, together with the recorded runs and skips of jobs.
+//! The holds and waits that have ended: the few latest ones of the store, together with the recorded runs and skips of
+//! jobs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -116,7 +117,8 @@ impl Service {
         })
     }
 
-    /// Combines the recent ends of the store, which come latest first, with the records of jobs. A job that is in both appears once.
+    /// Combines the recent ends of the store, which come latest first, with the records of jobs. A job that is in both
+    /// appears once.
     fn merge(&self, recent: Vec<ExplainedTicket>, records: impl Iterator<Item = Recorded>) -> Vec<HistoryEvent> {
         let mut events = Vec::new();
         let mut by_ticket = BTreeMap::new();
@@ -128,7 +130,8 @@ impl Service {
                 by_ticket.insert((recorded.ticket(), Arc::clone(recorded.key())), recorded);
             }
         }
-        // Order: the store has the ends of a shard in their true order, so none gets a position before that of an earlier one.
+        // Order: the store has the ends of a shard in their true order, so none gets a position before that of an
+        // earlier one.
         let mut latest_positions: HashMap<u32, Position> = HashMap::new();
         for ended in recent.into_iter().rev() {
             let mut event = HistoryEvent::from(ended);
@@ -153,8 +156,8 @@ impl Service {
         events.into_iter().rev().map(|(_, event)| event).collect()
     }
 
-    /// Returns the runs and skips of one shard that match the filter, in any order: the latest ones, and those of the `recent` tickets.
-    /// It returns one more than the limit if there are so many.
+    /// Returns the runs and skips of one shard that match the filter, in any order: the latest ones, and those of the
+    /// `recent` tickets. It returns one more than the limit if there are so many.
     fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
         let (of_keys, mut skips) = match &filter.key {
             Some(key) => (vec![rules.runs_of(key)], Vec::from_iter(rules.skips_of(key))),
@@ -284,8 +287,8 @@ impl Recorded {
 }
 
 impl HistoryEvent {
-    /// Returns true if a holder has lost its lock, or has reported a failure without being stopped. A grant that was never acknowledged
-    /// does not count.
+    /// Returns true if a holder has lost its lock, or has reported a failure without being stopped. A grant that was
+    /// never acknowledged does not count.
     pub(crate) fn is_failure(&self) -> bool {
         let end = &self.past.end;
         match &end.reason {

@@ -10,7 +10,8 @@ use ticketlock_core::types::Token;
 use super::history::{History, Recorded};
 use super::{Service, ServiceError};
 
-/// The times of the wall clock at which the job of a key has last succeeded and failed, in seconds since 1970. Zero if that is unknown.
+/// The times of the wall clock at which the job of a key has last succeeded and failed, in seconds since 1970. Zero if
+/// that is unknown.
 #[derive(Default)]
 pub(crate) struct JobTimes {
     pub success: u64,
@@ -18,7 +19,8 @@ pub(crate) struct JobTimes {
 }
 
 impl Service {
-    /// Returns when the job of a key has last succeeded and failed, or `None` if this server does not have the runs of the key now.
+    /// Returns when the job of a key has last succeeded and failed, or `None` if this server does not have the runs of
+    /// the key now.
     pub(crate) fn job_times(&self, key: &str) -> Option<JobTimes> {
         if !self.owns_key(key) || self.lacks_runs(key) {
             return None;
@@ -35,13 +37,15 @@ impl Service {
         times.ok()
     }
 
-    /// Returns the time of the latest failed run of any key in seconds since 1970, or zero. Permanent keys do not count.
+    /// Returns the time of the latest failed run of any key in seconds since 1970, or zero. Permanent keys do not
+    /// count.
     pub(crate) fn last_job_failure(&self) -> u64 {
         *self.shards.context.last_failure.lock()
     }
 
-    /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has failed come first, then
-    /// those with an earlier failure, and within each group the latest. Each has up to `runs_max` runs, the latest first.
+    /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has
+    /// failed come first, then those with an earlier failure, and within each group the latest. Each has up to
+    /// `runs_max` runs, the latest first.
     pub(crate) async fn jobs(
         &self,
         prefix: &str,

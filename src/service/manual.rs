@@ -1,4 +1,5 @@
-//! Locks that operators take by hand (rule T8 of `ticketlock-core`). Their ends are times of the wall clock, so that a restart keeps them.
+//! Locks that operators take by hand (rule T8 of `ticketlock-core`). Their ends are times of the wall clock, so that a
+//! restart keeps them.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::{Service, ServiceError};
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 impl Service {
-    /// Requests a lock for the operator `by`, and returns its ticket, which may have to wait. The options must include `is_manual`.
+    /// Requests a lock for the operator `by`, and returns its ticket, which may have to wait. The options must include
+    /// `is_manual`.
     pub(crate) async fn hold(
         &self,
         key: Arc<str>,

@@ -1,5 +1,5 @@
-//! The service behind the API: it passes commands to the shard of their key, and events to the streams of clients. It does not
-//! depend on gRPC.
+//! The service behind the API: it passes commands to the shard of their key, and events to the streams of clients. It
+//! does not depend on gRPC.
 //!
 //! | to change | look at |
 //! |---|---|
@@ -14,11 +14,11 @@
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //!
-//! `context/` contains what all of them share. Locks and channels come from [`crate::sync`]. Folders depend on each other in one
-//! direction: `streams`, `shard`, `context`.
+//! `context/` contains what all of them share. Locks and channels come from [`crate::sync`]. Folders depend on each
+//! other in one direction: `streams`, `shard`, `context`.
 //!
-//! Lock order: first a shard, then an event queue or a watcher. A thread never locks two shards, and never waits for I/O or a
-//! client while it holds a lock.
+//! Lock order: first a shard, then an event queue or a watcher. A thread never locks two shards, and never waits for
+//! I/O or a client while it holds a lock.
 
 pub(crate) mod browse;
 mod context;
@@ -78,8 +78,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Acquires all shards from the store and starts to serve them. Returns an error if a shard cannot be acquired. After the
-    /// start, shards recover from failures by themselves. Must be called within a tokio runtime.
+    /// Acquires all shards from the store and starts to serve them. Returns an error if a shard cannot be acquired.
+    /// After the start, shards recover from failures by themselves. Must be called within a tokio runtime.
     pub async fn start(
         store: Arc<dyn Store>,
         config: Arc<ServerConfig>,
@@ -139,8 +139,8 @@ impl Service {
         Ok(service)
     }
 
-    /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped, the stream
-    /// ends and the `on_disconnect` policy applies.
+    /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped,
+    /// the stream ends and the `on_disconnect` policy applies.
     pub async fn lock(&self, request: LockRequest, probe: DetachProbe) -> Result<LockStream, ServiceError> {
         self.lock_with_options(request.into(), probe).await
     }
@@ -159,7 +159,8 @@ impl Service {
         Session::open(&self.sessions, probe)
     }
 
-    /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the holder.
+    /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the
+    /// holder.
     pub async fn try_lock(&self, request: LockRequest) -> Result<TryReply, ServiceError> {
         let (reply, _details) = self.try_lock_with_options(request.into()).await?;
         Ok(reply)
@@ -186,8 +187,8 @@ impl Service {
         }
     }
 
-    /// Renews leases. Returns the new lease for each item, in their order, or `None` if the lock is not held. All items are
-    /// tried. If one fails, the whole call returns its error, because it can be retried safely.
+    /// Renews leases. Returns the new lease for each item, in their order, or `None` if the lock is not held. All items
+    /// are tried. If one fails, the whole call returns its error, because it can be retried safely.
     pub async fn renew(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ServiceError> {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
@@ -216,8 +217,8 @@ impl Service {
 
     /// Ends the hold with `token` on behalf of an operator, or the lock delay that this hold has left behind.
     ///
-    /// If `within` is not zero, the hold continues, and its holder is only asked to release the lock within that time. This call does not
-    /// enforce that deadline.
+    /// If `within` is not zero, the hold continues, and its holder is only asked to release the lock within that time.
+    /// This call does not enforce that deadline.
     pub async fn force_unlock(
         &self,
         key: Arc<str>,
@@ -259,7 +260,8 @@ impl Service {
         }
     }
 
-    /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if it holds the key.
+    /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if
+    /// it holds the key.
     pub async fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ServiceError> {
         self.read(key, Priority::Normal, |rules, now| {
             rules.get(key, waiters_limit, caller, now)
@@ -328,13 +330,15 @@ impl Service {
         Ok(values)
     }
 
-    /// Call this after some keys, holders and waiters were read. It waits if such reads take too much of the server's time.
+    /// Call this after some keys, holders and waiters were read. It waits if such reads take too much of the server's
+    /// time.
     pub(crate) async fn pace_reads(&self, count: usize) {
         self.shards.context.pace_reads(count).await;
     }
 
-    /// Returns at most `limit` keys that begin with `prefix` and come after `after`, in byte order over all shards, each with at
-    /// most `waiters_limit` waiters. The shards are read one after the other, so the page is not a consistent snapshot.
+    /// Returns at most `limit` keys that begin with `prefix` and come after `after`, in byte order over all shards,
+    /// each with at most `waiters_limit` waiters. The shards are read one after the other, so the page is not a
+    /// consistent snapshot.
     pub async fn list(
         &self,
         prefix: &str,
@@ -386,8 +390,8 @@ impl Service {
         Ok(WatchStream::open(&self.shards, prefix))
     }
 
-    /// Refuses new requests for locks, notifies all open streams, and stops the service within this time. Streams that wait end
-    /// at once. Clients that hold locks can unlock until shortly before the end.
+    /// Refuses new requests for locks, notifies all open streams, and stops the service within this time. Streams that
+    /// wait end at once. Clients that hold locks can unlock until shortly before the end.
     pub async fn shutdown(&self, within: Duration) {
         shutdown::shutdown(&self.shards, &self.sessions, within).await;
     }
@@ -504,14 +508,15 @@ impl Service {
         self.shards.count()
     }
 
-    /// The numbers of keys, holders and waiters of each shard, in the order of the shards. A shard that is not available counts
-    /// as empty.
+    /// The numbers of keys, holders and waiters of each shard, in the order of the shards. A shard that is not
+    /// available counts as empty.
     #[must_use]
     pub fn totals(&self) -> Vec<Totals> {
         self.shards.iter().map(|shard| shard.totals()).collect()
     }
 
-    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes. Zero if there is none.
+    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes.
+    /// Zero if there is none.
     #[must_use]
     pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
         let mut longest_hold = Duration::ZERO;

@@ -1,5 +1,5 @@
-//! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one. Copies the runs of
-//! the prefixes that it receives.
+//! Follows the assignment of keys to partitions, and hands over the prefixes that an operator moves to another one.
+//! Copies the runs of the prefixes that it receives.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -105,8 +105,8 @@ impl Service {
 
     /// Copies the runs from one earlier owner (P4).
     ///
-    /// Order: a transfer only ends if the assignment has not changed since before its runs were read. Otherwise the prefix may have
-    /// returned to the earlier owner in the meantime.
+    /// Order: a transfer only ends if the assignment has not changed since before its runs were read. Otherwise the
+    /// prefix may have returned to the earlier owner in the meantime.
     async fn copy_runs(&self, partition: &Partition) -> Result<(), AnyError> {
         let known = Arc::clone(&partition.known());
         let own = partition.name();
@@ -148,8 +148,9 @@ impl Service {
         Ok(())
     }
 
-    /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those with a stream are ended,
-    /// because that would keep them. The others are not renewed, and a manual hold applies again if its key is moved here.
+    /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those
+    /// with a stream are ended, because that would keep them. The others are not renewed, and a manual hold applies
+    /// again if its key is moved here.
     async fn end_foreign_locks(&self, partition: &Partition) -> Result<(), ServiceError> {
         let found = self.read_shards(|_, rules, now| {
             let assignment = &partition.known().assignment;
@@ -194,8 +195,9 @@ impl Service {
 
     /// Reads the assignment, and completes the moves of those prefixes of this partition that are not in use any more.
     ///
-    /// Order: the shards refuse new tickets as soon as the move was read, and are checked after that. The hand-over fails if the assignment
-    /// has changed in the meantime, for example because the move was cancelled, or another server has taken over (P2).
+    /// Order: the shards refuse new tickets as soon as the move was read, and are checked after that. The hand-over
+    /// fails if the assignment has changed in the meantime, for example because the move was cancelled, or another
+    /// server has taken over (P2).
     async fn hand_over_unused(&self, partition: &Partition) -> Result<(), AnyError> {
         let read = partition.read().await?;
         let mut next = read.assignment.clone();

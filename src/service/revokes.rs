@@ -33,8 +33,8 @@ impl Service {
         revoke.unix_time = unix_time();
         let shard = self.shards.for_key(key);
         let requested = shard.change_and_wait(|rules, now, steps| {
-            // Order: the task of `enforce_revokes` can only read the shard after this step, and does so even if the caller has
-            // stopped waiting.
+            // Order: the task of `enforce_revokes` can only read the shard after this step, and does so even if the
+            // caller has stopped waiting.
             self.shards.context.revoke_added.notify_one();
             rules.request_revoke(key, revoke, now, steps)
         });

@@ -1,5 +1,5 @@
-//! Stops the service within a time limit: refuses new locks, notifies clients, ends their streams, and releases the shards to the
-//! store.
+//! Stops the service within a time limit: refuses new locks, notifies clients, ends their streams, and releases the
+//! shards to the store.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::sync::Ordering;
 
 /// One tenth of the time is reserved for the last commits and for releasing the shards.
 const RESERVED_PART: u32 = 10;
-/// The time for calls in progress if the store is persistent. Clients need not unlock then, because the next server keeps their
-/// locks.
+/// The time for calls in progress if the store is persistent. Clients need not unlock then, because the next server
+/// keeps their locks.
 const PERSISTENT_STREAMS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Stops the service. If a shutdown is already in progress, waits for its end.

@@ -1,6 +1,7 @@
 //! Connects the service to the role of the server, if several servers use the same store.
 //!
-//! While another server is active, all shards are closed and reply with its address. They are opened when this server takes over.
+//! While another server is active, all shards are closed and reply with its address. They are opened when this server
+//! takes over.
 
 use std::sync::Arc;
 use std::time::Duration;

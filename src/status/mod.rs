@@ -1,10 +1,11 @@
 //! Converts errors to gRPC statuses. No other module of the server does this.
 //!
-//! Each error status contains a `google.rpc.ErrorInfo` with the domain `ticketlock` and a reason, which clients should use to
-//! handle the error. If the request can be repeated unchanged, the status also contains a `google.rpc.RetryInfo`.
+//! Each error status contains a `google.rpc.ErrorInfo` with the domain `ticketlock` and a reason, which clients should
+//! use to handle the error. If the request can be repeated unchanged, the status also contains a
+//! `google.rpc.RetryInfo`.
 //!
-//! The server sends each error as an `ApiError`, which can have any reason. The public [`Failure`] only has the released reasons. Code
-//! that can fail for a later reason must therefore return an `ApiError`.
+//! The server sends each error as an `ApiError`, which can have any reason. The public [`Failure`] only has the
+//! released reasons. Code that can fail for a later reason must therefore return an `ApiError`.
 
 mod reason;
 
@@ -28,7 +29,8 @@ pub(crate) use reason::Reason;
 pub const DOMAIN: &str = "ticketlock";
 /// The name of the trailer that contains the reason as plain text.
 pub const REASON_TRAILER: &str = "ticketlock-reason";
-/// An error with a later reason repeats it in this entry of its metadata when it leaves the crate, as a status or as a [`Failure`].
+/// An error with a later reason repeats it in this entry of its metadata when it leaves the crate, as a status or as a
+/// [`Failure`].
 const REASON_METADATA: &str = "reason";
 
 /// An error that is returned to the client as a gRPC status.
@@ -110,8 +112,8 @@ impl ApiError {
             .with("prefix", prefix)
     }
 
-    /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it, and so learn which
-    /// of them are still allowed.
+    /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it,
+    /// and so learn which of them are still allowed.
     pub(crate) fn rules_changed(denied: &Failure) -> Self {
         let message = format!("the rules have changed, so the session ends: {}", denied.message);
         Self::new(Reason::RulesChanged, message)
@@ -133,8 +135,8 @@ impl ApiError {
         sent
     }
 
-    /// Converts the error for a public function that has to return a [`Failure`]. A later reason becomes the nearest released one.
-    /// This is not a `From` conversion, so that `?` cannot replace a reason by accident.
+    /// Converts the error for a public function that has to return a [`Failure`]. A later reason becomes the nearest
+    /// released one. This is not a `From` conversion, so that `?` cannot replace a reason by accident.
     pub(crate) fn into_released(mut self) -> Failure {
         if self.reason.is_later() {
             self.metadata
@@ -150,7 +152,8 @@ impl ApiError {
 
 impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
-        // An application can hand back a result of `into_released`, and its clients must get the same status as those of the server.
+        // An application can hand back a result of `into_released`, and its clients must get the same status as those
+        // of the server.
         let entry = failure.metadata.iter().find(|(name, _)| *name == REASON_METADATA);
         let original_reason = entry.and_then(|(_, name)| Reason::from_name(name));
         Self {
@@ -253,7 +256,8 @@ impl From<ControlError> for ApiError {
     }
 }
 
-/// Converts a [`ServiceError::LimitReached`], which contains the name of its reason. An unknown name counts as `OVERLOADED`.
+/// Converts a [`ServiceError::LimitReached`], which contains the name of its reason. An unknown name counts as
+/// `OVERLOADED`.
 fn limit_reached(name: &str, limit: u64) -> ApiError {
     match Reason::from_name(name).unwrap_or(ErrorReason::Overloaded.into()) {
         Reason::PrefixMoving => {
@@ -337,7 +341,8 @@ mod tests {
     use super::{ApiError, DOMAIN, ErrorReason, Failure, REASON_TRAILER, Reason};
     use crate::service::ServiceError;
 
-    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a retry delay.
+    /// Goal: each reason is converted to a status with its code, name and domain. Only UNAVAILABLE and overload have a
+    /// retry delay.
     #[test]
     fn all_reasons_are_converted() {
         let mut names = BTreeSet::new();

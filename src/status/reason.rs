@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tonic::Code;
 
-/// Declares both enums. Each line contains the variant, the name in `ErrorInfo`, and the gRPC code. A released reason then has its
-/// description. A later one has the nearest released reason, whose retry delay it shares.
+/// Declares both enums. Each line contains the variant, the name in `ErrorInfo`, and the gRPC code. A released reason
+/// then has its description. A later one has the nearest released reason, whose retry delay it shares.
 macro_rules! reasons {
     (
         released { $($variant:ident, $name:literal, $code:ident, $doc:literal;)+ }

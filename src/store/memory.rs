@@ -1,8 +1,8 @@
 //! The memory store. All locks are lost when the process ends.
 //!
-//! It stores records because a shard may be acquired again by the same process, for example after a panic. The counter of each
-//! shard starts at `unix_seconds * 2^20`. So tokens are also greater than those of earlier processes, unless the wall clock was
-//! set back.
+//! It stores records because a shard may be acquired again by the same process, for example after a panic. The counter
+//! of each shard starts at `unix_seconds * 2^20`. So tokens are also greater than those of earlier processes, unless
+//! the wall clock was set back.
 //!
 //! Tokens also only increase if a shard has used fewer than 2^20 numbers per second on average.
 

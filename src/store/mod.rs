@@ -1,7 +1,7 @@
 //! Stores for the records of the shards: the [`Store`] trait and its implementations.
 //!
-//! A store receives changes, commits them, and reports the result. It does not depend on gRPC, streams or tasks. All stores must
-//! pass the same tests, `tests/support/src/store_contract.rs`.
+//! A store receives changes, commits them, and reports the result. It does not depend on gRPC, streams or tasks. All
+//! stores must pass the same tests, `tests/support/src/store_contract.rs`.
 
 pub mod etcd;
 pub mod file;
@@ -31,7 +31,8 @@ pub use types::{
 
 /// Stores the records of all shards. Each shard has one writer at a time.
 pub trait Store: Send + Sync + 'static {
-    /// A random id that was assigned when the store was created. Clients use it to detect that locks were lost with a store.
+    /// A random id that was assigned when the store was created. Clients use it to detect that locks were lost with a
+    /// store.
     fn store_id(&self) -> [u8; 16];
 
     /// The name of the store in `--store`, in logs and in `GetServerInfo`.
@@ -43,17 +44,18 @@ pub trait Store: Send + Sync + 'static {
     /// The maximum size of a commit.
     fn limits(&self) -> CommitLimits;
 
-    /// True if the records survive the end of the process. Locks and waiting requests are then kept when the server is restarted.
+    /// True if the records survive the end of the process. Locks and waiting requests are then kept when the server is
+    /// restarted.
     fn is_persistent(&self) -> bool;
 
-    /// True if there is no space for new locks. The server refuses new requests then, but existing locks can be renewed and
-    /// unlocked.
+    /// True if there is no space for new locks. The server refuses new requests then, but existing locks can be renewed
+    /// and unlocked.
     fn is_full(&self) -> bool {
         false
     }
 
-    /// True if so many changes wait that further ones would delay renewals and unlocks. The server refuses new requests then.
-    /// `unsent` is the number of changes that the caller could not pass to the store yet.
+    /// True if so many changes wait that further ones would delay renewals and unlocks. The server refuses new requests
+    /// then. `unsent` is the number of changes that the caller could not pass to the store yet.
     fn is_overloaded(&self, _unsent: usize) -> bool {
         false
     }
@@ -63,8 +65,8 @@ pub trait Store: Send + Sync + 'static {
         options.fit_into_records()
     }
 
-    /// True if the store keeps all extras of [`commit_with_extras`](Self::commit_with_extras). Otherwise the server refuses freezes, pools
-    /// and promotions.
+    /// True if the store keeps all extras of [`commit_with_extras`](Self::commit_with_extras). Otherwise the server
+    /// refuses freezes, pools and promotions.
     fn keeps_definitions(&self) -> bool {
         false
     }
@@ -76,8 +78,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the role of this server if other servers can use the same store, and `None` otherwise.
     ///
-    /// With such a store, replies without changes must also be confirmed by a commit, because another server may already have
-    /// taken over.
+    /// With such a store, replies without changes must also be confirmed by a commit, because another server may
+    /// already have taken over.
     fn role(&self) -> Option<watch::Receiver<Role>> {
         None
     }
@@ -92,20 +94,23 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Tells the store the digest of this server's access file, so that a standby can warn if that of the active server differs.
+    /// Tells the store the digest of this server's access file, so that a standby can warn if that of the active server
+    /// differs.
     #[doc(hidden)]
     fn set_access_digest(&self, _digest: u64) {}
 
-    /// Shows other servers that this one is working, and records the time in which it was active. Call this in regular intervals.
+    /// Shows other servers that this one is working, and records the time in which it was active. Call this in regular
+    /// intervals.
     fn heartbeat(&self) {}
 
     /// Makes the caller the only writer of a shard: increases its epoch, and then returns its records.
     ///
-    /// From then on, commits with earlier epochs are refused, also those of this server. So an earlier commit with an unknown
-    /// result can no longer take effect after the records were read.
+    /// From then on, commits with earlier epochs are refused, also those of this server. So an earlier commit with an
+    /// unknown result can no longer take effect after the records were read.
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>>;
 
-    /// Returns for how long the tickets of a shard had held their locks or had waited when it was acquired, as far as that is known.
+    /// Returns for how long the tickets of a shard had held their locks or had waited when it was acquired, as far as
+    /// that is known.
     fn take_ages(&self, _shard: u32) -> Vec<(TicketId, Duration)> {
         Vec::new()
     }
@@ -115,12 +120,13 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Commits all changes in their order, or none of them. `epoch` is that of [`acquire_shard`](Self::acquire_shard). The caller
-    /// must not start the next commit of a shard before `callback` was called, unless the store keeps their order.
+    /// Commits all changes in their order, or none of them. `epoch` is that of [`acquire_shard`](Self::acquire_shard).
+    /// The caller must not start the next commit of a shard before `callback` was called, unless the store keeps their
+    /// order.
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback);
 
-    /// As [`commit`](Self::commit), with the extras of some changes, by their index in `changes`. A store that leaves them out forgets the
-    /// runs of jobs, and the deadline of `revoke --within`, at a restart.
+    /// As [`commit`](Self::commit), with the extras of some changes, by their index in `changes`. A store that leaves
+    /// them out forgets the runs of jobs, and the deadline of `revoke --within`, at a restart.
     fn commit_with_extras(
         &self,
         shard: u32,
@@ -138,7 +144,8 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// As [`commit_with_extras`](Self::commit_with_extras), but a power loss may undo the commit, together with all later ones.
+    /// As [`commit_with_extras`](Self::commit_with_extras), but a power loss may undo the commit, together with all
+    /// later ones.
     #[doc(hidden)]
     fn commit_unsynced(
         &self,
@@ -157,11 +164,13 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Records that the lost commits have no effect any more. Until then, the store also reports them when it is opened again.
+    /// Records that the lost commits have no effect any more. Until then, the store also reports them when it is opened
+    /// again.
     #[doc(hidden)]
     fn end_doubt(&self) {}
 
-    /// True if a shard may have several commits in progress. A commit must then only succeed if all earlier ones of its epoch have.
+    /// True if a shard may have several commits in progress. A commit must then only succeed if all earlier ones of its
+    /// epoch have.
     fn keeps_commit_order(&self) -> bool {
         false
     }
@@ -189,8 +198,8 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(StoreError::Unavailable(text))))
     }
 
-    /// Completes all earlier commits, and releases the store, so that it can be opened again, and another server can take over at
-    /// once.
+    /// Completes all earlier commits, and releases the store, so that it can be opened again, and another server can
+    /// take over at once.
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }

@@ -13,11 +13,12 @@ use ticketlock_core::types::{TicketId, Token};
 
 use super::types::{ExplainedTicket, HistoryQuery, PastTicket};
 
-/// Bound: ended tickets of a shard that are kept as the history of their keys. A greater number would make all locks slower, because
-/// these tickets leave the caches of the processor before they are freed.
+/// Bound: ended tickets of a shard that are kept as the history of their keys. A greater number would make all locks
+/// slower, because these tickets leave the caches of the processor before they are freed.
 const PAST_TICKETS_MAX: usize = 128;
 
-/// What a server has to know to use a record. One that does not would grant what it must not, so it has to refuse the store.
+/// What a server has to know to use a record. One that does not would grant what it must not, so it has to refuse the
+/// store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Features {
     Basic,
@@ -212,7 +213,8 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         if let Some(counter) = self.counter_of(&record) {
             *counter += 1;
         }
-        // Order: a commit applies its extras after its changes, so the ticket of a run has ended. It can stay longer than the run.
+        // Order: a commit applies its extras after its changes, so the ticket of a run has ended. It can stay longer
+        // than the run.
         if let Extra::PutRun(run) = &record
             && run.is_stopped
             && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.past.ticket == run.ticket)
@@ -376,7 +378,8 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
     }
 }
 
-/// Divides the extras of a commit into those of its tickets, by the index of their change, and those with a record of their own.
+/// Divides the extras of a commit into those of its tickets, by the index of their change, and those with a record of
+/// their own.
 pub(super) fn split_extras(extras: Vec<(usize, Extra)>) -> (Vec<(usize, TicketExtras)>, Vec<Extra>) {
     let mut of_tickets = Vec::new();
     let mut records = Vec::new();

@@ -135,7 +135,8 @@ impl CommitCallback {
         })
     }
 
-    /// As [`new`](Self::new), but the receiver only handles the result after the function that `report` returns was called.
+    /// As [`new`](Self::new), but the receiver only handles the result after the function that `report` returns was
+    /// called.
     pub(crate) fn with_wake(report: impl FnOnce(Result<(), StoreError>) -> Option<WakeFn> + Send + 'static) -> Self {
         Self(Some(Box::new(report)))
     }
@@ -175,7 +176,8 @@ fn unreported() -> StoreError {
     StoreError::Unknown("the store did not report the result of the commit".to_owned())
 }
 
-/// The maximum size of a commit. The changes of one command are never split, so both limits must be sufficient for any command.
+/// The maximum size of a commit. The changes of one command are never split, so both limits must be sufficient for any
+/// command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitLimits {
     /// The maximum number of changes.
@@ -195,8 +197,8 @@ impl CommitLimits {
 /// The error of a store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The shard was acquired again, by another server or this one. Nothing was written, and further commits with this epoch will
-    /// be refused.
+    /// The shard was acquired again, by another server or this one. Nothing was written, and further commits with this
+    /// epoch will be refused.
     #[error("fenced: the shard was acquired by another server")]
     Fenced,
     /// This server is not the active one. Nothing was written.

@@ -1,4 +1,5 @@
-//! The types of the shuttle checker, with the interfaces that the server expects: `parking_lot` for locks, tokio for tasks.
+//! The types of the shuttle checker, with the interfaces that the server expects: `parking_lot` for locks, tokio for
+//! tasks.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::PoisonError;

@@ -1,8 +1,8 @@
 //! Locks, atomics, channels, the concurrent map, tasks and threads for `store` and `service`.
 //!
-//! These modules must not use `parking_lot`, `dashmap`, `tokio::sync` or `std::thread` directly. With the feature `shuttle`, the
-//! types of the shuttle checker replace them. At each use, the checker chooses the thread or task that continues, so that tests
-//! can try many interleavings (`tools/fuzz/tests/interleavings`).
+//! These modules must not use `parking_lot`, `dashmap`, `tokio::sync` or `std::thread` directly. With the feature
+//! `shuttle`, the types of the shuttle checker replace them. At each use, the checker chooses the thread or task that
+//! continues, so that tests can try many interleavings (`tools/fuzz/tests/interleavings`).
 
 #[cfg(feature = "shuttle")]
 mod checked;
@@ -22,8 +22,8 @@ mod real {
     pub use tokio::sync::{Notify, oneshot, watch};
     pub use tokio::time::sleep_until;
 
-    /// A concurrent map. Its hash function has a fixed seed, so its keys must be numbers that the server assigns: clients could
-    /// choose colliding keys.
+    /// A concurrent map. Its hash function has a fixed seed, so its keys must be numbers that the server assigns:
+    /// clients could choose colliding keys.
     pub type DashMap<K, V> = dashmap::DashMap<K, V, foldhash::fast::FixedState>;
 
     /// Runs a future in this thread, with a runtime of its own.

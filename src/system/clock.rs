@@ -1,8 +1,8 @@
 //! The only file of the server that reads the time.
 //!
-//! All timers and leases use the monotonic clock of tokio, so tests and simulations can pause and advance the time of the whole
-//! server. The wall clock is read for the start of the counters, and for times that people see. The only decisions that depend on it are
-//! an earlier end of a manual hold or a revoke, and only after a restart.
+//! All timers and leases use the monotonic clock of tokio, so tests and simulations can pause and advance the time of
+//! the whole server. The wall clock is read for the start of the counters, and for times that people see. The only
+//! decisions that depend on it are an earlier end of a manual hold or a revoke, and only after a restart.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -110,7 +110,8 @@ pub fn unix_seconds() -> u64 {
     unix_time().as_secs()
 }
 
-/// Formats a time of the wall clock in UTC. Times after the year 9999, which the format cannot represent, become its last second.
+/// Formats a time of the wall clock in UTC. Times after the year 9999, which the format cannot represent, become its
+/// last second.
 pub(crate) fn rfc3339(unix_seconds: u64) -> String {
     const LAST_SECOND: u64 = 253_402_300_799;
     let time = UNIX_EPOCH + Duration::from_secs(unix_seconds.min(LAST_SECOND));

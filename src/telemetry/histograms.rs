@@ -1,7 +1,7 @@
 //! Histograms that count each value in its bucket at once.
 //!
-//! The Prometheus exporter stores each value until it is asked to sort them into buckets. Several values for each lock would take
-//! much more time and memory than the counters here.
+//! The Prometheus exporter stores each value until it is asked to sort them into buckets. Several values for each lock
+//! would take much more time and memory than the counters here.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -139,7 +139,8 @@ impl HistogramFn for Buckets {
     }
 }
 
-/// Converts a size to the value of a gauge. It is rounded to KiB, because a `u32` can be converted without loss, and at most 4 TiB.
+/// Converts a size to the value of a gauge. It is rounded to KiB, because a `u32` can be converted without loss, and at
+/// most 4 TiB.
 pub(super) fn gauge_value_of_bytes(bytes: u64) -> f64 {
     f64::from(u32::try_from(bytes / 1024).unwrap_or(u32::MAX)) * 1024.0
 }

@@ -1,7 +1,7 @@
 //! Writes the log to standard error, as text or JSON, filtered by level and module.
 //!
-//! The server logs while it has locked a shard, so it must not block. Lines are added to a bounded queue, and a thread writes
-//! them. If nobody reads standard error, lines are dropped and counted.
+//! The server logs while it has locked a shard, so it must not block. Lines are added to a bounded queue, and a thread
+//! writes them. If nobody reads standard error, lines are dropped and counted.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::str::FromStr;
@@ -39,7 +39,8 @@ pub enum LogFormat {
 pub enum LoggingError {
     #[error("log filter {0:?}: {1}; expected for example `info` or `info,ticketlock=debug`")]
     Filter(String, ParseError),
-    /// A word without `=` must be a level. Otherwise, the filter would select a module that does not exist, and hide everything else.
+    /// A word without `=` must be a level. Otherwise, the filter would select a module that does not exist, and hide
+    /// everything else.
     #[error("unknown log level {0:?}; expected off, error, warn, info, debug or trace")]
     Level(String),
     /// The thread that writes the lines could not be started.
@@ -110,8 +111,8 @@ pub struct LogFilter(Targets);
 impl FromStr for LogFilter {
     type Err = LoggingError;
 
-    /// Parses a level or a list of directives, such as `info,ticketlock=debug`. The frames of HTTP/2 must be selected explicitly,
-    /// and the actions of operators are recorded at every level.
+    /// Parses a level or a list of directives, such as `info,ticketlock=debug`. The frames of HTTP/2 must be selected
+    /// explicitly, and the actions of operators are recorded at every level.
     fn from_str(filter: &str) -> Result<Self, LoggingError> {
         let targets: Targets = format!("h2=error,ticketlock::audit=info,{filter}")
             .parse()

@@ -1,7 +1,7 @@
 //! Metrics and logs of the server.
 //!
-//! [`names`] is the table of all metrics. Each server has its own [`Telemetry`], so that several servers in one process do not
-//! mix their metrics. Metrics contain no owners, and only the keys of monitored jobs; logs contain all.
+//! [`names`] is the table of all metrics. Each server has its own [`Telemetry`], so that several servers in one process
+//! do not mix their metrics. Metrics contain no owners, and only the keys of monitored jobs; logs contain all.
 
 pub(crate) mod activity;
 mod histograms;
@@ -32,8 +32,8 @@ use observer::{Handoffs, LogLimit};
 use recorder::Recorder;
 use statistics::Statistics;
 
-/// Commits that took no time and have fewer changes than this are only counted, and added to the histograms later. Almost all
-/// commits of the memory store are like this.
+/// Commits that took no time and have fewer changes than this are only counted, and added to the histograms later.
+/// Almost all commits of the memory store are like this.
 const INSTANT_COMMIT_CHANGES: usize = 16;
 
 /// The metrics that exist separately for each mode.
@@ -262,7 +262,8 @@ impl Telemetry {
         counter.increment(1);
     }
 
-    /// Call this when a grant is sent to its client. If the end of another lock made the grant possible, it records the time since then.
+    /// Call this when a grant is sent to its client. If the end of another lock made the grant possible, it records the
+    /// time since then.
     pub fn record_handoff(&self, shard: u32, ticket: TicketId) {
         if let Some(since) = self.handoffs.remove(shard, ticket) {
             self.handoff.record(self.clock.now().since(since));
@@ -287,7 +288,8 @@ impl Telemetry {
         self.connections_refused.increment(1);
     }
 
-    /// Refills the budgets of the statistics, and takes a sample for the graphs if one is due. Call this twice a second.
+    /// Refills the budgets of the statistics, and takes a sample for the graphs if one is due. Call this twice a
+    /// second.
     pub(crate) fn tick(&self) {
         self.statistics.refill();
         if self.is_enabled {
@@ -327,7 +329,8 @@ impl Telemetry {
         self.recorder.render() + &self.render_descriptions(service)
     }
 
-    /// Renders the series whose labels can change. They get a new recorder each time, because a recorder never drops a series.
+    /// Renders the series whose labels can change. They get a new recorder each time, because a recorder never drops a
+    /// series.
     fn render_descriptions(&self, service: &Service) -> String {
         let recorder = Recorder::new(self.is_enabled);
         let store = service.store();

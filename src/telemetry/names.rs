@@ -1,7 +1,7 @@
 //! The table of all metrics of the server. A test compares it with `docs/metrics.md` and the dashboard.
 //!
-//! Values are in base units, and the names of counters end in `_total`. Each label may only have few, fixed values. So owners are
-//! never labels, and keys only if a setting names them.
+//! Values are in base units, and the names of counters end in `_total`. Each label may only have few, fixed values. So
+//! owners are never labels, and keys only if a setting names them.
 
 /// The type of a metric, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -163,8 +163,8 @@ metrics! {
 mod tests {
     use super::{ALL, MetricKind};
 
-    /// Goal: all metrics follow the conventions for prefixes, suffixes, labels, help texts and buckets, and no name is used
-    /// twice.
+    /// Goal: all metrics follow the conventions for prefixes, suffixes, labels, help texts and buckets, and no name is
+    /// used twice.
     #[test]
     fn names_follow_the_rules() {
         let mut seen = std::collections::BTreeSet::new();

@@ -1,7 +1,7 @@
 //! Counts and logs the events of the service.
 //!
-//! The service calls it while a shard is locked, so it must return quickly. Frequent events are logged at level `debug`, and
-//! events that matter to operators at `info` or above.
+//! The service calls it while a shard is locked, so it must return quickly. Frequent events are logged at level
+//! `debug`, and events that matter to operators at `info` or above.
 
 use std::time::Duration;
 
@@ -136,8 +136,8 @@ pub(super) struct LogLimit {
 impl LogLimit {
     const LINES_PER_SECOND: u64 = 50;
 
-    /// Returns true if another line may be written now. At the start of a second, concurrent threads may admit a few lines too
-    /// many.
+    /// Returns true if another line may be written now. At the start of a second, concurrent threads may admit a few
+    /// lines too many.
     pub(super) fn admits(&self, now: Time) -> bool {
         let second = now.0 / 1_000_000_000;
         if self.second.swap(second, Ordering::Relaxed) != second {
@@ -182,7 +182,8 @@ impl Handoffs {
 }
 
 impl Telemetry {
-    /// Counts and logs a success whose id can run again. It is no warning, because each regular job reaches the limit in the end.
+    /// Counts and logs a success whose id can run again. It is no warning, because each regular job reaches the limit
+    /// in the end.
     fn id_forgotten(&self, run: &Run) {
         self.recorder.counter(&names::FORGOTTEN_JOB_IDS, &[]).increment(1);
         if self.forgetting_log.admits(self.clock.now()) {

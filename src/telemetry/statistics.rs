@@ -1,7 +1,7 @@
 //! The latest holds and waits of each key, and the latest lost locks. They tell people whether a hold is unusual.
 //!
-//! Bound: 4,096 keys. A key only competes with those in its set, and the key whose holds are the shortest loses its place. So neither a
-//! busy key nor millions of short-lived ones push out a deployment or a nightly job.
+//! Bound: 4,096 keys. A key only competes with those in its set, and the key whose holds are the shortest loses its
+//! place. So neither a busy key nor millions of short-lived ones push out a deployment or a nightly job.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
@@ -25,7 +25,8 @@ const HOLDS_PER_KEY: usize = 20;
 const WAITS_PER_KEY: usize = 10;
 const LOSSES_MAX: usize = 128;
 const LOSSES_PER_KEY: usize = 5;
-/// Bound: short holds and waits that are recorded, so that busy keys cost little time. The first budget that fits applies.
+/// Bound: short holds and waits that are recorded, so that busy keys cost little time. The first budget that fits
+/// applies.
 const BUDGETS: [Budget; 2] = [
     Budget {
         shorter_than: Duration::from_millis(100),
@@ -101,7 +102,8 @@ impl Statistics {
         }
     }
 
-    /// Records the hold or the wait that an event ends. Short ones are skipped if their budget is used up, but lost locks never are.
+    /// Records the hold or the wait that an event ends. Short ones are skipped if their budget is used up, but lost
+    /// locks never are.
     #[inline]
     pub(super) fn key_changed(&self, event: &KeyEvent, details: impl FnOnce() -> EndDetails) {
         let (lasted, reason, outcome) = match &event.kind {
@@ -131,7 +133,8 @@ impl Statistics {
         self.add(&past, details());
     }
 
-    /// Counts a span against the budget for its length. Returns false if that budget is used up. Long spans have no limit.
+    /// Counts a span against the budget for its length. Returns false if that budget is used up. Long spans have no
+    /// limit.
     #[inline]
     fn take_from_budget(&self, lasted: Duration) -> bool {
         for (left, budget) in self.budgets_left.iter().zip(&BUDGETS) {
@@ -169,8 +172,8 @@ impl Statistics {
         }
     }
 
-    /// Inserts a lost lock by its time. If its key has too many losses then, removes the oldest of them, and otherwise the oldest of all
-    /// if the list is too long.
+    /// Inserts a lost lock by its time. If its key has too many losses then, removes the oldest of them, and otherwise
+    /// the oldest of all if the list is too long.
     fn add_loss(&self, past: &PastTicket) {
         let mut losses = self.losses.lock();
         let position = losses.partition_point(|loss| loss.unix_seconds > past.unix_seconds);
@@ -220,7 +223,8 @@ impl Statistics {
 }
 
 impl KeyStatistics {
-    /// Inserts a hold or a wait by its time. Returns false if it is known already, or older than all that are kept in a full list.
+    /// Inserts a hold or a wait by its time. Returns false if it is known already, or older than all that are kept in a
+    /// full list.
     fn add(&mut self, past: &PastTicket, details: EndDetails) -> bool {
         let (spans, spans_max) = match past.token {
             Some(_) => (&mut self.holds, HOLDS_PER_KEY),
@@ -262,8 +266,9 @@ impl KeyStatistics {
             }),
             _ => None,
         };
-        // The rank gains one point for each doubling of the typical length, and one for each day by which the last hold is more recent.
-        // A key that was held more than once gains ten points, as if its holds were a thousand times as long.
+        // The rank gains one point for each doubling of the typical length, and one for each day by which the last hold
+        // is more recent. A key that was held more than once gains ten points, as if its holds were a thousand times as
+        // long.
         let typical_length = median.unwrap_or(latest.end.lasted);
         let doublings = u64::from((typical_length.as_millis() + 1).ilog2());
         let last_use = self.holds.front().map_or(latest.unix_seconds, |hold| hold.unix_seconds);
@@ -293,7 +298,8 @@ mod tests {
         }
     }
 
-    /// Goal: neither keys that are used once, even for hours, nor keys that are used all the time push out a deployment or its loss.
+    /// Goal: neither keys that are used once, even for hours, nor keys that are used all the time push out a deployment
+    /// or its loss.
     #[test]
     fn busy_keys_push_out_no_others() {
         let statistics = Statistics::new();

@@ -23,7 +23,8 @@ enum Hosts {
 }
 
 impl Exceptions {
-    /// Reads entries that are separated by commas or spaces. Other programs read the same variable, so invalid entries are ignored.
+    /// Reads entries that are separated by commas or spaces. Other programs read the same variable, so invalid entries
+    /// are ignored.
     pub(super) fn parse(list: &str) -> Self {
         let list = list.to_ascii_lowercase();
         let entries = list.split(|letter: char| letter == ',' || letter.is_whitespace());

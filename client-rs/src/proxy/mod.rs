@@ -1,7 +1,7 @@
 //! Reaches servers through the HTTP proxy that the environment names.
 //!
-//! [`exceptions`] decides which endpoints need no proxy, and [`tunnel`] talks to the proxy. Many hosts have these variables for the
-//! internet only, so [`probe`](crate::probe::probe) also tries the direct way.
+//! [`exceptions`] decides which endpoints need no proxy, and [`tunnel`] talks to the proxy. Many hosts have these
+//! variables for the internet only, so [`probe`](crate::probe::probe) also tries the direct way.
 //!
 //! Invariant: no error contains the value of a variable, which can have a password.
 

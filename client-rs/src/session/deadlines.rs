@@ -110,8 +110,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Requests a heartbeat, and gives up locks and unlocks that the server did not confirm in time. The pause until the next
-    /// heartbeat is multiplied by `jitter`.
+    /// Requests a heartbeat, and gives up locks and unlocks that the server did not confirm in time. The pause until
+    /// the next heartbeat is multiplied by `jitter`.
     fn check_deadlines(&mut self, now: Duration, jitter: f64) {
         let mut shortest_ttl = None;
         let mut expired_ids = Vec::new();
@@ -159,8 +159,8 @@ impl<C: LockObserver> SessionState<C> {
         self.unanswered_since.get_or_insert(now);
     }
 
-    /// Returns true if the stream is silent, and all requests would survive its end. A proxy answers pings even if its own connection
-    /// to the server is dead.
+    /// Returns true if the stream is silent, and all requests would survive its end. A proxy answers pings even if its
+    /// own connection to the server is dead.
     pub(super) fn should_replace_stream(&self, now: Duration) -> bool {
         let survives = |entry: &LockEntry<C>| match entry.options.on_disconnect {
             None | Some(OnDisconnect::Grace(_)) => true,

@@ -108,8 +108,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Handles an event of the lock or the call with this id. `as_of` is the number of the latest message of the client that the server
-    /// had received.
+    /// Handles an event of the lock or the call with this id. `as_of` is the number of the latest message of the client
+    /// that the server had received.
     fn on_event(&mut self, id: u64, as_of: u64, event: Event, now: Duration) {
         match event {
             Event::Granted(wire) => self.on_granted(id, as_of, wire, now),
@@ -144,8 +144,8 @@ impl<C: LockObserver> SessionState<C> {
             Event::Unlocked(_) if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking) => {
                 self.report_loss(id, LostReason::Unlocked);
             }
-            // The response to an unlock of this client contains more information than `Unlocked`. The client does not request the
-            // other events, or does not know them.
+            // The response to an unlock of this client contains more information than `Unlocked`. The client does not
+            // request the other events, or does not know them.
             _ => {}
         }
     }
@@ -210,7 +210,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Handles a grant. It starts the lease and its renewals, and reports the grant to the caller if the lease is guaranteed.
+    /// Handles a grant. It starts the lease and its renewals, and reports the grant to the caller if the lease is
+    /// guaranteed.
     fn on_granted(&mut self, id: u64, as_of: u64, wire: v1::Granted, now: Duration) {
         let sent = self.sent_at(as_of);
         let ack_timeout = self.ack_timeout;
@@ -358,8 +359,8 @@ impl<C: LockObserver> SessionState<C> {
         let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
         let answer = answer.and_then(|result| match result {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
-            // An earlier attempt has probably released the lock, and its response was lost. But the server gives the same answer if
-            // another program has released it, or if the store was restored from an older backup.
+            // An earlier attempt has probably released the lock, and its response was lost. But the server gives the
+            // same answer if another program has released it, or if the store was restored from an older backup.
             UnlockResult::AlreadyReleased { ended_by: None } if was_held => {
                 if !is_repeated {
                     Ok(LostReason::Unlocked.into())
@@ -447,8 +448,8 @@ impl<C: LockObserver> SessionState<C> {
         self.report_refusal(id, error);
     }
 
-    /// Repeats a request that the server cannot accept now, or reports the error if the wait would end before. The pause is up to
-    /// 50 % longer than requested, so that the clients do not come back together.
+    /// Repeats a request that the server cannot accept now, or reports the error if the wait would end before. The
+    /// pause is up to 50 % longer than requested, so that the clients do not come back together.
     fn back_off(&mut self, id: u64, error: Error, now: Duration) {
         let delay = error.retry_after().unwrap_or(RETRY_PAUSE);
         let jitter = (delay / 2).mul_f64(self.random_fraction());

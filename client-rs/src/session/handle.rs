@@ -63,7 +63,8 @@ fn session_for_lock(inner: &Arc<ClientState>) -> Arc<Session> {
     let is_plain = true;
     let session = Session::new(Arc::clone(&inner.clock), Arc::clone(&inner.random), is_plain);
     let mut all = inner.plain_sessions();
-    // Remove ended sessions only if the list is full, and then leave room for as many again, so that few requests pay for this.
+    // Remove ended sessions only if the list is full, and then leave room for as many again, so that few requests pay
+    // for this.
     if all.len() == all.capacity() {
         all.retain(|session| session.strong_count() > 0);
         let room = all.len() + 16;

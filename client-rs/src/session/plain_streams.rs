@@ -50,7 +50,8 @@ type CallAnswer = Option<Result<Event, Error>>;
 #[derive(Clone, Copy, Default)]
 struct CallOrigin {
     id: u64,
-    /// The number of the message that contained the call. A lease in the answer counts from the time when that message was sent.
+    /// The number of the message that contained the call. A lease in the answer counts from the time when that message
+    /// was sent.
     message_number: u64,
 }
 
@@ -175,7 +176,8 @@ impl PlainTransport {
                 let request = v1::UnlockRequest { owner, ..request };
                 self.calls.push(Box::pin(async move {
                     let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
-                    // Each request that has failed during an outage repeats its unlock. They must not all try to connect.
+                    // Each request that has failed during an outage repeats its unlock. They must not all try to
+                    // connect.
                     let answer = match inner.pool.check_reachable() {
                         Ok(()) => inner.unary(request, call).await,
                         Err(error) => Err(error),

@@ -1,8 +1,8 @@
 //! The state machine of a session: its locks, and the times at which its messages were sent.
 //!
 //! It uses no clock, tasks or sockets. Its inputs are API calls, the messages of the server ([`events`](super::events))
-//! and the current time ([`deadlines`](super::deadlines)). Its outputs are messages for the server, and the lease that each
-//! caller may rely on ([`LockObserver`]).
+//! and the current time ([`deadlines`](super::deadlines)). Its outputs are messages for the server, and the lease that
+//! each caller may rely on ([`LockObserver`]).
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -329,7 +329,8 @@ impl<C: LockObserver> SessionState<C> {
         self.hello.is_some() || (self.is_welcomed && (self.is_heartbeat_due || !self.outbox.is_empty()))
     }
 
-    /// Returns true if no other caller is about to add a call to the next message, so that there is no reason to delay it.
+    /// Returns true if no other caller is about to add a call to the next message, so that there is no reason to delay
+    /// it.
     pub(super) fn is_single_caller_running(&self) -> bool {
         self.is_plain || self.answers_since_sent == 1
     }
@@ -559,8 +560,8 @@ impl<C: LockObserver> LockEntry<C> {
         }
     }
 
-    /// Reports the grant to the caller, unless the request was answered before. If the caller waits, it is added to `callers`, who are
-    /// woken after the state is released.
+    /// Reports the grant to the caller, unless the request was answered before. If the caller waits, it is added to
+    /// `callers`, who are woken after the state is released.
     pub(super) fn report_grant(&mut self, callers: &mut Vec<Waker>) {
         if let Some(grant) = self.grant.take()
             && self.is_unanswered

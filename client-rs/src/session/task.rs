@@ -26,7 +26,8 @@ use crate::{Error, convert, runtime};
 /// The minimum and maximum pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The server keeps a grant this much longer for a program that is paused when its turn comes, as it does for the other clients.
+/// The server keeps a grant this much longer for a program that is paused when its turn comes, as it does for the other
+/// clients.
 const ACK_PATIENCE: Duration = Duration::from_secs(15);
 
 /// Starts the background task of a session.
@@ -87,7 +88,8 @@ struct SessionTask {
 }
 
 impl SessionTask {
-    /// Opens one stream after the other until the session ends. The pause between them grows while the server does not respond.
+    /// Opens one stream after the other until the session ends. The pause between them grows while the server does not
+    /// respond.
     async fn run(mut self) {
         let mut pause = PAUSE_MIN;
         loop {
@@ -187,7 +189,8 @@ impl SessionTask {
         next.saturating_sub(now).min(super::deadlines::CHECK_INTERVAL)
     }
 
-    /// Reads a stream to its end. Meanwhile, it does the work that becomes due, and searches for a server if the stream is silent.
+    /// Reads a stream to its end. Meanwhile, it does the work that becomes due, and searches for a server if the stream
+    /// is silent.
     async fn read_responses(&self, mut responses: ResponseStream) -> StreamEnd {
         let mut has_received = false;
         let mut search = std::pin::pin!(Fuse::terminated());
@@ -239,7 +242,8 @@ impl SessionTask {
         }
     }
 
-    /// Returns true if the active server responds on a new connection. If it was only paused, the old stream has time to continue.
+    /// Returns true if the active server responds on a new connection. If it was only paused, the old stream has time
+    /// to continue.
     async fn find_responding_server(&self) -> bool {
         let pool = self.inner.upgrade().map(|inner| Arc::clone(&inner.pool));
         let is_found = match pool {
@@ -335,8 +339,8 @@ impl Stream for RequestStream {
         if shared.state.stream_number != this.stream_number {
             return Poll::Ready(None);
         }
-        // A message of the server often wakes many callers, and the first of them wakes this stream. Let the others run before,
-        // so that one message contains the calls of all.
+        // A message of the server often wakes many callers, and the first of them wakes this stream. Let the others run
+        // before, so that one message contains the calls of all.
         let expects_others = shared.state.has_to_send() && !shared.state.is_single_caller_running();
         if expects_others && !this.has_yielded {
             this.has_yielded = true;

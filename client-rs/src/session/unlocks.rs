@@ -35,7 +35,8 @@ impl<C: LockObserver> SessionState<C> {
         self.pending_calls.insert(id, PendingCall::Unlock(unlock));
     }
 
-    /// Sends an unlock as the call `id`. Without a stream, it does nothing, because all unlocks are sent again after the next `Welcome`.
+    /// Sends an unlock as the call `id`. Without a stream, it does nothing, because all unlocks are sent again after
+    /// the next `Welcome`.
     pub(super) fn send_unlock(&mut self, id: u64, unlock: &PendingUnlock<C>) {
         let Some(entry) = self.locks.get_mut(&unlock.lock_id) else {
             return;
@@ -48,8 +49,8 @@ impl<C: LockObserver> SessionState<C> {
         self.outbox.unlock(id, &entry.options, &call);
     }
 
-    /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a server that
-    /// restarts would start the lease again.
+    /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a
+    /// server that restarts would start the lease again.
     pub(super) fn report_late_unlocks(&mut self, now: Duration) {
         let overdue_max = if self.is_plain { PLAIN_UNLOCK_MAX } else { Duration::MAX };
         let is_late = |pending: &PendingCall<C>| {

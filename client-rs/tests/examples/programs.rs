@@ -58,8 +58,8 @@ async fn a_shared_resource_loses_nothing_and_refuses_old_tokens() {
         .await;
 }
 
-/// Of three processes that wait at the same time, one copies the data, and the others learn that this is done. A process
-/// that starts later copies the data again.
+/// Of three processes that wait at the same time, one copies the data, and the others learn that this is done. A
+/// process that starts later copies the data again.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_is_synchronised_once() {
     let server = ExampleServer::new().await;

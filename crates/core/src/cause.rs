@@ -1,4 +1,5 @@
-//! Why a request has ended without a grant. The rules decide this once, and streams, watches, the history and metrics all use it.
+//! Why a request has ended without a grant. The rules decide this once, and streams, watches, the history and metrics
+//! all use it.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -11,7 +12,8 @@ use crate::types::LockSpec;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A run with the same `once` has succeeded (R2). The released reasons have no variant for this, so it counts as `Replaced` there.
+    /// A run with the same `once` has succeeded (R2). The released reasons have no variant for this, so it counts as
+    /// `Replaced` there.
     Done(Winner),
     /// A request with a higher `sequence` waits, runs or has succeeded (R3), or a newer one waits (Q6).
     Replaced(Winner),

@@ -14,22 +14,25 @@ use crate::types::{
 /// A request to a shard. The caller has already validated the lengths, ranges and encodings of all fields.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Creates a ticket, or re-attaches to an existing one (I1). Answered by [`Reply::Lock`]; everything else is sent to the
-    /// stream as events.
+    /// Creates a ticket, or re-attaches to an existing one (I1). Answered by [`Reply::Lock`]; everything else is sent
+    /// to the stream as events.
     Lock(Box<LockRequest>),
-    /// Grants the lock immediately or refuses it (Q5). The `stream` of the request is `None`. Answered by [`Reply::TryLock`].
+    /// Grants the lock immediately or refuses it (Q5). The `stream` of the request is `None`. Answered by
+    /// [`Reply::TryLock`].
     TryLock(Box<LockRequest>),
     /// Ends a hold, or cancels a waiting request. Answered by [`Reply::Unlock`].
     Unlock(Unlock),
-    /// Extends a lease. The client names the token, which also acknowledges the grant (G3). Answered by [`Reply::Renew`].
+    /// Extends a lease. The client names the token, which also acknowledges the grant (G3). Answered by
+    /// [`Reply::Renew`].
     Renew(Renew),
-    /// Extends the leases that a session's heartbeat renews. The client does not name their tokens, so a heartbeat does not
-    /// acknowledge grants (G3). Answered by [`Reply::Heartbeat`].
+    /// Extends the leases that a session's heartbeat renews. The client does not name their tokens, so a heartbeat does
+    /// not acknowledge grants (G3). Answered by [`Reply::Heartbeat`].
     Heartbeat(Vec<Renew>),
-    /// Connects an open stream to its ticket again, after the shard was recovered in a running server (T4). The stream receives
-    /// the current state of the ticket. Answered by [`Reply::Reattach`].
+    /// Connects an open stream to its ticket again, after the shard was recovered in a running server (T4). The stream
+    /// receives the current state of the ticket. Answered by [`Reply::Reattach`].
     Reattach(Reattach),
-    /// Reports that a stream has ended (T3). This has no effect if a newer stream has replaced it. Answered by [`Reply::Done`].
+    /// Reports that a stream has ended (T3). This has no effect if a newer stream has replaced it. Answered by
+    /// [`Reply::Done`].
     Detach {
         key: Arc<str>,
         /// The ticket from [`Reply::Lock`].
@@ -37,7 +40,8 @@ pub enum Command {
         stream: StreamId,
         cause: DetachCause,
     },
-    /// Ends a hold, or the lock delay that it left behind, on behalf of an operator. Answered by [`Reply::ForceUnlock`].
+    /// Ends a hold, or the lock delay that it left behind, on behalf of an operator. Answered by
+    /// [`Reply::ForceUnlock`].
     ForceUnlock {
         key: Arc<str>,
         /// The token of the hold. If another token is valid, nothing changes.
@@ -46,11 +50,12 @@ pub enum Command {
         by: Arc<str>,
         /// The operator's reason, which the holder receives.
         message: Arc<str>,
-        /// If this is not zero, the hold does not end. Its holder is asked to release the lock within this time, and the caller repeats the
-        /// command afterwards.
+        /// If this is not zero, the hold does not end. Its holder is asked to release the lock within this time, and
+        /// the caller repeats the command afterwards.
         within: Duration,
     },
-    /// Removes a waiting ticket from the queue, on behalf of an operator or because of a deadlock (I3). Answered by [`Reply::CancelTicket`].
+    /// Removes a waiting ticket from the queue, on behalf of an operator or because of a deadlock (I3). Answered by
+    /// [`Reply::CancelTicket`].
     CancelTicket {
         key: Arc<str>,
         ticket: TicketId,
@@ -75,14 +80,15 @@ pub struct Reattach {
 #[derive(Clone, Debug)]
 pub struct LockRequest {
     pub spec: Arc<LockSpec>,
-    /// A number that the client increases with each attempt of the same request. The highest number wins; of two equal numbers,
-    /// the later request wins.
+    /// A number that the client increases with each attempt of the same request. The highest number wins; of two equal
+    /// numbers, the later request wins.
     pub attach_number: u64,
     /// If true, the request only attaches to an existing ticket and never creates one.
     pub attach_only: bool,
     /// If the request has to wait, the caller checks whether this causes a deadlock (I3).
     pub detect_deadlock: bool,
-    /// Each ticket keeps a reference to this as long as it exists, so that the caller can count the tickets of a client.
+    /// Each ticket keeps a reference to this as long as it exists, so that the caller can count the tickets of a
+    /// client.
     pub client_tickets: Option<Arc<()>>,
     /// The stream that receives the events, or `None` for [`Command::TryLock`].
     pub stream: Option<Stream>,
@@ -116,8 +122,8 @@ pub struct Unlock {
     pub owner: Arc<str>,
     pub token: Option<Token>,
     pub request_id: Option<RequestId>,
-    /// The result of the work, which the next holder receives (G5). In an unlock without options, the status `Lost` stands for
-    /// [`is_abandoned`](crate::options::RequestOptions::is_abandoned).
+    /// The result of the work, which the next holder receives (G5). In an unlock without options, the status `Lost`
+    /// stands for [`is_abandoned`](crate::options::RequestOptions::is_abandoned).
     pub outcome: Outcome,
 }
 
@@ -135,7 +141,8 @@ pub struct Renew {
 /// The reply to a command. It may only be sent after the changes of the same step are committed (G1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Reply {
-    /// The ticket whose events the stream receives from now on, or `None` if the stream has already received its last event.
+    /// The ticket whose events the stream receives from now on, or `None` if the stream has already received its last
+    /// event.
     Lock(Result<Option<TicketId>, Refusal>),
     TryLock(Result<TryReply, Refusal>),
     Unlock(Result<UnlockReply, Refusal>),
@@ -214,9 +221,11 @@ pub enum Refusal {
         /// The token of the existing hold.
         token: Token,
     },
-    /// The capacity differs from that of the other permit tickets of the key, or the request does not fit into its pool.
+    /// The capacity differs from that of the other permit tickets of the key, or the request does not fit into its
+    /// pool.
     CapacityMismatch {
-        /// The capacity of the other tickets or of the pool. Zero if the request leaves it to a pool, and the key has none.
+        /// The capacity of the other tickets or of the pool. Zero if the request leaves it to a pool, and the key has
+        /// none.
         capacity: u32,
     },
     /// A re-entry must use the mode of the existing hold.

@@ -7,8 +7,8 @@ use core::time::Duration;
 pub struct Config {
     /// The time in which a client has to acknowledge a grant on a session. Otherwise, the grant is withdrawn (G3).
     pub ack_timeout: Duration,
-    /// The time for which the queue waits for a disconnected client at its head before it skips the client (Q2). This is the
-    /// total for all disconnects of a ticket.
+    /// The time for which the queue waits for a disconnected client at its head before it skips the client (Q2). This
+    /// is the total for all disconnects of a ticket.
     pub away_wait: Duration,
     /// The time after a recovery in which clients can resume requests that depend on a stream (T4).
     pub recovery_grace: Duration,
@@ -24,7 +24,8 @@ pub struct Config {
     pub batch_max: usize,
     /// The minimum time between two rounds of `Queued` and `Contended` updates for the same key.
     pub update_interval: Duration,
-    /// If a timer is handled later than this after its deadline, the server was stalled, and expired leases are extended (T1).
+    /// If a timer is handled later than this after its deadline, the server was stalled, and expired leases are
+    /// extended (T1).
     pub stall_threshold: Duration,
     /// The seed of the hash maps. It is fixed so that a run can be repeated.
     pub hash_seed: u64,

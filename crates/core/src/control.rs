@@ -11,7 +11,8 @@ use crate::types::{TicketId, Time, Token};
 pub const POOL_CAPACITY: u32 = u32::MAX;
 /// Bound: members of a pool.
 pub const MEMBERS_MAX: usize = 10_000;
-/// Bound: the names of the members of a pool and the notices of those that are out, because a pool is stored as one record.
+/// Bound: the names of the members of a pool and the notices of those that are out, because a pool is stored as one
+/// record.
 pub const POOL_TEXT_BYTES_MAX: usize = 512 * 1024;
 
 /// Who has done something, and why.
@@ -69,7 +70,8 @@ pub struct Freeze {
     pub duration: Duration,
     /// The start on the wall clock, since 1970. Only a recovery and a move use it.
     pub unix_time: Duration,
-    /// The prefix that the operator has frozen, if this is only the part of it that has moved here from another partition (P5).
+    /// The prefix that the operator has frozen, if this is only the part of it that has moved here from another
+    /// partition (P5).
     pub part_of: Option<Arc<str>>,
 }
 
@@ -91,7 +93,8 @@ pub struct ActiveFreeze {
 }
 
 impl ActiveFreeze {
-    /// `unix_time` is the time on the wall clock at `now`. That clock may be wrong, so at most the whole duration is left (F2).
+    /// `unix_time` is the time on the wall clock at `now`. That clock may be wrong, so at most the whole duration is
+    /// left (F2).
     #[must_use]
     pub fn new(freeze: Arc<Freeze>, unix_time: Duration, now: Time) -> Self {
         let passed = unix_time.saturating_sub(freeze.unix_time);
@@ -111,8 +114,8 @@ pub struct Pool {
     pub members: Vec<Member>,
     /// The latest change of the list of members.
     pub notice: Notice,
-    /// The members that were out when they were removed, the latest last. They are out again if they are added again (M2). Their slots
-    /// have no meaning, and the oldest are forgotten if the pool needs their room.
+    /// The members that were out when they were removed, the latest last. They are out again if they are added again
+    /// (M2). Their slots have no meaning, and the oldest are forgotten if the pool needs their room.
     pub removed_while_out: Vec<Member>,
 }
 
@@ -141,11 +144,13 @@ impl Pool {
 #[non_exhaustive]
 pub struct Member {
     pub name: Arc<str>,
-    /// The number that its holders get (G6). It only changes while the member is free, for a request that needs a lower one (M1).
+    /// The number that its holders get (G6). It only changes while the member is free, for a request that needs a lower
+    /// one (M1).
     pub slot: u32,
     /// Set while it is taken out.
     pub out: Option<Notice>,
-    /// True if it was removed while it was in use. It keeps its slot, so that it gets no second holder if it is added again (M2).
+    /// True if it was removed while it was in use. It keeps its slot, so that it gets no second holder if it is added
+    /// again (M2).
     pub is_removed: bool,
 }
 
@@ -156,7 +161,8 @@ impl Member {
     }
 }
 
-/// The record of the members that a holder of several permits has beside that of its own slot (M1). It ends with the hold and its lock delay.
+/// The record of the members that a holder of several permits has beside that of its own slot (M1). It ends with the
+/// hold and its lock delay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FurtherMembers {
@@ -198,13 +204,15 @@ impl PoolChange {
 pub enum PoolRefusal {
     NoPool,
     NoMember,
-    /// The pool cannot be removed, or change between names and numbers, while its key has requests for permits or their lock delays.
+    /// The pool cannot be removed, or change between names and numbers, while its key has requests for permits or their
+    /// lock delays.
     InUse,
     /// The pool would exceed [`MEMBERS_MAX`] or [`POOL_TEXT_BYTES_MAX`].
     TooLarge,
 }
 
-/// The record of the latest end of the use of a member, by which the member that has been free for the longest time is found (M3).
+/// The record of the latest end of the use of a member, by which the member that has been free for the longest time is
+/// found (M3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberRelease {

@@ -39,8 +39,8 @@ pub struct WaitGraph {
 }
 
 impl WaitGraph {
-    /// Collects the request of an owner, those of the holders for which it waits, and so on. `find` returns the request for which an
-    /// owner waits.
+    /// Collects the request of an owner, those of the holders for which it waits, and so on. `find` returns the request
+    /// for which an owner waits.
     pub fn collect(owner: &Arc<str>, mut find: impl FnMut(&Arc<str>) -> Option<BlockedRequest>) -> Self {
         let mut requests = BTreeMap::new();
         let mut open = vec![owner.clone()];
@@ -59,7 +59,8 @@ impl WaitGraph {
     /// Returns the cycle that begins with an owner, or `None` if its request can still be granted.
     #[must_use]
     pub fn deadlock_of(&self, owner: &Arc<str>) -> Option<Vec<DeadlockStep>> {
-        // Removes the owners whose requests can be granted when the owners outside of `stuck` have released, until none is left to remove.
+        // Removes the owners whose requests can be granted when the owners outside of `stuck` have released, until none
+        // is left to remove.
         let mut stuck: BTreeMap<&Arc<str>, &BlockedRequest> = self.requests.iter().collect();
         loop {
             let mut blocked = stuck.clone();

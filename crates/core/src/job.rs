@@ -9,7 +9,8 @@ use crate::control::Notice;
 use crate::record::TicketEnd;
 use crate::types::{LockSpec, OutcomeStatus, TicketId, Token};
 
-/// The options of a request whose hold is recorded. The caller only allows the conditions for exclusive requests that do not re-enter.
+/// The options of a request whose hold is recorded. The caller only allows the conditions for exclusive requests that
+/// do not re-enter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Job {
@@ -176,15 +177,18 @@ pub struct JobRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunLimits {
-    /// Bound: the keys with a [binding](Run::is_binding) run. The other keys have a budget of the same size, so they cannot push these out.
+    /// Bound: the keys with a [binding](Run::is_binding) run. The other keys have a budget of the same size, so they
+    /// cannot push these out.
     pub keys_max: usize,
-    /// Bound: the latest runs of a key. Of the older ones, it keeps the successes with `once`, the latest success, and the highest one.
+    /// Bound: the latest runs of a key. Of the older ones, it keeps the successes with `once`, the latest success, and
+    /// the highest one.
     pub runs_per_key_max: usize,
     /// Bound: the successes with `once` of a key.
     pub ids_per_key_max: usize,
     /// Bound: the successes with `once` of all keys, without those that are among the latest runs of their key.
     pub ids_max: usize,
-    /// True if each owner begins with the identity of its client and a `/`. The identity that has the most then has to make room.
+    /// True if each owner begins with the identity of its client and a `/`. The identity that has the most then has to
+    /// make room.
     pub has_identities: bool,
 }
 
@@ -201,8 +205,8 @@ impl Default for RunLimits {
 }
 
 impl RunLimits {
-    /// Returns the limits of one of several shards. Keys are not spread evenly, so each gets five standard deviations more than its share
-    /// of the keys, and the ids of one key more than its share of the ids.
+    /// Returns the limits of one of several shards. Keys are not spread evenly, so each gets five standard deviations
+    /// more than its share of the keys, and the ids of one key more than its share of the ids.
     #[must_use]
     pub fn for_one_of(self, shards: usize) -> Self {
         let share = self.keys_max.div_ceil(shards);

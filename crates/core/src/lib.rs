@@ -1,39 +1,40 @@
 //! The locking rules of Ticketlock as a deterministic state machine.
 //!
-//! This crate decides who gets which lock, when, and for how long. It does no I/O, reads no clock, starts no tasks and uses no
-//! randomness: the caller passes the current time, and the seed of the hash maps is part of the [`Config`]. The same calls
-//! therefore always have the same results, which makes the rules easy to test and to simulate.
+//! This crate decides who gets which lock, when, and for how long. It does no I/O, reads no clock, starts no tasks and
+//! uses no randomness: the caller passes the current time, and the seed of the hash maps is part of the [`Config`]. The
+//! same calls therefore always have the same results, which makes the rules easy to test and to simulate.
 //!
 //! # Parts
 //!
-//! - A [`Shard`] contains the queues and holders of all keys that hash to it ([`sharding`]). Shards are independent of each
-//!   other.
+//! - A [`Shard`] contains the queues and holders of all keys that hash to it ([`sharding`]). Shards are independent of
+//!   each other.
 //! - A [`Command`] is a request from a client, a stream or an operator ([`command`]). It can have further [`options`].
-//! - A [`Step`] is the result of a command or of expired timers: the [`Reply`], the changes to persist ([`record`]), and the
-//!   events to send ([`output`]).
+//! - A [`Step`] is the result of a command or of expired timers: the [`Reply`], the changes to persist ([`record`]),
+//!   and the events to send ([`output`]).
 //! - A [`Job`](job::Job) is a request whose hold is remembered as a run ([`job`]).
 //! - Freezes, pools and promotions let operators [`control`] the grants.
 //! - An [`Assignment`](partition::Assignment) divides the keys among several active servers ([`partition`]).
 //!
 //! # How to use a shard
 //!
-//! 1. Create it with [`Shard::recover`] from the [`Records`](record::Records) in the store. A new store has none. Then call
-//!    [`Shard::restore_extras`] with the freezes, pools, runs and other [`ShardExtras`](record::ShardExtras), and
+//! 1. Create it with [`Shard::recover`] from the [`Records`](record::Records) in the store. A new store has none. Then
+//!    call [`Shard::restore_extras`] with the freezes, pools, runs and other [`ShardExtras`](record::ShardExtras), and
 //!    [`Shard::restore_manual_ends`] if operators take locks by hand.
-//! 2. Keep one [`Step`], which collects the output of the shard. Pass it to [`Shard::apply_with_options`] for each command, or to
-//!    a method for operators such as [`Shard::set_freezes`]. As soon as [`Shard::next_deadline`] is reached, call
-//!    [`Shard::apply_into`] without a command. Each of these calls adds one step. While [`Shard::has_jobs`] is true, call
-//!    [`Shard::set_unix_seconds`] before it.
-//! 3. Call [`Step::take_changes`], and commit both of its results atomically: the changes and their [`Extra`](record::Extra)s. A
-//!    store that only keeps [`Step::changes`] loses freezes, pools, runs, promotions and revokes. A commit may contain several
-//!    steps, but never a part of one. Further commands may be applied during the commit.
-//! 4. Call [`Shard::release_with_details`] once for each committed step. It sends the events of the oldest step, and starts the
-//!    leases of its grants.
+//! 2. Keep one [`Step`], which collects the output of the shard. Pass it to [`Shard::apply_with_options`] for each
+//!    command, or to a method for operators such as [`Shard::set_freezes`]. As soon as [`Shard::next_deadline`] is
+//!    reached, call [`Shard::apply_into`] without a command. Each of these calls adds one step. While
+//!    [`Shard::has_jobs`] is true, call [`Shard::set_unix_seconds`] before it.
+//! 3. Call [`Step::take_changes`], and commit both of its results atomically: the changes and their
+//!    [`Extra`](record::Extra)s. A store that only keeps [`Step::changes`] loses freezes, pools, runs, promotions and
+//!    revokes. A commit may contain several steps, but never a part of one. Further commands may be applied during the
+//!    commit.
+//! 4. Call [`Shard::release_with_details`] once for each committed step. It sends the events of the oldest step, and
+//!    starts the leases of its grants.
 //! 5. Send the reply from step 2 to the client.
 //!
-//! Nothing that a step has changed may become visible before step 4, neither in a reply nor in the result of a read such as
-//! [`Shard::get`]. If a commit fails or its outcome is unknown, drop the shard and continue with step 1. The clients whose
-//! streams are still open then follow their tickets again by [`Command::Reattach`].
+//! Nothing that a step has changed may become visible before step 4, neither in a reply nor in the result of a read
+//! such as [`Shard::get`]. If a commit fails or its outcome is unknown, drop the shard and continue with step 1. The
+//! clients whose streams are still open then follow their tickets again by [`Command::Reattach`].
 //!
 //! # Example
 //!

@@ -23,11 +23,13 @@ pub struct RequestOptions {
     pub ack_patience: Duration,
     /// For a lock: its hold is recorded as a run (R1).
     pub job: Option<Arc<Job>>,
-    /// For an unlock: the client has ended its work because of `max_hold`, so the hold counts as lost, but has no lock delay (G4).
+    /// For an unlock: the client has ended its work because of `max_hold`, so the hold counts as lost, but has no lock
+    /// delay (G4).
     pub is_max_hold_reached: bool,
     /// For an unlock: the client has died or lost the lock, so its request ends as after a disconnect (T7).
     pub is_abandoned: bool,
-    /// For an unlock: the work was stopped on purpose, so the run of a job without conditions is neither a success nor a failure (R1).
+    /// For an unlock: the work was stopped on purpose, so the run of a job without conditions is neither a success nor
+    /// a failure (R1).
     pub is_stopped: bool,
     /// For a lock: the keys of the locks that are only released after this request has ended, if the client knows them.
     pub enclosing: Option<Arc<EnclosingLocks>>,

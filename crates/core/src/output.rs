@@ -15,8 +15,8 @@ use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, Ticke
 
 /// The result of a command, or of timers that have expired.
 ///
-/// First commit all that [`take_changes`](Self::take_changes) returns atomically, then release the step, then send the reply. The
-/// [crate documentation](crate) has an example.
+/// First commit all that [`take_changes`](Self::take_changes) returns atomically, then release the step, then send the
+/// reply. The [crate documentation](crate) has an example.
 /// With [`Shard::apply_into`](crate::Shard::apply_into), one value collects many steps, and its memory is reused.
 #[derive(Debug, Default)]
 pub struct Step {
@@ -73,8 +73,8 @@ impl Step {
         &self.extras
     }
 
-    /// Returns true if the store must sync all changes so far before the latest step is released, even if that has none. It is always
-    /// false without [`Shard::set_unsynced_lease_max`](crate::Shard::set_unsynced_lease_max).
+    /// Returns true if the store must sync all changes so far before the latest step is released, even if that has
+    /// none. It is always false without [`Shard::set_unsynced_lease_max`](crate::Shard::set_unsynced_lease_max).
     #[must_use]
     #[inline]
     pub fn needs_sync(&self) -> bool {
@@ -192,7 +192,8 @@ pub struct PoolView {
     pub available: usize,
 }
 
-/// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive one.
+/// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive
+/// one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Availability {
@@ -290,7 +291,8 @@ pub enum Event {
     /// The request has ended without a grant. This is the last event of the stream.
     Refused {
         reason: RefusedReason,
-        /// For `WouldWait`, the reason why the request would have to wait. For `Revoked` and `Replaced`, who removed the ticket.
+        /// For `WouldWait`, the reason why the request would have to wait. For `Revoked` and `Replaced`, who removed
+        /// the ticket.
         obstacle: Option<Obstacle>,
     },
     /// The hold was unlocked. This is the last event of the stream.
@@ -356,7 +358,8 @@ pub enum Obstacle {
         /// The time until the lock delay has passed.
         left: Duration,
     },
-    /// The operator who removed the ticket, has frozen the key or has defined its pool, or the owner of the newer request that replaced it (Q6).
+    /// The operator who removed the ticket, has frozen the key or has defined its pool, or the owner of the newer
+    /// request that replaced it (Q6).
     Operator {
         /// The name of the operator or owner.
         by: Arc<str>,

@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //! - P1: each key has exactly one owner, that of its longest prefix in the assignment.
-//! - P2: only [`Assignment::hand_over`] changes the owner of a key. Whoever has taken over the journal of the owner last calls this,
-//!   when the prefix accepts no new tickets and has none left.
-//! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the key.
+//! - P2: only [`Assignment::hand_over`] changes the owner of a key. Whoever has taken over the journal of the owner
+//!   last calls this, when the prefix accepts no new tickets and has none left.
+//! - P3: the tokens of the new owner are greater than [`Assignment::last_token`], and so than all earlier tokens of the
+//!   key.
 //! - P4: the runs of a key follow it. Until its owner has copied them, it accepts no request that depends on them.
-//! - P5: the freezes and pools of a key follow it. Exactly one partition keeps them, and until that is its owner, the key gets no tickets.
+//! - P5: the freezes and pools of a key follow it. Exactly one partition keeps them, and until that is its owner, the
+//!   key gets no tickets.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -182,7 +184,8 @@ impl Assignment {
         Ok(())
     }
 
-    /// Sets the owner of a prefix. The prefix is only listed if it is being moved, or if its owner differs from that of the next shorter one.
+    /// Sets the owner of a prefix. The prefix is only listed if it is being moved, or if its owner differs from that of
+    /// the next shorter one.
     fn set_owner(&mut self, prefix: &str, owner: PrefixOwner) {
         self.prefixes.remove(prefix);
         if owner.moving_to.is_some() || self.find(prefix).is_none_or(|(_, shorter)| *shorter != owner) {
@@ -228,8 +231,8 @@ impl Assignment {
         transfers.any(|transfer| transfer.to == partition && key.starts_with(&transfer.prefix))
     }
 
-    /// Records which runs `target` has to copy when it receives a prefix (P4): those of the present owner, and those that the present owner
-    /// has not copied yet.
+    /// Records which runs `target` has to copy when it receives a prefix (P4): those of the present owner, and those
+    /// that the present owner has not copied yet.
     fn add_run_transfers(&mut self, prefix: &str, owner: &str, target: &str) {
         let mut added = Vec::new();
         let mut add = |from: &str, prefix: &str| {
@@ -253,8 +256,8 @@ impl Assignment {
         self.run_transfers.extend(added);
     }
 
-    /// Prepares a partition whose journal is restored from a backup with an `earlier` assignment. It has to copy the runs, freezes and pools
-    /// of the prefixes that it has received since then (P4, P5). Returns these transfers.
+    /// Prepares a partition whose journal is restored from a backup with an `earlier` assignment. It has to copy the
+    /// runs, freezes and pools of the prefixes that it has received since then (P4, P5). Returns these transfers.
     pub fn catch_up(&mut self, partition: &str, earlier: &Self) -> Vec<RunTransfer> {
         let unfinished = earlier.run_transfers.iter().filter(|transfer| transfer.to == partition);
         self.run_transfers.extend(unfinished.cloned());

@@ -1,7 +1,7 @@
 //! The records that a store keeps for a shard: one for each ticket, remembered end and pending outcome.
 //!
-//! Records contain durations but no points in time, because a monotonic clock does not survive a restart (T4). The exceptions are a
-//! [`Revoke`], and active periods: the times between the start of a server and its end.
+//! Records contain durations but no points in time, because a monotonic clock does not survive a restart (T4). The
+//! exceptions are a [`Revoke`], and active periods: the times between the start of a server and its end.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -66,7 +66,8 @@ impl TicketRecord {
         }
     }
 
-    /// Returns true if its times have started with an earlier version of this record, and false if they start with this one.
+    /// Returns true if its times have started with an earlier version of this record, and false if they start with this
+    /// one.
     #[must_use]
     pub fn continues_times_of(&self, earlier: &Self) -> bool {
         let token = |record: &Self| record.hold.as_ref().map(|hold| hold.token);
@@ -82,7 +83,8 @@ impl TicketRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Extra {
-    /// Belongs to a [`Change::PutTicket`], or with only a `cause` to a [`Change::DeleteTicket`] or a [`Change::PutEnd`].
+    /// Belongs to a [`Change::PutTicket`], or with only a `cause` to a [`Change::DeleteTicket`] or a
+    /// [`Change::PutEnd`].
     Ticket(TicketExtras),
     /// Inserts the record. Its `number` is new.
     PutRun(Arc<Run>),
@@ -129,7 +131,8 @@ pub struct ShardExtras {
     pub tickets: Vec<(TicketId, TicketExtras)>,
     /// The extras that have inserted the present records, in any order.
     pub records: Vec<Extra>,
-    /// The time in which servers were active since the times of a ticket have started. It must never be more than has really passed.
+    /// The time in which servers were active since the times of a ticket have started. It must never be more than has
+    /// really passed.
     pub spent_by_tickets: Vec<(TicketId, Duration)>,
     /// The same for the lock delays of these keys and tokens.
     pub spent_by_delays: Vec<(Arc<str>, Token, Duration)>,
@@ -137,15 +140,16 @@ pub struct ShardExtras {
     pub causes_of_ends: Vec<(u64, Arc<Cause>)>,
 }
 
-/// The facts about a ticket for which the released [`TicketRecord`] has no field. They are written, replaced and deleted with that record.
+/// The facts about a ticket for which the released [`TicketRecord`] has no field. They are written, replaced and
+/// deleted with that record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TicketExtras {
     pub revoke: Option<Revoke>,
     pub job: Option<Arc<Job>>,
     pub promotion: Option<Arc<Promotion>>,
-    /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is withdrawn (G5). `None`
-    /// stands for the number before its token.
+    /// For a grant that is not acknowledged: the highest ticket that may receive its `previous_outcome` if it is
+    /// withdrawn (G5). `None` stands for the number before its token.
     pub outcome_last_ticket: Option<u64>,
     /// The outcome of a job whose own claim has ended while a re-entry keeps the hold (R1).
     pub job_outcome: Option<Outcome>,
@@ -195,8 +199,8 @@ pub struct HoldRecord {
     pub permit_slot: Option<u32>,
 }
 
-/// The record of a request that ended without an unlock. Retries of the request receive the same answer for `request_memory`
-/// (I1).
+/// The record of a request that ended without an unlock. Retries of the request receive the same answer for
+/// `request_memory` (I1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndRecord {
     /// Identifies this record within the shard.
@@ -235,7 +239,8 @@ pub struct TicketEnd {
 pub struct OutcomeRecord {
     pub key: Arc<str>,
     pub outcome: Outcome,
-    /// The highest ticket that may receive the outcome. Later tickets joined the queue after the previous hold had ended.
+    /// The highest ticket that may receive the outcome. Later tickets joined the queue after the previous hold had
+    /// ended.
     pub last_ticket: u64,
 }
 

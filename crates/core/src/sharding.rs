@@ -69,8 +69,8 @@ mod tests {
         }
     }
 
-    /// 100,000 image digests are distributed evenly: no shard has more than 1.3 times the mean, and a chi-square test shows no
-    /// bias.
+    /// 100,000 image digests are distributed evenly: no shard has more than 1.3 times the mean, and a chi-square test
+    /// shows no bias.
     #[test]
     fn spreads_digests_evenly() {
         let mut state = 0_u64;

@@ -1,8 +1,8 @@
 //! The basic types: time, tickets, fencing tokens, lock modes, and the options of a request.
 //!
 //! - A *key* is the name of a lock. An *owner* is a name that the client has chosen for itself.
-//! - A *ticket* is the position of a request in the queue of a key. It is a *waiter* until it is granted, and a *holder*
-//!   afterwards.
+//! - A *ticket* is the position of a request in the queue of a key. It is a *waiter* until it is granted, and a
+//!   *holder* afterwards.
 //! - A *hold* is the right to use the lock. It has a fencing token and a lease, which the client has to renew.
 //! - A *claim* is a request that shares a hold. A hold has several claims if its owner has re-entered the lock.
 
@@ -11,7 +11,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-/// A point in time on the server's monotonic clock, in nanoseconds since an origin that the caller chooses. Never a wall clock.
+/// A point in time on the server's monotonic clock, in nanoseconds since an origin that the caller chooses. Never a
+/// wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
@@ -40,8 +41,8 @@ impl Time {
     }
 }
 
-/// The number of a ticket, which is a position in the queue of a key. One counter per shard issues both tickets and fencing
-/// tokens.
+/// The number of a ticket, which is a position in the queue of a key. One counter per shard issues both tickets and
+/// fencing tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TicketId(pub u64);
 
@@ -61,8 +62,8 @@ impl core::fmt::Display for Token {
     }
 }
 
-/// A 128-bit id that a client generates for each logical request and reuses for its retries (I1). Anyone who knows the id can act
-/// for the request, so events and views never contain it.
+/// A 128-bit id that a client generates for each logical request and reuses for its retries (I1). Anyone who knows the
+/// id can act for the request, so events and views never contain it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub [u8; 16]);
 
@@ -80,11 +81,11 @@ pub struct StreamId(pub u64);
 /// The kind of a stream, which determines who renews leases and whether grants have to be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
-    /// A server stream for a single lock. The server renews RELEASE and GRACE holds itself until it knows that the stream is
-    /// dead.
+    /// A server stream for a single lock. The server renews RELEASE and GRACE holds itself until it knows that the
+    /// stream is dead.
     Plain,
-    /// A bidirectional stream for many locks. Heartbeats renew leases, and the client acknowledges grants that it had to wait
-    /// for.
+    /// A bidirectional stream for many locks. Heartbeats renew leases, and the client acknowledges grants that it had
+    /// to wait for.
     Session,
 }
 
@@ -115,7 +116,8 @@ pub enum Mode {
     Exclusive,
     /// Compatible with other `Shared` holders.
     Shared,
-    /// Compatible with other `Permits` holders as long as their permits do not exceed the capacity. `1 <= permits <= capacity`.
+    /// Compatible with other `Permits` holders as long as their permits do not exceed the capacity.
+    /// `1 <= permits <= capacity`.
     Permits {
         /// The number of permits that this request takes.
         permits: u32,
@@ -127,12 +129,13 @@ pub enum Mode {
 /// The policy for a request whose stream has ended (T3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDisconnect {
-    /// The request ends when the client closes the stream. If the client becomes unreachable instead, a hold lasts until the end
-    /// of the lease that the client may rely on.
+    /// The request ends when the client closes the stream. If the client becomes unreachable instead, a hold lasts
+    /// until the end of the lease that the client may rely on.
     Release,
     /// The request is kept for this duration, so that the client can resume it.
     Grace(Duration),
-    /// A hold lasts until its lease ends, and only the client renews it. A waiter leaves the queue when its stream ends.
+    /// A hold lasts until its lease ends, and only the client renews it. A waiter leaves the queue when its stream
+    /// ends.
     Lease,
 }
 
@@ -194,7 +197,8 @@ pub struct LockSpec {
     pub lock_delay: Duration,
     /// The maximum duration of the hold, regardless of renewals.
     pub max_hold: Option<Duration>,
-    /// The time after the grant for which the key stays locked for incompatible requests, even if the hold ends earlier (T5).
+    /// The time after the grant for which the key stays locked for incompatible requests, even if the hold ends earlier
+    /// (T5).
     pub min_hold: Duration,
     /// If true, the next request for the key that also sets this replaces the request while it waits (Q6).
     pub newest: bool,
@@ -268,7 +272,8 @@ pub enum RefusedReason {
     Cancelled,
     /// An operator has removed the ticket from the queue.
     Revoked,
-    /// Another request for the key has taken the place of this one: a newer one (Q6, R3), or one that has done its job (R2).
+    /// Another request for the key has taken the place of this one: a newer one (Q6, R3), or one that has done its job
+    /// (R2).
     Replaced,
     /// The wait would cause a deadlock (I3).
     Deadlock,

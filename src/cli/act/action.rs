@@ -1,4 +1,5 @@
-//! What the subcommands of operators have in common: the way to the server, the question before a change, and the line with the result.
+//! What the subcommands of operators have in common: the way to the server, the question before a change, and the line
+//! with the result.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -9,8 +10,8 @@ use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::client::{connect, operator_builder};
 use crate::cli::output::{Format, print_json, printable};
 
-/// Runs `act` with the access token, if there is one. The socket for operators needs no token, so an unusable token only is an error if
-/// that socket cannot be reached either.
+/// Runs `act` with the access token, if there is one. The socket for operators needs no token, so an unusable token
+/// only is an error if that socket cannot be reached either.
 pub async fn as_operator<T>(
     connection: &ConnectionArgs,
     act: impl AsyncFn(&Client) -> Result<T, Error>,
@@ -38,7 +39,8 @@ pub async fn as_operator<T>(
     }
 }
 
-/// Prints `object` as JSON, or `message` for people, and returns `code`. The message goes to standard error unless the code is 0.
+/// Prints `object` as JSON, or `message` for people, and returns `code`. The message goes to standard error unless the
+/// code is 0.
 pub fn print_result(
     format: Format,
     key: &str,
@@ -59,7 +61,8 @@ pub fn print_result(
     Ok(ExitCode::from(code))
 }
 
-/// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not need.
+/// Returns the state of a lock for a question. Returns `None` without the permission to read it, which operators do not
+/// need.
 pub async fn read_state(connection: &ConnectionArgs, key: &str) -> Option<LockInfo> {
     let client = connect(connection).await.ok()?;
     client.get(key).await.ok()

@@ -46,13 +46,14 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the process of the drained server has exited. `requested_at` is the time of the request on the boot clock.
+/// Waits until the process of the drained server has exited. `requested_at` is the time of the request on the boot
+/// clock.
 async fn wait_for_exit(client: &Client, drained: &Drained, requested_at: Duration) -> anyhow::Result<()> {
     if ticketlock::pid_space().is_some_and(|space| space == drained.pid_space) {
         return processes::wait_for_exit(drained.pid).await;
     }
-    // The server runs on another machine or in another container. It has exited when nothing responds at its address, or when the
-    // server there was started after the request.
+    // The server runs on another machine or in another container. It has exited when nothing responds at its address,
+    // or when the server there was started after the request.
     while client
         .server_info()
         .await

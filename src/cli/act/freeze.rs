@@ -62,8 +62,8 @@ struct EndArgs {
     /// Time from now until the end, up to 30d.
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Option<Duration>,
-    /// The end, within 30 days: 2030-12-24 (the start of that day), 18:00 (today), or "2030-12-24 18:00". It is in the local time zone,
-    /// unless it has an offset, as in 2030-12-24T18:00+01:00.
+    /// The end, within 30 days: 2030-12-24 (the start of that day), 18:00 (today), or "2030-12-24 18:00". It is in the
+    /// local time zone, unless it has an offset, as in 2030-12-24T18:00+01:00.
     #[arg(long, value_name = "TIME", value_parser = parse_end)]
     until: Option<SystemTime>,
 }

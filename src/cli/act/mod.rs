@@ -1,5 +1,5 @@
-//! The subcommands that change a lock without running a command, those for queues, freezes, pools and the record of jobs,
-//! and `drain`.
+//! The subcommands that change a lock without running a command, those for queues, freezes, pools and the record of
+//! jobs, and `drain`.
 
 mod action;
 pub mod by_number;

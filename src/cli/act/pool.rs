@@ -140,8 +140,9 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Splits the values of `--members` at commas and line ends. They may come from a file, as in `--members "$(cat devices.txt)"`, so empty
-/// lines, a byte order mark, and a comma at the end of a line are ignored. The server removes the spaces around a name.
+/// Splits the values of `--members` at commas and line ends. They may come from a file, as in
+/// `--members "$(cat devices.txt)"`, so empty lines, a byte order mark, and a comma at the end of a line are ignored.
+/// The server removes the spaces around a name.
 fn split_names(lists: &[String]) -> Vec<String> {
     let mut names = Vec::new();
     for line in lists.iter().flat_map(|list| list.split(['\n', '\r'])) {
@@ -272,7 +273,8 @@ fn summary(pool: &Pool) -> String {
     text
 }
 
-/// Returns the number of members that a request would be granted now. An older server only counts those that are neither in use nor out.
+/// Returns the number of members that a request would be granted now. An older server only counts those that are
+/// neither in use nor out.
 fn available_total(pool: &Pool) -> u32 {
     match pool.availability {
         Availability::Unknown if pool.freeze.is_none() => pool.free_total,

@@ -26,7 +26,8 @@ struct WaiterArgs {
     /// Ticket of the waiting client, as `show` prints it.
     #[arg(long)]
     ticket: Option<u64>,
-    /// Owner of the waiting client, with or without the identity in front of it. Only one request of this owner may wait for the key.
+    /// Owner of the waiting client, with or without the identity in front of it. Only one request of this owner may
+    /// wait for the key.
     #[arg(long, value_name = "OWNER")]
     waiter: Option<String>,
 }
@@ -43,7 +44,8 @@ pub struct PromoteArgs {
     key: String,
     #[command(flatten)]
     waiter: WaiterArgs,
-    /// Remove the requests that have joined the queue before this one, as `cancel` does, so that no older deployment runs after it.
+    /// Remove the requests that have joined the queue before this one, as `cancel` does, so that no older deployment
+    /// runs after it.
     #[arg(long)]
     skip_overtaken: bool,
     /// Reason, which the other waiting clients see and the server writes to its audit log.
@@ -124,7 +126,8 @@ impl WaiterArgs {
     }
 }
 
-/// Returns the name that a client has chosen. A server with an access file puts the identity and a slash in front of it.
+/// Returns the name that a client has chosen. A server with an access file puts the identity and a slash in front of
+/// it.
 fn without_identity(owner: &str) -> &str {
     owner.split_once('/').map_or(owner, |(_, name)| name)
 }

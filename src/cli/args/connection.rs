@@ -22,8 +22,8 @@ pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
 pub struct ServerArgs {
     /// URL of the server, http://HOST:PORT or https://HOST:PORT.
     ///
-    /// With https, the default port is 443. Several URLs, separated by commas, are tried in order. To set it for the whole host, write
-    /// endpoint = "URL" into /etc/ticketlock/client.toml.
+    /// With https, the default port is 443. Several URLs, separated by commas, are tried in order. To set it for the
+    /// whole host, write endpoint = "URL" into /etc/ticketlock/client.toml.
     #[arg(
         long,
         env = "TICKETLOCK_ENDPOINT",
@@ -39,7 +39,8 @@ pub struct ServerArgs {
 /// Settings for encrypted connections, and for servers that identify their clients.
 #[derive(Clone, Debug, clap::Args, serde::Deserialize, serde::Serialize)]
 pub struct CredentialArgs {
-    /// File with the token of this client, if the server requires one. The variable TICKETLOCK_TOKEN can contain the token itself.
+    /// File with the token of this client, if the server requires one. The variable TICKETLOCK_TOKEN can contain the
+    /// token itself.
     #[arg(long, env = "TICKETLOCK_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// With https: PEM file with the certificate authorities to trust. Default: those of the operating system.

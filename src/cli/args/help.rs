@@ -1,6 +1,7 @@
 //! Arranges the help texts, so that they begin with what most people need.
 //!
-//! `ticketlock --help` has an example, and the subcommands in groups. `COMMAND -h` leaves out rare options, and `COMMAND --help` has all.
+//! `ticketlock --help` has an example, and the subcommands in groups. `COMMAND -h` leaves out rare options, and
+//! `COMMAND --help` has all.
 
 use clap::{Arg, Command};
 
@@ -86,7 +87,8 @@ fn with_counterpart(subcommand: Command) -> Command {
     subcommand.after_help(format!("{advice}\n\n{rest}"))
 }
 
-/// Replaces the help text of the program by one that lists the subcommands in groups. clap itself can only list them under one heading.
+/// Replaces the help text of the program by one that lists the subcommands in groups. clap itself can only list them
+/// under one heading.
 fn with_groups(command: Command) -> Command {
     let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
     let all = command.get_subcommands().map(Command::get_name);

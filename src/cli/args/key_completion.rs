@@ -49,8 +49,8 @@ fn run_ls(prefix: &OsStr) -> anyhow::Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Returns true if a key can be inserted as it is. The completion scripts do not quote candidates, so the shell would interpret other
-/// characters. A hyphen would begin an option.
+/// Returns true if a key can be inserted as it is. The completion scripts do not quote candidates, so the shell would
+/// interpret other characters. A hyphen would begin an option.
 fn is_plain(key: &str) -> bool {
     let is_allowed = |letter: char| letter.is_alphanumeric() || "/_.-@%+,".contains(letter);
     !key.starts_with('-') && key.chars().all(is_allowed)

@@ -10,7 +10,8 @@ use ticketlock::config::values::parse_duration;
 const FORMS: &str =
     "expected a date or a time that exists, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";
 
-/// Reads a date, a time of today, or both. Without an offset, it is in the local time zone. A date alone means the start of that day.
+/// Reads a date, a time of today, or both. Without an offset, it is in the local time zone. A date alone means the
+/// start of that day.
 pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     let text = text.trim();
     // The parsers below would ignore the name of a time zone.
@@ -30,7 +31,8 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     Ok(time.into())
 }
 
-/// Reads a time in the past: a duration before now, or what [`parse_time`] accepts. It is rounded down to seconds, as the history is.
+/// Reads a time in the past: a duration before now, or what [`parse_time`] accepts. It is rounded down to seconds, as
+/// the history is.
 pub fn parse_since(text: &str) -> Result<SystemTime, String> {
     let since = match parse_duration(text) {
         Ok(age) => now().checked_sub(age).unwrap_or(UNIX_EPOCH),

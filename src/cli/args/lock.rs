@@ -81,7 +81,8 @@ Exit status:
 
 #[derive(Debug, clap::Args)]
 pub struct LockArgs {
-    /// Name of the lock: 1 to 512 bytes of text without control characters. Commands with the same key exclude each other.
+    /// Name of the lock: 1 to 512 bytes of text without control characters. Commands with the same key exclude each
+    /// other.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     pub key: String,
     /// Acquire a shared lock: others can hold it at the same time if they also use this option.
@@ -90,30 +91,31 @@ pub struct LockArgs {
     /// Acquire an exclusive lock. This is the default.
     #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["shared", "permits"])]
     pub exclusive: bool,
-    /// Acquire this number of the key's permits, so that several commands can run at the same time. Without `--capacity`, the key
-    /// needs a pool: see `ticketlock pool`.
+    /// Acquire this number of the key's permits, so that several commands can run at the same time. Without
+    /// `--capacity`, the key needs a pool: see `ticketlock pool`.
     #[arg(long)]
     pub permits: Option<u32>,
     /// Total number of permits of the key. Use the same number in all commands.
     #[arg(long, requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
     pub capacity: Option<u32>,
-    /// Length of the lease, 100ms to 24h. It is renewed while the command runs. If this host fails, others wait until the lease
-    /// ends.
+    /// Length of the lease, 100ms to 24h. It is renewed while the command runs. If this host fails, others wait until
+    /// the lease ends.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub ttl: Duration,
-    /// Maximum time to wait for the lock, including the time to reach a server. Default: wait without limit, but fail if no
-    /// server responds within 5s.
+    /// Maximum time to wait for the lock, including the time to reach a server. Default: wait without limit, but fail
+    /// if no server responds within 5s.
     #[arg(short, long, alias = "timeout", value_name = "DURATION", value_parser = parse_duration)]
     #[arg(conflicts_with = "no_wait", allow_negative_numbers = true)]
     pub wait: Option<Duration>,
     /// Fail immediately if the lock is not free.
     #[arg(short, long, aliases = ["nonblocking", "nonblock", "nb"])]
     pub no_wait: bool,
-    /// Run the command unless it has already succeeded for this key with this ID, such as the date. In that case, exit silently with 0.
+    /// Run the command unless it has already succeeded for this key with this ID, such as the date. In that case, exit
+    /// silently with 0.
     ///
-    /// While another host runs it, this one waits, and runs it if the other one fails or dies. A job that dies between its work and the
-    /// release of its lock runs twice. With `--detach`, `ticketlock unlock` reports the success, and a job that has already succeeded
-    /// gives the status of `-E`.
+    /// While another host runs it, this one waits, and runs it if the other one fails or dies. A job that dies between
+    /// its work and the release of its lock runs twice. With `--detach`, `ticketlock unlock` reports the success, and a
+    /// job that has already succeeded gives the status of `-E`.
     ///
     /// This command removes white space around the ID, while the API and the libraries do not.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
@@ -122,12 +124,12 @@ pub struct LockArgs {
     /// `--no-wait`, this limits how often a command can run.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub min_hold: Option<Duration>,
-    /// Cancel an older request that is still waiting for the same key and also used this option. Without `--sequence`, this request
-    /// fails if it loses its place during a pause or a disconnect.
+    /// Cancel an older request that is still waiting for the same key and also used this option. Without `--sequence`,
+    /// this request fails if it loses its place during a pause or a disconnect.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
-    /// With `--newest`: the higher number counts as newer, such as that of the pipeline. The lock is not acquired if a higher number waits
-    /// for it, holds it, or has succeeded.
+    /// With `--newest`: the higher number counts as newer, such as that of the pipeline. The lock is not acquired if a
+    /// higher number waits for it, holds it, or has succeeded.
     #[arg(long, value_name = "NUMBER", requires = "newest", conflicts_with_all = ["shared", "permits"])]
     pub sequence: Option<u64>,
     /// Maximum time to hold the lock, up to 24h. After this time, the lock is lost, and `--on-lost` applies.
@@ -138,12 +140,12 @@ pub struct LockArgs {
     pub lock_delay: Option<Duration>,
     /// Keep or release the lock if `ticketlock` is killed or disconnected: release, grace=DURATION or lease.
     ///
-    /// By default, a broken connection changes nothing while the lease lasts, and if `ticketlock` is killed, the lock is released as
-    /// soon as the command is dead.
+    /// By default, a broken connection changes nothing while the lease lasts, and if `ticketlock` is killed, the lock
+    /// is released as soon as the command is dead.
     ///
-    /// `release` releases the lock as soon as the connection is closed, even if a proxy closes it and the command still runs.
-    /// `grace=DURATION` keeps it for this time, or until its lease ends if that is later, so that the client can reconnect.
-    /// `lease` keeps it until its lease ends, and is the only policy for `--detach`. If the network fails
+    /// `release` releases the lock as soon as the connection is closed, even if a proxy closes it and the command still
+    /// runs. `grace=DURATION` keeps it for this time, or until its lease ends if that is later, so that the client can
+    /// reconnect. `lease` keeps it until its lease ends, and is the only policy for `--detach`. If the network fails
     /// without closing the connection, the lock is always kept until its lease ends.
     #[arg(long, default_value_if("detach", ArgPredicate::Equals("true".into()), "lease"))]
     #[arg(value_parser = parse_on_disconnect, value_name = "POLICY")]
@@ -157,22 +159,24 @@ pub struct LockArgs {
     /// With `--on-lost term`: the time between that signal and SIGKILL, at most a third of the TTL.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub grace: Duration,
-    /// Signal for the command if an operator asks for the lock with `ticketlock revoke`. Without this option, only a message is printed.
+    /// Signal for the command if an operator asks for the lock with `ticketlock revoke`. Without this option, only a
+    /// message is printed.
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Keep the lock until all processes that the command started have ended, including those in the background.
     #[arg(long)]
     pub tree: bool,
-    /// Exit status if somebody else has the lock, it is frozen, or a newer request takes its place. Other causes still give 75, such as
-    /// `ticketlock cancel`, an overloaded server or a limit.
+    /// Exit status if somebody else has the lock, it is frozen, or a newer request takes its place. Other causes still
+    /// give 75, such as `ticketlock cancel`, an overloaded server or a limit.
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
-    /// Exit status if the command is skipped, because its job has already succeeded (`--once`), or a newer request takes its place
-    /// (`--newest`). It overrides `-E` for these two causes, so that a timeout or a freeze can still fail.
+    /// Exit status if the command is skipped, because its job has already succeeded (`--once`), or a newer request
+    /// takes its place (`--newest`). It overrides `-E` for these two causes, so that a timeout or a freeze can still
+    /// fail.
     #[arg(long, value_name = "CODE")]
     pub skip_exit_code: Option<u8>,
-    /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until `ticketlock unlock`,
-    /// or until its lease ends; `ticketlock renew` extends the lease.
+    /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until
+    /// `ticketlock unlock`, or until its lease ends; `ticketlock renew` extends the lease.
     #[arg(long, conflicts_with_all = ["command", "on_lost", "signal", "grace", "revoke_signal", "tree"])]
     pub detach: bool,
     /// With `--detach`: format of the output.
@@ -181,18 +185,19 @@ pub struct LockArgs {
     /// Information for other users, which `ticketlock show` prints. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
-    /// Show the first 200 bytes of the command line to other users as they are. By default, they see *** instead of values that can be
-    /// secrets.
+    /// Show the first 200 bytes of the command line to other users as they are. By default, they see *** instead of
+    /// values that can be secrets.
     #[arg(long, conflicts_with = "hide_command")]
     pub show_command: bool,
     /// Do not show the command line to other users. The host and the process id are always visible.
     #[arg(long)]
     pub hide_command: bool,
-    /// Print a line when waiting starts, every minute, and when the lock is acquired. By default, a terminal shows a single line
-    /// that is updated.
+    /// Print a line when waiting starts, every minute, and when the lock is acquired. By default, a terminal shows a
+    /// single line that is updated.
     #[arg(short, long)]
     pub verbose: bool,
-    /// Print nothing while waiting, and if the lock is not free. Errors and the output of the command are still printed.
+    /// Print nothing while waiting, and if the lock is not free. Errors and the output of the command are still
+    /// printed.
     #[arg(short, long, conflicts_with = "verbose")]
     pub quiet: bool,
     #[command(flatten)]
@@ -220,13 +225,13 @@ impl LockArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnLost {
-    /// Send `--signal` to all processes of the command, and SIGKILL after `--grace`. If the lease is about to end, both happen
-    /// before its end.
+    /// Send `--signal` to all processes of the command, and SIGKILL after `--grace`. If the lease is about to end, both
+    /// happen before its end.
     Term,
     /// Send SIGKILL to all processes of the command, before the lease ends.
     Kill,
-    /// Let the command continue without the lock. With `--once` or `--sequence`, its success is then not recorded, so the exit status
-    /// is 76 instead of 0.
+    /// Let the command continue without the lock. With `--once` or `--sequence`, its success is then not recorded, so
+    /// the exit status is 76 instead of 0.
     Ignore,
 }
 

@@ -2,7 +2,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Names that people guess, and the subcommands that they mean. clap would suggest a name with similar letters, even the opposite.
+/// Names that people guess, and the subcommands that they mean. clap would suggest a name with similar letters, even
+/// the opposite.
 const GUESSED_NAMES: [(&str, &str); 3] = [("run", "lock"), ("exec", "lock"), ("unfreeze", "thaw")];
 
 /// Returns a sentence about the subcommand with which this one is easily confused.

@@ -142,7 +142,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the server of a command that can be repeated on another partition. `lock` and `verify` follow their keys themselves.
+    /// Returns the server of a command that can be repeated on another partition. `lock` and `verify` follow their keys
+    /// themselves.
     pub fn server_mut(&mut self) -> Option<&mut ServerArgs> {
         match self {
             Self::Wait(WaitArgs { server, .. })
@@ -339,7 +340,8 @@ pub struct HistoryArgs {
     /// Show all keys that start with this text.
     #[arg(long, conflicts_with = "key")]
     pub prefix: Option<String>,
-    /// Show only what has ended within a duration, such as 2h, or since a local time: 2030-12-24, 18:00 (today) or "2030-12-24 18:00".
+    /// Show only what has ended within a duration, such as 2h, or since a local time: 2030-12-24, 18:00 (today) or
+    /// "2030-12-24 18:00".
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub since: Option<SystemTime>,
     /// Show only locks that were lost, or whose work has failed.

@@ -24,8 +24,8 @@ pub struct ServeArgs {
     /// Print all settings with their sources, in the format of the configuration file, and exit.
     #[arg(long)]
     pub print_config: bool,
-    /// Addresses for clients (gRPC), separated by commas: HOST:PORT, or :PORT for all addresses of this machine. Port 0 chooses a free
-    /// port.
+    /// Addresses for clients (gRPC), separated by commas: HOST:PORT, or :PORT for all addresses of this machine. Port 0
+    /// chooses a free port.
     #[arg(
         long,
         env = "TICKETLOCK_LISTEN",
@@ -46,13 +46,13 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_NO_METRICS", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub no_metrics: bool,
-    /// Let clients on other machines join a lock by stating the name of its owner (same_owner: REENTER). Without authentication,
-    /// anybody who can connect can then take part in any lock.
+    /// Let clients on other machines join a lock by stating the name of its owner (same_owner: REENTER). Without
+    /// authentication, anybody who can connect can then take part in any lock.
     #[arg(long, env = "TICKETLOCK_TRUST_OWNERS", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub trust_owners: bool,
-    /// Address at which clients reach this server, as a URL. Only needed if several servers use the same store: the standby servers
-    /// send clients to this address. Default: the address of `--listen`, or the name of this host.
+    /// Address at which clients reach this server, as a URL. Only needed if several servers use the same store: the
+    /// standby servers send clients to this address. Default: the address of `--listen`, or the name of this host.
     #[arg(long, env = "TICKETLOCK_ADVERTISE", value_name = "URL", value_parser = parse_address)]
     pub advertise: Option<String>,
     /// PEM file with the certificate of this server, which enables TLS. The files are loaded again when they change.
@@ -64,30 +64,33 @@ pub struct ServeArgs {
     /// PEM file with certificate authorities. Only clients with a certificate of one of them can connect.
     #[arg(long, env = "TICKETLOCK_TLS_CLIENT_CA", value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// File with tokens and rules, which determine who may use which keys: see docs/security.md. `ticketlock new-token` adds tokens to
-    /// it. It is loaded again when it changes. Default: all clients may use all keys.
+    /// File with tokens and rules, which determine who may use which keys: see docs/security.md. `ticketlock new-token`
+    /// adds tokens to it. It is loaded again when it changes. Default: all clients may use all keys.
     #[arg(long, env = "TICKETLOCK_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
-    /// Allow connections from other machines without TLS. Everybody in the network can then read and change what clients send.
+    /// Allow connections from other machines without TLS. Everybody in the network can then read and change what
+    /// clients send.
     #[arg(long, env = "TICKETLOCK_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub insecure: bool,
-    /// Path of the unix socket for operators, which only the user of this process can open. The commands of operators use it.
-    /// Default: `admin.sock` in the directory of the file store, otherwise a file in $RUNTIME_DIRECTORY, $XDG_RUNTIME_DIR, /run or /tmp.
-    /// If another server uses the path, a number is appended to it.
+    /// Path of the unix socket for operators, which only the user of this process can open. The commands of operators
+    /// use it. Default: `admin.sock` in the directory of the file store, otherwise a file in $RUNTIME_DIRECTORY,
+    /// $XDG_RUNTIME_DIR, /run or /tmp. If another server uses the path, a number is appended to it.
     #[arg(long, env = "TICKETLOCK_ADMIN_SOCKET", value_name = "FILE")]
     pub admin_socket: Option<PathBuf>,
-    /// File that records who has used these commands, and the results. If it cannot be written, the server refuses them. Default: the
-    /// records are part of the log.
+    /// File that records who has used these commands, and the results. If it cannot be written, the server refuses
+    /// them. Default: the records are part of the log.
     #[arg(long, env = "TICKETLOCK_AUDIT_LOG", value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
-    /// Storage for the locks. file:DIR keeps them in a directory. postgres://USER:PASSWORD@HOST/DATABASE keeps them in a database that
-    /// several servers can use: one of them is active, and another one takes over if it fails. etcd://HOST:PORT,… does the same with
-    /// an etcd cluster. With ?partition=NAME, both can have several active servers: see docs/scaling.md. memory: loses them when the server stops.
+    /// Storage for the locks. file:DIR keeps them in a directory. postgres://USER:PASSWORD@HOST/DATABASE keeps them in
+    /// a database that several servers can use: one of them is active, and another one takes over if it fails.
+    /// etcd://HOST:PORT,… does the same with an etcd cluster. With ?partition=NAME, both can have several active
+    /// servers: see docs/scaling.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
-    /// When the file store syncs a change to the disk. `always` does that before it answers. `background` answers requests for short
-    /// leases first. After a power loss, the server then grants nothing for the time of `--unsynced-lease-max`.
+    /// When the file store syncs a change to the disk. `always` does that before it answers. `background` answers
+    /// requests for short leases first. After a power loss, the server then grants nothing for the time of
+    /// `--unsynced-lease-max`.
     #[arg(
         long,
         env = "TICKETLOCK_SYNC",
@@ -108,8 +111,8 @@ pub struct ServeArgs {
     /// Wait for up to this time at the start if the database does not respond. Default: exit at once.
     #[arg(long, env = "TICKETLOCK_WAIT_FOR_STORE", value_name = "DURATION", value_parser = parse_duration)]
     pub wait_for_store: Option<Duration>,
-    /// Number of shards of the store, which work in parallel: a power of two from 1 to 1024. It cannot be changed after the
-    /// store was created.
+    /// Number of shards of the store, which work in parallel: a power of two from 1 to 1024. It cannot be changed after
+    /// the store was created.
     #[arg(long, env = "TICKETLOCK_SHARDS", default_value = "32", value_parser = parse_shards)]
     pub shards: u32,
     /// Format of the log, which is written to standard error.
@@ -136,20 +139,21 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_timeout: Duration,
-    /// Name that the web page shows in its header and its title, such as `production`. Without it, the page shows its address.
+    /// Name that the web page shows in its header and its title, such as `production`. Without it, the page shows its
+    /// address.
     #[arg(long, env = "TICKETLOCK_NAME", value_name = "TEXT")]
     pub name: Option<String>,
-    /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not count for the
-    /// alerts about long holds, long waits and failed jobs.
+    /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not
+    /// count for the alerts about long holds, long waits and failed jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
-    /// Keys of jobs that get metrics with the times of their last success and failure, separated by commas. With them, Prometheus can
-    /// report a job that has not run.
+    /// Keys of jobs that get metrics with the times of their last success and failure, separated by commas. With them,
+    /// Prometheus can report a job that has not run.
     #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY", value_delimiter = ',', value_parser = parse_job_key)]
     pub monitored_jobs: Vec<String>,
-    /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or `--sequence` have
-    /// a second budget of this size. Beyond it, the identity with the most keys loses the one whose last run is the oldest, so these jobs
-    /// can run again.
+    /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or
+    /// `--sequence` have a second budget of this size. Beyond it, the identity with the most keys loses the one whose
+    /// last run is the oldest, so these jobs can run again.
     #[arg(
         long,
         env = "TICKETLOCK_JOB_KEYS_MAX",
@@ -167,7 +171,8 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000), help_heading = "Limits", hide_short_help = true)]
     pub runs_per_key_max: u32,
-    /// Number of successful ids of `--once` that the server remembers for each key, up to 10000. Beyond it, the oldest id can run again.
+    /// Number of successful ids of `--once` that the server remembers for each key, up to 10000. Beyond it, the oldest
+    /// id can run again.
     #[arg(
         long,
         env = "TICKETLOCK_IDS_PER_KEY_MAX",
@@ -176,8 +181,8 @@ pub struct ServeArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000), help_heading = "Limits", hide_short_help = true)]
     pub ids_per_key_max: u32,
-    /// Number of such ids for all keys together, beside the latest runs of each key. Beyond it, the identity with the most ids loses its
-    /// oldest one.
+    /// Number of such ids for all keys together, beside the latest runs of each key. Beyond it, the identity with the
+    /// most ids loses its oldest one.
     #[arg(
         long,
         env = "TICKETLOCK_JOB_IDS_MAX",

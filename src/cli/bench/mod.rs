@@ -1,8 +1,8 @@
 //! The subcommand `ticketlock bench`: measures a server with the public client.
 //!
-//! [`workloads`] runs the operations, and [`measure`] collects their latencies in HDR histograms. If a rate is set, a latency is
-//! measured from the time at which the operation was due, even if a busy worker started it later. This avoids coordinated
-//! omission.
+//! [`workloads`] runs the operations, and [`measure`] collects their latencies in HDR histograms. If a rate is set, a
+//! latency is measured from the time at which the operation was due, even if a busy worker started it later. This
+//! avoids coordinated omission.
 
 mod measure;
 mod workloads;
@@ -45,11 +45,12 @@ pub struct BenchArgs {
     /// Open one gRPC stream per lock, instead of a single stream per connection.
     #[arg(long)]
     pub plain: bool,
-    /// Duration of the measurement. Before it, `pairs`, `hot` and `mixed` run for a tenth of this time to warm up. `waiters`
-    /// ignores this option, and ends when all clients have had the lock.
+    /// Duration of the measurement. Before it, `pairs`, `hot` and `mixed` run for a tenth of this time to warm up.
+    /// `waiters` ignores this option, and ends when all clients have had the lock.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_positive)]
     pub duration: Duration,
-    /// Operations per second, of all workers together. Default: as many as possible. `handoff` and `waiters` ignore this option.
+    /// Operations per second, of all workers together. Default: as many as possible. `handoff` and `waiters` ignore
+    /// this option.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub rate: Option<u64>,
     /// Start of the names of all keys that the benchmark uses.

@@ -97,7 +97,8 @@ impl Worker {
         let workers = f64::from(self.args.workers);
         let own_key = format!("{}own/{}", self.args.prefix, self.number);
         let shared_key = format!("{}hot", self.args.prefix);
-        // The pause between two operations of this worker. The workers start at different times, spread over the first pause.
+        // The pause between two operations of this worker. The workers start at different times, spread over the first
+        // pause.
         let pause = self
             .args
             .rate
@@ -116,8 +117,8 @@ impl Worker {
                 *next += pause;
             }
             let result = match self.args.workload {
-                // The operation ends with the grant. Dropping the guard unlocks in the background, so this worker immediately
-                // enters the queue again.
+                // The operation ends with the grant. Dropping the guard unlocks in the background, so this worker
+                // immediately enters the queue again.
                 Workload::Hot => self.client.lock(&shared_key).await.map(drop),
                 Workload::Mixed if round % 10 == 0 => lock_and_unlock(&self.client, &shared_key).await,
                 _ => lock_and_unlock(&self.client, &own_key).await,
@@ -187,8 +188,8 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
     })
 }
 
-/// All workers wait for the same key, then acquire it one after the other. Measures the time until they are queued, and until
-/// they have the lock.
+/// All workers wait for the same key, then acquire it one after the other. Measures the time until they are queued, and
+/// until they have the lock.
 async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopwatch) -> anyhow::Result<BenchResult> {
     let key = format!("{}line", args.prefix);
     let Some(first) = clients.first() else {

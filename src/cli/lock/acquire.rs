@@ -23,8 +23,8 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The time between two attempts to reach a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// All processes of the command must be dead this long before the lease ends, because a busy machine can delay the supervisor.
-/// The margin is smaller if the TTL is short.
+/// All processes of the command must be dead this long before the lease ends, because a busy machine can delay the
+/// supervisor. The margin is smaller if the TTL is short.
 pub const KILL_MARGIN: Duration = Duration::from_secs(1);
 /// The longest `--max-hold` that the server accepts by default.
 const MAX_HOLD_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -33,7 +33,8 @@ const SHOWN_BYTES_MAX: usize = 200;
 /// Bound: bytes of all metadata. This is the default limit of the server.
 const METADATA_BYTES_MAX: usize = 1024;
 
-/// Connects to a server. It may be restarting, or a proxy may not be ready yet, so this keeps trying unless `--no-wait` is set.
+/// Connects to a server. It may be restarting, or a proxy may not be ready yet, so this keeps trying unless `--no-wait`
+/// is set.
 pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: Duration) -> Result<Client, Error> {
     let limit = args.wait.unwrap_or(CONNECT_TIMEOUT_MAX);
     let attempt = || async {
@@ -95,10 +96,10 @@ pub async fn wait_for_lock(
 
 /// Implements [`wait_for_lock`], and sets `winner` if the request is skipped. Repeats the request in three cases:
 /// - The key belongs to another partition.
-/// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server may be restarted or
-///   replaced. With a time limit, the client does this itself.
-/// - The lock or the ticket is lost before it can be used, for example because this process was paused. A request that depends on its
-///   time of arrival is refused instead, because it would count as the newest one again.
+/// - The server stops before it has accepted the request. This is only repeated for a short time, in which the server
+///   may be restarted or replaced. With a time limit, the client does this itself.
+/// - The lock or the ticket is lost before it can be used, for example because this process was paused. A request that
+///   depends on its time of arrival is refused instead, because it would count as the newest one again.
 async fn acquire_with_retries(
     client: &Client,
     args: &LockArgs,
@@ -158,8 +159,8 @@ fn warn_about_pool(guard: &Guard, args: &LockArgs) {
     }
 }
 
-/// Waits for the first renewal, because a grant that had to wait does not say when its lease ends. Returns the reason if the lock was
-/// lost meanwhile by accident, and an error if it was ended on purpose.
+/// Waits for the first renewal, because a grant that had to wait does not say when its lease ends. Returns the reason
+/// if the lock was lost meanwhile by accident, and an error if it was ended on purpose.
 async fn confirm(guard: &Guard, wait: Option<Duration>) -> Result<Option<LostReason>, Error> {
     let limit = wait.unwrap_or(Duration::MAX).max(CONNECT_TIMEOUT_MAX);
     let Ok(confirmed) = timeout(limit, guard.confirmed()).await else {
@@ -216,7 +217,8 @@ async fn acquire(
         lock = lock.no_wait();
     }
     if let Some(max_hold) = args.max_hold {
-        // This process ends the command after `max_hold`. The server takes the lock away later, when the command must be dead.
+        // This process ends the command after `max_hold`. The server takes the lock away later, when the command must
+        // be dead.
         let ends_command = !args.detach && args.on_lost != OnLost::Ignore;
         let reserve = if ends_command {
             args.grace + KILL_MARGIN
@@ -258,7 +260,8 @@ async fn acquire(
     guard
 }
 
-/// Returns the user's metadata, followed by the host, process id and command line if they fit into [`METADATA_BYTES_MAX`].
+/// Returns the user's metadata, followed by the host, process id and command line if they fit into
+/// [`METADATA_BYTES_MAX`].
 fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     let mut pairs = args.metadata.clone();
     let mut automatic = vec![("host", host_name())];
@@ -279,7 +282,8 @@ fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     pairs
 }
 
-/// Returns the start of the command line for other users. Values that can be secrets are hidden, unless `--show-command` is set.
+/// Returns the start of the command line for other users. Values that can be secrets are hidden, unless
+/// `--show-command` is set.
 fn shown_command_line(args: &LockArgs) -> String {
     let words = command_line(args);
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();

@@ -1,5 +1,5 @@
-//! The subcommand `ticketlock lock`: waits for the lock, runs the command, and releases the lock. If the lock is lost, it ends
-//! the command.
+//! The subcommand `ticketlock lock`: waits for the lock, runs the command, and releases the lock. If the lock is lost,
+//! it ends the command.
 
 mod acquire;
 mod detach;
@@ -34,10 +34,11 @@ use supervised_command::{CommandEvent, SupervisedCommand};
 
 /// Interval at which the supervisor receives the new end of the lease. It is shorter if the TTL is short.
 const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
-/// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request. After
-/// that, the supervisor tries again.
+/// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request.
+/// After that, the supervisor tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bound: characters of the note of the previous holder in the environment. The system starts no program with a variable above 128 KiB.
+/// Bound: characters of the note of the previous holder in the environment. The system starts no program with a
+/// variable above 128 KiB.
 const NOTE_CHARACTERS_MAX: usize = 4_096;
 
 /// Runs the subcommand. `has_default_endpoint` is true if no option, variable or file names a server.
@@ -98,8 +99,8 @@ enum WaitEnd {
     Interrupted(Signal),
 }
 
-/// Warns that the lock only excludes the users of this host's server, if its options are meant for several hosts. Other commands only get
-/// the warning with `--verbose`, because the server of their own host can be the right one.
+/// Warns that the lock only excludes the users of this host's server, if its options are meant for several hosts. Other
+/// commands only get the warning with `--verbose`, because the server of their own host can be the right one.
 fn warn_about_default_endpoint(args: &LockArgs) {
     let is_for_several_hosts = args.min_hold.is_some() || args.once.is_some();
     if is_for_several_hosts || args.verbose {
@@ -185,7 +186,8 @@ async fn run_command(
         && let Some(delay) = args.lock_delay
         && guard.is_held()
     {
-        // The server only applies the lock delay if it takes the lock away itself. It has not, so keep the lock for that time.
+        // The server only applies the lock delay if it takes the lock away itself. It has not, so keep the lock for
+        // that time.
         tokio::select! {
             biased;
             _ = signals.next_termination() => {}
@@ -203,7 +205,8 @@ async fn run_command(
             release::report_error(args, guard.unlock_at_max_hold().await);
             true
         }
-        // The supervisor ends the command before the lease, so the server may still have the lock. The unlock continues in the background.
+        // The supervisor ends the command before the lease, so the server may still have the lock. The unlock continues
+        // in the background.
         Some(reason) => {
             let outcome = Outcome::failure(format!("the command was ended, because {reason}"));
             let _ = timeout(Duration::ZERO, guard.unlock(outcome)).await;
@@ -240,8 +243,8 @@ struct CommandEnd {
     lost_reason: Option<LostReason>,
 }
 
-/// Waits until the command has ended. Meanwhile, it forwards signals, tells the supervisor about renewals and new connections, and
-/// ends the command if the lock is lost.
+/// Waits until the command has ended. Meanwhile, it forwards signals, tells the supervisor about renewals and new
+/// connections, and ends the command if the lock is lost.
 async fn wait_for_command(
     command: &mut SupervisedCommand,
     guard: &Guard,
@@ -266,8 +269,8 @@ async fn wait_for_command(
         if needs_lock && lost_reason.is_none() {
             command.set_lease_end(BootClock.now() + guard.promised_for());
         }
-        // Order: keep the old connection until the server has confirmed the lock on the new one. A server that did not respond for
-        // a while would first notice that the old one was closed, and release the lock.
+        // Order: keep the old connection until the server has confirmed the lock on the new one. A server that did not
+        // respond for a while would first notice that the old one was closed, and release the lock.
         if has_new_connection && guard.is_held() {
             has_new_connection = false;
             if let Some(connection) = connections.latest() {
@@ -298,8 +301,8 @@ async fn wait_for_command(
                 }
             }
             reason = &mut lost, if lost_reason.is_none() => {
-                // The client only knows that its lease has ended, but not if `--max-hold` was the cause. That limit counts from the
-                // grant, which was a little earlier than `started`, so 90 % of it are enough.
+                // The client only knows that its lease has ended, but not if `--max-hold` was the cause. That limit
+                // counts from the grant, which was a little earlier than `started`, so 90 % of it are enough.
                 let held = BootClock.now() - started;
                 let has_reached_max = args.max_hold.is_some_and(|max| held >= max - max / 10);
                 let reason = if has_reached_max { LostReason::MaxHold } else { reason };
@@ -320,8 +323,8 @@ async fn wait_for_command(
     }
 }
 
-/// Returns why the lease is about to end. The supervisor can notice the end of `--max-hold` before the timer of this process, because
-/// the server counts from the grant, and this process from `started`.
+/// Returns why the lease is about to end. The supervisor can notice the end of `--max-hold` before the timer of this
+/// process, because the server counts from the grant, and this process from `started`.
 fn reason_of_expiry(args: &LockArgs, guard: &Guard, started: Duration) -> LostReason {
     let lease_end = BootClock.now() + guard.promised_for();
     let longest_run = lease_end - started + KILL_MARGIN;

@@ -17,12 +17,13 @@ pub fn outer_keys() -> Vec<String> {
         .collect()
 }
 
-/// Returns the outer keys that the server of `client` is told, or `None` if they are unknown. The server then guesses by the owner.
+/// Returns the outer keys that the server of `client` is told, or `None` if they are unknown. The server then guesses
+/// by the owner.
 pub fn enclosing_keys(client: &Client, args: &LockArgs) -> Option<Vec<String>> {
     let mut keys = outer_keys();
     if keys.is_empty() {
-        // All commands of a user on a host have the default owner, so it links nothing. But a chosen owner can stand for one script, and
-        // the requests that follow a detached lock do not know it.
+        // All commands of a user on a host have the default owner, so it links nothing. But a chosen owner can stand
+        // for one script, and the requests that follow a detached lock do not know it.
         let has_default_owner = args
             .connection
             .owner

@@ -49,8 +49,8 @@ impl Progress {
     }
 }
 
-/// Prints the progress of a wait. On a terminal, it updates a single line. Otherwise, or with `--verbose`, it prints a line at
-/// the start, every minute, and at the end.
+/// Prints the progress of a wait. On a terminal, it updates a single line. Otherwise, or with `--verbose`, it prints a
+/// line at the start, every minute, and at the end.
 pub struct WaitReporter<'a> {
     client: &'a Client,
     key: &'a str,
@@ -60,7 +60,8 @@ pub struct WaitReporter<'a> {
     verbose: bool,
     quiet: bool,
     has_permits: bool,
-    /// True if the wait is not reported. With `--once`, all hosts but one wait each time, and cron would mail that output.
+    /// True if the wait is not reported. With `--once`, all hosts but one wait each time, and cron would mail that
+    /// output.
     is_wait_usual: bool,
     /// Time at which the first message was printed.
     first_shown: Option<Duration>,
@@ -157,7 +158,8 @@ impl<'a> WaitReporter<'a> {
         Some(queued.ticket)
     }
 
-    /// If this command runs within another lock, says that the freeze keeps that one held, and how to let the request through.
+    /// If this command runs within another lock, says that the freeze keeps that one held, and how to let the request
+    /// through.
     fn report_outer_lock(&self, ticket: u64) {
         if let Some(held_key) = outer_keys().last() {
             let job = StalledJob {
@@ -254,7 +256,8 @@ impl<'a> WaitReporter<'a> {
     }
 }
 
-/// Returns true if this process runs under the lock of a holder. Unlike the variables, this also works after `env -i` or `sudo`.
+/// Returns true if this process runs under the lock of a holder. Unlike the variables, this also works after `env -i`
+/// or `sudo`.
 fn is_caller(holder: &Holder) -> bool {
     let pid = holder.metadata.get("pid").and_then(|pid| pid.parse().ok());
     holder.metadata.get("host") == Some(&host_name()) && pid.is_some_and(is_ancestor)
@@ -267,7 +270,8 @@ fn replace_line(line: &str) {
     let _ = stderr.flush();
 }
 
-/// Asks the server why a key is not free. Returns `None` if it names no obstacle, or does not answer within [`STATE_TIMEOUT`].
+/// Asks the server why a key is not free. Returns `None` if it names no obstacle, or does not answer within
+/// [`STATE_TIMEOUT`].
 pub async fn describe_current_obstacle(client: &Client, key: &str) -> Option<String> {
     let (holders, details) = current_state(client, key).await;
     if !holders.is_empty() {
@@ -279,7 +283,8 @@ pub async fn describe_current_obstacle(client: &Client, key: &str) -> Option<Str
     }
 }
 
-/// Returns the holders and the details of a key. They are empty after an error or a timeout, because they are only needed for a message.
+/// Returns the holders and the details of a key. They are empty after an error or a timeout, because they are only
+/// needed for a message.
 async fn current_state(client: &Client, key: &str) -> (Vec<Holder>, LockDetails) {
     match timeout(STATE_TIMEOUT, client.holders_with_details(key)).await {
         Ok(Ok(state)) => state,

@@ -9,7 +9,8 @@ use super::supervised_command::Stop;
 use crate::cli::args::LockArgs;
 use crate::cli::output::{print_message, printable};
 
-/// If other hosts depend on a success, a failed unlock is repeated for up to this time. The server remembers a lost lock for that long.
+/// If other hosts depend on a success, a failed unlock is repeated for up to this time. The server remembers a lost
+/// lock for that long.
 const SUCCESS_PATIENCE: Duration = Duration::from_secs(45);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -24,7 +25,8 @@ pub struct Ending {
 }
 
 impl Ending {
-    /// Returns true if a job has exited with 0 after it was told to stop. Many programs do that although their work is unfinished.
+    /// Returns true if a job has exited with 0 after it was told to stop. Many programs do that although their work is
+    /// unfinished.
     pub fn is_unfinished_job(&self, args: &LockArgs) -> bool {
         self.code == 0 && self.stop.is_some() && args.depends_on_runs()
     }
@@ -38,8 +40,8 @@ impl Ending {
     }
 }
 
-/// Releases the lock, and reports the end of the command as its outcome. Returns false if the lock was lost, or if the job may run again
-/// although it has succeeded.
+/// Releases the lock, and reports the end of the command as its outcome. Returns false if the lock was lost, or if the
+/// job may run again although it has succeeded.
 pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args: &LockArgs) -> bool {
     let token = guard.fencing_token();
     let key = printable(&args.key);
@@ -81,7 +83,8 @@ pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
     }
 }
 
-/// Repeats the unlock until a server responds, because a server that restarts keeps the lock. Returns true if the success is recorded.
+/// Repeats the unlock until a server responds, because a server that restarts keeps the lock. Returns true if the
+/// success is recorded.
 async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
     loop {
         match client.unlock_token(key, token, Outcome::success()).await {

@@ -1,5 +1,5 @@
-//! The command line that other users see. Nobody can list all ways to pass a secret, so this lists what may be shown: the program, its
-//! subcommands, the names of options, and files.
+//! The command line that other users see. Nobody can list all ways to pass a secret, so this lists what may be shown:
+//! the program, its subcommands, the names of options, and files.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ const HINTS: [&str; 14] = [
 /// The number of words after the program that can be subcommands.
 const SUBCOMMANDS_MAX: usize = 2;
 
-/// Joins the words of a command line, and replaces each that could be a secret by `***`. Several hidden words in a row become one.
+/// Joins the words of a command line, and replaces each that could be a secret by `***`. Several hidden words in a row
+/// become one.
 pub fn without_values(words: &[&str]) -> String {
     let is_shell = words.first().is_some_and(|program| is_shell(program));
     let mut shown: Vec<String> = Vec::new();
@@ -82,7 +83,8 @@ fn looks_like_subcommand(word: &str) -> bool {
     is_small_number || (word.len() <= 12 && is_lower_case(word) && !word.starts_with('-'))
 }
 
-/// Returns an option with its value hidden, such as `--user=***` or `-u***`. Returns `None` if the word may be something else.
+/// Returns an option with its value hidden, such as `--user=***` or `-u***`. Returns `None` if the word may be
+/// something else.
 fn option_name(word: &str, previous: &str) -> Option<String> {
     if word.starts_with("--") {
         return match word.split_once('=') {
@@ -105,7 +107,8 @@ fn option_name(word: &str, previous: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    /// Goal: a secret that looks like an ordinary word is hidden in each usual place, and the command can still be recognised.
+    /// Goal: a secret that looks like an ordinary word is hidden in each usual place, and the command can still be
+    /// recognised.
     #[test]
     fn only_names_are_shown() {
         for (line, expected) in [

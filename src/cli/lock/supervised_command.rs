@@ -114,7 +114,8 @@ impl SupervisedCommand {
         }
     }
 
-    /// Sends a message to the supervisor. Errors are ignored, because [`next_event`](Self::next_event) reports if it has exited.
+    /// Sends a message to the supervisor. Errors are ignored, because [`next_event`](Self::next_event) reports if it
+    /// has exited.
     fn send(&self, message: &Message, files: &[BorrowedFd<'_>]) {
         let _ = ipc::send(&self.socket, message, files);
     }

@@ -1,4 +1,5 @@
-//! Describes jobs for people: what a key remembers of them, and those that keep a lock while they wait for a frozen key.
+//! Describes jobs for people: what a key remembers of them, and those that keep a lock while they wait for a frozen
+//! key.
 
 use ticketlock_client::{Correction, Explanation, JobRecord, JobSummary};
 

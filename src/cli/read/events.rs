@@ -6,7 +6,8 @@ use ticketlock_client::{EventDetails, EventEnd, JobSummary, LockEvent, LostReaso
 use crate::cli::output::json::{freeze_json, job_json, mode_json, outcome_json};
 use crate::cli::output::{or_another_client, pair, time_text, words};
 
-/// Formats what the word for an event does not say: an unusual cause, the holder's note, and the operator or the job that ended it.
+/// Formats what the word for an event does not say: an unusual cause, the holder's note, and the operator or the job
+/// that ended it.
 pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
     let mut fields = Vec::new();
     if let Some(cause) = words::unusual_cause(event, details) {

@@ -15,7 +15,8 @@ use crate::cli::exit;
 use crate::cli::output::json::ms;
 use crate::cli::output::{Format, print_json, print_line, printable, short_duration};
 
-/// The time that a further address has to respond. It is short, so that a dead standby does not make a health check time out.
+/// The time that a further address has to respond. It is short, so that a dead standby does not make a health check
+/// time out.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The server that clients would use. Only this one decides the exit status.

@@ -144,7 +144,8 @@ async fn is_about_jobs(client: &Client, history: &History, args: &HistoryArgs) -
     runs.is_ok_and(|runs| !runs.events.is_empty())
 }
 
-/// Returns the outcome of a run that has reached its `max_hold`. The server only records the loss, but the job has also failed.
+/// Returns the outcome of a run that has reached its `max_hold`. The server only records the loss, but the job has also
+/// failed.
 fn outcome_at_max_hold(past: &PastEvent) -> Option<Outcome> {
     let has_reached_max = past.event.end == Some(EventEnd::Lost(LostReason::MaxHold));
     if past.run.is_none() || !has_reached_max {

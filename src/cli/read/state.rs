@@ -60,7 +60,8 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Mentions the freezes of the listed prefix, because they also stop keys that are not listed. An older server has none.
+/// Mentions the freezes of the listed prefix, because they also stop keys that are not listed. An older server has
+/// none.
 async fn print_freezes(client: &Client, prefix: &str) {
     let Ok((freezes, _)) = client.freezes(prefix).await else {
         return;
@@ -181,7 +182,8 @@ fn headline(info: &LockInfo, details: &LockDetails) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Returns keys that look like this one: with a space at the end, and in other normal forms of Unicode. They can include the key itself.
+/// Returns keys that look like this one: with a space at the end, and in other normal forms of Unicode. They can
+/// include the key itself.
 fn similar_keys(key: &str) -> BTreeSet<String> {
     let key = key.trim();
     BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()])

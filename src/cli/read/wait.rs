@@ -71,8 +71,8 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
                 if !info.holders.is_empty() || info.waiters_total > 0 {
                     break;
                 }
-                // There is no event when a lock delay, a minimum hold, a freeze or a move ends, or when a pool changes, so read the state
-                // again after a pause.
+                // There is no event when a lock delay, a minimum hold, a freeze or a move ends, or when a pool changes,
+                // so read the state again after a pause.
                 let pause = match info.lock_delay_left {
                     Some(left) => left,
                     None if details.freeze.is_some() => CHECK_EVERY,

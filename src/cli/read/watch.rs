@@ -39,7 +39,8 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Prints events until the server ends the watch. If `is_connected` is false, the first event sets it, and reports the reconnect.
+/// Prints events until the server ends the watch. If `is_connected` is false, the first event sets it, and reports the
+/// reconnect.
 async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool) -> anyhow::Result<()> {
     let mut watch = client.watch(&args.prefix).await?;
     let mut scope = None;

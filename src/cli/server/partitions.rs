@@ -106,7 +106,8 @@ fn no_database() -> anyhow::Error {
     Error::Argument("--store: partitions need postgres://… or etcd://…".to_owned()).into()
 }
 
-/// Reads the current assignment from the database. If the database responds with an error, adds a hint at the usual cause.
+/// Reads the current assignment from the database. If the database responds with an error, adds a hint at the usual
+/// cause.
 async fn read(partition: &Partition) -> anyhow::Result<Assignment> {
     match partition.read().await {
         Ok(latest) => Ok(latest.assignment.clone()),
@@ -235,8 +236,8 @@ async fn check_target(database: &Database<impl Journals>, args: &MoveArgs, sourc
     }
 }
 
-/// Completes a move if the partition `source` has no active server, and only returns then. Meanwhile, it explains once what the move
-/// waits for.
+/// Completes a move if the partition `source` has no active server, and only returns then. Meanwhile, it explains once
+/// what the move waits for.
 async fn assist(database: &Database<impl Journals>, partition: &Partition, prefix: &str, source: &str) {
     let mut has_explained = false;
     loop {
@@ -265,8 +266,8 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
     }
 }
 
-/// Returns the end of a message that names the keys in use and their freezes, or `None` if there are none, or the database
-/// does not respond.
+/// Returns the end of a message that names the keys in use and their freezes, or `None` if there are none, or the
+/// database does not respond.
 async fn blockers(database: &Database<impl Journals>, partition: &Partition, prefix: &str) -> Option<String> {
     let assignment = partition.known().assignment.clone();
     let (_, owner) = assignment.find(prefix)?;

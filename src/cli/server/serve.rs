@@ -56,7 +56,8 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         check(&args, settings.problems.clone()).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    // Order: check before the log starts. Otherwise, the warnings about files would appear twice, because the server reads them again.
+    // Order: check before the log starts. Otherwise, the warnings about files would appear twice, because the server
+    // reads them again.
     let checked = check(&args, settings.problems.clone()).await;
     let log = start_log()?;
     let (mut config, listen) = checked?;
@@ -137,7 +138,8 @@ async fn until_stopped(signals: &mut ServerSignals, has_terminal: bool) {
     }
 }
 
-/// Repeats `open` for up to `limit` while the database does not respond. All other errors are faults of the configuration.
+/// Repeats `open` for up to `limit` while the database does not respond. All other errors are faults of the
+/// configuration.
 async fn wait_for_store<T>(open: impl AsyncFn() -> anyhow::Result<T>, limit: Duration) -> anyhow::Result<T> {
     let clock = Clock::new();
     // The problem that was logged last, so that it is not repeated for each attempt.
@@ -212,8 +214,8 @@ fn is_reloadable(option: &str) -> bool {
     name == "log" || (is_limit && !Limits::FIXED.contains(&name.as_str()))
 }
 
-/// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error contains all
-/// problems.
+/// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error
+/// contains all problems.
 async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
     let mut listen = Vec::new();
     for address in &args.listen {
@@ -331,8 +333,8 @@ fn admin_access(socket: Option<PathBuf>, store: &StoreUrl) -> AdminAccess {
     }
 }
 
-/// Raises the soft limit of open files to the hard limit. Each connection needs a file descriptor, and the usual soft limit is
-/// 1,024. Returns the limit.
+/// Raises the soft limit of open files to the hard limit. Each connection needs a file descriptor, and the usual soft
+/// limit is 1,024. Returns the limit.
 fn raise_file_limit() -> u32 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -380,7 +382,8 @@ async fn open_store(
     }
 }
 
-/// Returns the address of the first listener as a URL, with the name of this host if the server listens on all addresses.
+/// Returns the address of the first listener as a URL, with the name of this host if the server listens on all
+/// addresses.
 fn default_address(listeners: &[TcpListener], is_encrypted: bool) -> String {
     let scheme = if is_encrypted { "https" } else { "http" };
     match listeners.first().map(TcpListener::local_addr) {

@@ -55,7 +55,8 @@ pub struct VerifyArgs {
     /// Number of workers that use locks at the same time.
     #[arg(long, default_value = "32", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub workers: u32,
-    /// Number of connections that the workers share. Every fourth opens one gRPC stream per lock, the others use a single stream.
+    /// Number of connections that the workers share. Every fourth opens one gRPC stream per lock, the others use a
+    /// single stream.
     #[arg(long, default_value = "4", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub connections: u32,
     /// Number of keys for each kind of lock (exclusive, shared, with permits). Fewer keys cause more waiting.
@@ -73,8 +74,8 @@ pub struct VerifyArgs {
     /// Start of the names of all keys that the test uses.
     #[arg(long, default_value = "verify/")]
     pub prefix: String,
-    /// Also check freezes, pools and promotions below the prefix. This needs their permissions, or the user and machine of the server.
-    /// Servers of earlier versions cannot take over meanwhile.
+    /// Also check freezes, pools and promotions below the prefix. This needs their permissions, or the user and machine
+    /// of the server. Servers of earlier versions cannot take over meanwhile.
     #[arg(long)]
     pub as_operator: bool,
     /// Format of the output.
@@ -162,7 +163,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     print_result(&args, &total, seed, recorder.now())
 }
 
-/// Checks freezes, pools and promotions until the test has ended. Its keys are new in each test, so they do not depend on the seed.
+/// Checks freezes, pools and promotions until the test has ended. Its keys are new in each test, so they do not depend
+/// on the seed.
 async fn act_as_operator(
     client: Client,
     workload: Arc<Workload>,
@@ -194,8 +196,8 @@ async fn act_as_operator(
     Ok(total)
 }
 
-/// Holds one lock with each client until the test has ended. If the keys are moved to another partition, releases these locks, and lets
-/// the clients follow.
+/// Holds one lock with each client until the test has ended. If the keys are moved to another partition, releases these
+/// locks, and lets the clients follow.
 async fn hold_locks(
     clients: Vec<Arc<LoadClient>>,
     prefix: String,

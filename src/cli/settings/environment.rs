@@ -30,7 +30,8 @@ const OTHER_NAMES: [(&[&str], &str); 3] = [
 const GUESSED_SUFFIXES: [&str; 5] = ["_FILE", "_PATH", "_DIR", "_URL", "_LEVEL"];
 pub const EMPTY: &str = "must not be empty: set it, or remove it to use the default";
 
-/// Ignores variables that are empty, invalid or replaced by one of the `given` options. Returns the variable of each applied setting.
+/// Ignores variables that are empty, invalid or replaced by one of the `given` options. Returns the variable of each
+/// applied setting.
 pub fn apply(command: &mut Command, given: &ArgMatches, problems: &mut Vec<String>) -> BTreeMap<String, String> {
     let mut sources = BTreeMap::new();
     *command = std::mem::take(command).mut_args(|option| {
@@ -97,7 +98,8 @@ pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
     warnings
 }
 
-/// Returns the one of the `known` variables that `name` probably means. Returns `None` if `name` is correct, or not close to any of them.
+/// Returns the one of the `known` variables that `name` probably means. Returns `None` if `name` is correct, or not
+/// close to any of them.
 fn intended_variable<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     let upper = name.to_uppercase().replace('-', "_");
     let start = upper.get(.."TICKETLOCK".len())?;

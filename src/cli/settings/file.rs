@@ -1,4 +1,5 @@
-//! Reads the configuration file. Its values become defaults of the command line parser, so that they are checked and used in the same way.
+//! Reads the configuration file. Its values become defaults of the command line parser, so that they are checked and
+//! used in the same way.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +13,8 @@ use super::value::{accept, is_setting};
 /// Bound: the problems that are reported for one file.
 const PROBLEMS_MAX: usize = 20;
 
-/// Applies the file to a subcommand. `known` are the settings of all subcommands. Returns the file and line of each applied setting.
+/// Applies the file to a subcommand. `known` are the settings of all subcommands. Returns the file and line of each
+/// applied setting.
 pub fn apply(
     command: &mut Command,
     known: &[Arg],
@@ -82,7 +84,8 @@ fn text_of(value: &DeValue<'_>) -> Option<String> {
     }
 }
 
-/// Makes a value the default of a setting, or returns why it is invalid. Settings that this subcommand does not have are ignored.
+/// Makes a value the default of a setting, or returns why it is invalid. Settings that this subcommand does not have
+/// are ignored.
 fn set_default(command: &mut Command, name: &str, value: &str) -> Result<(), String> {
     let option = command
         .get_arguments()

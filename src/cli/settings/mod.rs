@@ -1,5 +1,5 @@
-//! Reads the options of all commands. They override environment variables, which override the configuration file, which overrides the
-//! file of the host and the defaults.
+//! Reads the options of all commands. They override environment variables, which override the configuration file, which
+//! overrides the file of the host and the defaults.
 
 mod environment;
 mod file;
@@ -40,7 +40,8 @@ struct OptionValue {
 }
 
 impl Settings {
-    /// Reads the file and the environment, and parses `arguments`. Returns an error for problems that other values cannot replace.
+    /// Reads the file and the environment, and parses `arguments`. Returns an error for problems that other values
+    /// cannot replace.
     pub fn read(arguments: Vec<OsString>) -> Result<(Args, Self), clap::Error> {
         let (args, settings) = Self::read_with(arguments.clone(), None)?;
         let host_file = Path::new(HOST_FILE);
@@ -51,7 +52,8 @@ impl Settings {
         Ok((args, settings))
     }
 
-    /// Returns true if the subcommand connects to a server, and its endpoints are either not set, or all named in the file of the host.
+    /// Returns true if the subcommand connects to a server, and its endpoints are either not set, or all named in the
+    /// file of the host.
     fn uses_servers_of(&self, host_file: &Path) -> bool {
         let Some(endpoint) = self.values.iter().find(|entry| entry.option.get_id() == "endpoint") else {
             return false;
@@ -67,8 +69,8 @@ impl Settings {
         urls.split(',').all(|url| words.contains(&comparable_url(url)))
     }
 
-    /// Parses the arguments twice. The first pass only finds the subcommand and the configuration file. The values of the files and the
-    /// environment then become the defaults of that subcommand for the second pass.
+    /// Parses the arguments twice. The first pass only finds the subcommand and the configuration file. The values of
+    /// the files and the environment then become the defaults of that subcommand for the second pass.
     fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
         let mut command = change_all(help::arrange(Args::command()), value::prepare);
         let all_options = command.get_subcommands().flat_map(Command::get_arguments);
@@ -121,7 +123,8 @@ impl Settings {
         Ok((Args::from_arg_matches(&matches)?, settings))
     }
 
-    /// Parses the arguments. The parser stops at the first invalid value, so this notes the problem, removes that option, and tries again.
+    /// Parses the arguments. The parser stops at the first invalid value, so this notes the problem, removes that
+    /// option, and tries again.
     fn parse(&mut self, command: &mut Command, mut arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
         let mut first_error = None;
         loop {
@@ -129,7 +132,8 @@ impl Settings {
                 Ok(matches) => return Ok(matches),
                 Err(error) => match remove_invalid(&mut arguments, &error) {
                     Some(problem) => {
-                        // An option that can be repeated may have lost one of its valid values, and still has the invalid one.
+                        // An option that can be repeated may have lost one of its valid values, and still has the
+                        // invalid one.
                         if !self.problems.contains(&problem) {
                             self.problems.push(problem);
                         }

@@ -1,5 +1,5 @@
-//! Ends the lock or the wait of a `ticketlock lock` that was killed. The server cannot do that itself: a closed connection may only mean
-//! that a proxy was restarted.
+//! Ends the lock or the wait of a `ticketlock lock` that was killed. The server cannot do that itself: a closed
+//! connection may only mean that a proxy was restarted.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 use crate::cli::args::connection::{CredentialArgs, builder_for};
 
-/// If this many attempts fail, the lock ends with its lease. The supervisor must not stay for long after its job was killed.
+/// If this many attempts fail, the lock ends with its lease. The supervisor must not stay for long after its job was
+/// killed.
 const ATTEMPTS_MAX: usize = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -1,6 +1,8 @@
-//! Messages between `ticketlock lock` and its supervisor process, over a Unix socket. They can carry open file descriptors.
+//! Messages between `ticketlock lock` and its supervisor process, over a Unix socket. They can carry open file
+//! descriptors.
 //!
-//! None of this is passed in arguments: other users could read the request id, and `pkill -f` would end the supervisor together with the command.
+//! None of this is passed in arguments: other users could read the request id, and `pkill -f` would end the supervisor
+//! together with the command.
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
@@ -31,7 +33,8 @@ pub enum Message {
     Start(Box<Job>),
     /// To the supervisor: the file is a new connection to the server.
     Connection,
-    /// To the supervisor: the lease ends at this time on the boot clock, which includes the time that the machine was suspended.
+    /// To the supervisor: the lease ends at this time on the boot clock, which includes the time that the machine was
+    /// suspended.
     LeaseEnd(Duration),
     /// To the supervisor: the lock is lost.
     Lost,
@@ -60,8 +63,8 @@ pub enum SignalSource {
 /// A command, and the way in which the supervisor ends it.
 #[derive(Deserialize, Serialize)]
 pub struct Job {
-    /// The first end of the lease on the boot clock, in case `ticketlock lock` is paused before it sends [`Message::LeaseEnd`]. `None` if
-    /// the command may run without the lock.
+    /// The first end of the lease on the boot clock, in case `ticketlock lock` is paused before it sends
+    /// [`Message::LeaseEnd`]. `None` if the command may run without the lock.
     pub lease_end: Option<Duration>,
     /// The program, followed by its arguments.
     pub command: Vec<OsString>,
@@ -77,7 +80,8 @@ pub struct Job {
     pub waits_for_descendants: bool,
 }
 
-/// Sends a message as its length and JSON. Fails if the socket is full, so that a stopped process does not block the other one.
+/// Sends a message as its length and JSON. Fails if the socket is full, so that a stopped process does not block the
+/// other one.
 pub fn send(mut socket: &UnixStream, message: &Message, files: &[BorrowedFd<'_>]) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     let bytes = [&json.len().to_ne_bytes(), json.as_slice()].concat();
@@ -106,7 +110,8 @@ pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
             files.extend(received);
         }
     }
-    // The command must not inherit them. macOS has no flag of `recvmsg` for this, and the receiver starts no process meanwhile.
+    // The command must not inherit them. macOS has no flag of `recvmsg` for this, and the receiver starts no process
+    // meanwhile.
     for file in &files {
         fcntl_setfd(file, FdFlags::CLOEXEC).ok()?;
     }

@@ -1,13 +1,14 @@
-//! The supervisor: a process between `ticketlock lock` and its command, which ensures that the command never outlives its lock.
+//! The supervisor: a process between `ticketlock lock` and its command, which ensures that the command never outlives
+//! its lock.
 //!
-//! `ticketlock lock` tells the supervisor when the lease ends. Before that time, the supervisor ends the command and all its
-//! descendants, even if `ticketlock lock` is stopped or does not get any CPU time. If `ticketlock lock` is killed, the supervisor
-//! kills them immediately, and then releases the lock or cancels the wait. Until then, it keeps the connection to the server open,
-//! whose end would release a lock with `--on-disconnect release`.
+//! `ticketlock lock` tells the supervisor when the lease ends. Before that time, the supervisor ends the command and
+//! all its descendants, even if `ticketlock lock` is stopped or does not get any CPU time. If `ticketlock lock` is
+//! killed, the supervisor kills them immediately, and then releases the lock or cancels the wait. Until then, it keeps
+//! the connection to the server open, whose end would release a lock with `--on-disconnect release`.
 //!
-//! The supervisor runs in its own session, so that signals to the process group of the command do not reach it. A separate
-//! process group would not be enough: if the command ended, the kernel could send SIGHUP to stopped processes in the group of
-//! `ticketlock lock`.
+//! The supervisor runs in its own session, so that signals to the process group of the command do not reach it. A
+//! separate process group would not be enough: if the command ended, the kernel could send SIGHUP to stopped processes
+//! in the group of `ticketlock lock`.
 
 pub mod cleanup;
 pub mod ipc;
@@ -75,17 +76,20 @@ enum Receivers {
 /// For each signal by its number: true if this process has received it.
 type CaughtSignals = HashMap<i32, Arc<AtomicBool>>;
 
-/// Runs the command when `ticketlock lock` has the lock. Only returns if that process exits without having ended its request.
+/// Runs the command when `ticketlock lock` has the lock. Only returns if that process exits without having ended its
+/// request.
 pub fn main() -> anyhow::Result<ExitCode> {
     let caught = catch_signals()?;
     signals::handle_child_signals()?;
     processes::adopt_orphans();
-    // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has inherited it.
+    // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has
+    // inherited it.
     let group = processes::group_of(getpid()).unwrap_or_default();
     if group != 0 {
         setpgid(None, None)?;
     }
-    // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the command.
+    // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the
+    // command.
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut request = None;
     while let Some((message, files)) = ipc::receive(&socket) {
@@ -126,7 +130,8 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     let witness = Witness::start().ok();
     // Order: after both were started, because they would inherit the session and the OOM score.
     setsid()?;
-    // Until now, this process has also received the signals for the group. They do not show that all processes have received them.
+    // Until now, this process has also received the signals for the group. They do not show that all processes have
+    // received them.
     for flag in caught.values() {
         flag.store(false, Ordering::SeqCst);
     }
@@ -179,7 +184,8 @@ fn report_start_error(program: &str, error: &io::Error) -> u8 {
         return exit::NOT_EXECUTABLE;
     }
     match program.split_once(['=', ' ']) {
-        // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a secret.
+        // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a
+        // secret.
         Some((start, _)) => print_message(&format!(
             "cannot run {start}…: {error}; to run a text with a shell, use -c"
         )),
@@ -201,8 +207,8 @@ fn catch_signals() -> io::Result<CaughtSignals> {
     Ok(caught)
 }
 
-/// Starts a thread that finds out which processes a signal has reached, because that blocks for a moment. It answers each signal on the
-/// returned channel with a [`SupervisorEvent::Signal`].
+/// Starts a thread that finds out which processes a signal has reached, because that blocks for a moment. It answers
+/// each signal on the returned channel with a [`SupervisorEvent::Signal`].
 fn start_signal_thread(
     mut witness: Option<Witness>,
     caught: CaughtSignals,
@@ -327,7 +333,8 @@ impl Supervisor<'_> {
             if is_finished && let Some(code) = self.exit_code {
                 return code;
             }
-            // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is an event.
+            // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is
+            // an event.
             let deadlines = [self.kill_at.or(expiring_at), self.ask_at];
             let pause = match deadlines.into_iter().flatten().min() {
                 Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
@@ -339,7 +346,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Ends the witness and reports the exit code. Then waits, because `ticketlock lock` can still be killed before it has unlocked.
+    /// Ends the witness and reports the exit code. Then waits, because `ticketlock lock` can still be killed before it
+    /// has unlocked.
     fn finish(mut self, code: u8) {
         if let Some(witness) = self.witness {
             let _ = kill_process(witness, Signal::KILL);
@@ -349,7 +357,8 @@ impl Supervisor<'_> {
         self.wait_while(|this| this.has_parent);
     }
 
-    /// Waits as long as `condition` holds. Only the exits of processes are handled, so that no further signals are forwarded.
+    /// Waits as long as `condition` holds. Only the exits of processes are handled, so that no further signals are
+    /// forwarded.
     fn wait_while(&mut self, condition: impl Fn(&Self) -> bool) {
         while condition(self)
             && let Ok(event) = self.events.recv()
@@ -369,7 +378,8 @@ impl Supervisor<'_> {
                 if let Some(signal) = signal
                     && signals::is_termination(signal)
                 {
-                    // Find out now who else has received this signal. `ticketlock lock` may report it much later, or not at all.
+                    // Find out now who else has received this signal. `ticketlock lock` may report it much later, or
+                    // not at all.
                     self.resolve_signal(signal, SignalSource::Command);
                     self.end_remaining_processes();
                 } else if self.was_asked_to_end {
@@ -431,7 +441,8 @@ impl Supervisor<'_> {
             .filter(|process| Some(process.pid) != self.witness)
     }
 
-    /// Remembers if a signal asks the command to end. If it has ended, and `--tree` waits for its descendants, ends them, too.
+    /// Remembers if a signal asks the command to end. If it has ended, and `--tree` waits for its descendants, ends
+    /// them, too.
     fn note_request(&mut self, signal: Signal) {
         if signals::is_termination(signal) {
             self.was_asked_to_end = true;
@@ -450,7 +461,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Ends the processes that the command has left behind, as soon as it is known which of them have received the same signal.
+    /// Ends the processes that the command has left behind, as soon as it is known which of them have received the same
+    /// signal.
     fn end_remaining_processes(&mut self) {
         if self.kill_at.is_none() {
             let now = BootClock.now();
@@ -477,8 +489,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Sends a signal to those processes in the group of the command that have not received it yet. If it asks them to end, remembers
-    /// whom it has reached, so that [`ask_to_end`](Self::ask_to_end) does not send them a second one.
+    /// Sends a signal to those processes in the group of the command that have not received it yet. If it asks them to
+    /// end, remembers whom it has reached, so that [`ask_to_end`](Self::ask_to_end) does not send them a second one.
     fn forward_signal(&mut self, signal: Signal, source: SignalSource, receivers: Receivers) {
         let is_forwarded = source != SignalSource::Command && self.exit_code.is_none();
         let command_group = processes::group_of(self.command);

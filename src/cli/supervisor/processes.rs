@@ -1,7 +1,7 @@
 //! Finds and signals all descendants of this process, even if they have changed their process group or session.
 //!
-//! On Linux, orphaned descendants become children of this process, so all of them are found. Other systems do not support that:
-//! there, `ps` finds only descendants whose ancestors are alive.
+//! On Linux, orphaned descendants become children of this process, so all of them are found. Other systems do not
+//! support that: there, `ps` finds only descendants whose ancestors are alive.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -52,7 +52,8 @@ pub async fn wait_for_exit(_pid: u32) -> anyhow::Result<()> {
     unreachable!("pid_space returns None on this system")
 }
 
-/// Makes the kernel kill other processes first if memory runs out. This needs privileges; without them, nothing changes.
+/// Makes the kernel kill other processes first if memory runs out. This needs privileges; without them, nothing
+/// changes.
 pub fn avoid_oom_killer() {
     #[cfg(target_os = "linux")]
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
@@ -60,7 +61,8 @@ pub fn avoid_oom_killer() {
 
 /// Returns all living descendants of this process.
 pub fn descendants() -> Vec<Process> {
-    // A list of children is only reliable if nobody exits while it is read, and orphans move to the list of this process.
+    // A list of children is only reliable if nobody exits while it is read, and orphans move to the list of this
+    // process.
     for _ in 0..WALKS_MAX {
         let Some(own) = children_of(getpid()) else { break };
         let mut found = Vec::new();
@@ -90,7 +92,8 @@ fn children_of(pid: Pid) -> Option<Vec<Pid>> {
         .collect()
 }
 
-/// Finds the descendants by reading all processes. This is the last resort: if a thousand commands do it at once, the machine stalls.
+/// Finds the descendants by reading all processes. This is the last resort: if a thousand commands do it at once, the
+/// machine stalls.
 fn search_descendants() -> Vec<Process> {
     let mut children: HashMap<i32, Vec<Process>> = HashMap::new();
     for process in list_processes() {
@@ -135,8 +138,8 @@ pub fn group_of(pid: Pid) -> Option<i32> {
     read_process(pid).map(|process| process.group)
 }
 
-/// Kills all descendants. Returns true if there were none. Call it until then, because a process can start another one before it
-/// is killed.
+/// Kills all descendants. Returns true if there were none. Call it until then, because a process can start another one
+/// before it is killed.
 pub fn kill_all() -> bool {
     let alive = descendants();
     for process in &alive {

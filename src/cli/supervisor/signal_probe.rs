@@ -1,8 +1,10 @@
-//! Finds out whether a signal to `ticketlock lock` has reached the command, too. Many programs give up at a second interrupt.
+//! Finds out whether a signal to `ticketlock lock` has reached the command, too. Many programs give up at a second
+//! interrupt.
 //!
-//! The kernel does not tell a process whether a signal was sent to it alone, to its process group (CI runners), or to each process of a
-//! service (systemd). So a *witness* runs beside the command, with the same parent and group, and reports the signals that it receives.
-//! It is a shell and not this program, because `kill $(pidof ticketlock)` must not reach it.
+//! The kernel does not tell a process whether a signal was sent to it alone, to its process group (CI runners), or to
+//! each process of a service (systemd). So a *witness* runs beside the command, with the same parent and group, and
+//! reports the signals that it receives. It is a shell and not this program, because `kill $(pidof ticketlock)` must
+//! not reach it.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -78,9 +80,11 @@ impl Witness {
         })
     }
 
-    /// Returns true if the witness has also received the signal that `ticketlock lock` has received at `time`. Blocks until that is known.
+    /// Returns true if the witness has also received the signal that `ticketlock lock` has received at `time`. Blocks
+    /// until that is known.
     pub fn has_received(&mut self, signal: Signal, time: Duration) -> bool {
-        // Give the sender the time to reach the witness, too. A late answer to an earlier question must not end this wait.
+        // Give the sender the time to reach the witness, too. A late answer to an earlier question must not end this
+        // wait.
         while self.read_reports(time + SENDING_TIME) {}
         // A shell handles its signals before it answers, however long it had to wait for the processor.
         if self.socket.write_all(b"\n").is_ok() {

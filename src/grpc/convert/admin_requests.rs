@@ -9,7 +9,8 @@ use super::requests::{key, text, ticket, token};
 use crate::config::limits::Limits;
 use crate::status::{ErrorReason, Failure};
 
-/// A validated `ForceUnlock` request, whose target is a fencing token, or `CancelTicket` request, whose target is a ticket.
+/// A validated `ForceUnlock` request, whose target is a fencing token, or `CancelTicket` request, whose target is a
+/// ticket.
 pub struct OperatorRequest<Target> {
     pub key: Arc<str>,
     pub target: Target,

@@ -62,7 +62,8 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
     Ok(PoolChange::Members(names, notice))
 }
 
-/// Validates the name of a member. Names often come from files, so spaces, line ends and byte order marks around them are removed.
+/// Validates the name of a member. Names often come from files, so spaces, line ends and byte order marks around them
+/// are removed.
 pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Arc<str>, ApiError> {
     let name = name.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}');
     if let Err(problem) = check_text(name, 1, NAME_BYTES_MAX) {

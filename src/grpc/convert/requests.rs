@@ -1,7 +1,7 @@
 //! Validates requests and converts them into the types of the core.
 //!
-//! All lengths, ranges and encodings are checked here, and not again later. An error message names the field, the problem and the
-//! limit. The opposite direction is in [`super::responses`].
+//! All lengths, ranges and encodings are checked here, and not again later. An error message names the field, the
+//! problem and the limit. The opposite direction is in [`super::responses`].
 
 mod durations;
 mod options;
@@ -53,7 +53,8 @@ pub fn lock_request_for(
     Ok(lock.request)
 }
 
-/// Same as [`lock_request_for`], with its options. Only takes the metadata out of the message, so that a session can reuse the rest.
+/// Same as [`lock_request_for`], with its options. Only takes the metadata out of the message, so that a session can
+/// reuse the rest.
 pub(in crate::grpc) fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
@@ -142,7 +143,8 @@ pub(in crate::grpc) fn unlock_with_options(
     mut request: v1::UnlockRequest,
     limits: &Limits,
 ) -> Result<WithOptions<Unlock>, Failure> {
-    // A request id only identifies a lock together with its owner. If the request id is missing, too, the error is about the token.
+    // A request id only identifies a lock together with its owner. If the request id is missing, too, the error is
+    // about the token.
     let owner = if request.fencing_token == 0 && !request.request_id.is_empty() {
         owner(&request.owner, limits)?
     } else {
@@ -156,7 +158,8 @@ pub fn unlock_request_for(owner: Arc<str>, mut request: v1::UnlockRequest, limit
     take_unlock(owner, &mut request, limits).map(Unlock::from)
 }
 
-/// Same as [`unlock_request_for`], with its options. Only takes the outcome out of the message, so that a session can reuse the rest.
+/// Same as [`unlock_request_for`], with its options. Only takes the outcome out of the message, so that a session can
+/// reuse the rest.
 pub(in crate::grpc) fn take_unlock(
     owner: Arc<str>,
     request: &mut v1::UnlockRequest,
@@ -199,7 +202,8 @@ pub enum ValidatedRenewal {
     InvalidTtl,
 }
 
-/// Validates and converts a `Renew` request. Except for an invalid `ttl`, each invalid field is an error of the whole request.
+/// Validates and converts a `Renew` request. Except for an invalid `ttl`, each invalid field is an error of the whole
+/// request.
 pub fn renew_request(request: v1::RenewRequest, limits: &Limits) -> Result<Vec<ValidatedRenewal>, Failure> {
     let owner = optional_owner(&request.owner, limits)?;
     let count = request.items.len();

@@ -75,7 +75,8 @@ impl LockApi {
         Ok(())
     }
 
-    /// Returns the owner for an unlock or a renewal. If the client has only stated the token, the lock must be one of its own.
+    /// Returns the owner for an unlock or a renewal. If the client has only stated the token, the lock must be one of
+    /// its own.
     async fn full_owner(
         &self,
         caller: &Caller,
@@ -103,7 +104,8 @@ impl LockApi {
     async fn open_lock(&self, request: Request<v1::LockRequest>) -> Result<LockResponses, ApiError> {
         let connection = connection_of(&request)?;
         let caller = caller_of(&request);
-        // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read them.
+        // Simple gRPC clients get as few empty messages as the usual timeout of 60 s allows, because they may not read
+        // them.
         let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
         let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
         let limits = self.stream_limits(&request);
@@ -120,8 +122,8 @@ impl LockApi {
         Ok(responses)
     }
 
-    /// Returns the limits for a long-lived stream. No streams of a proxy's connection are reserved for short calls: the proxy only opens
-    /// another connection when all are in use, so it would send every further client to the full one.
+    /// Returns the limits for a long-lived stream. No streams of a proxy's connection are reserved for short calls: the
+    /// proxy only opens another connection when all are in use, so it would send every further client to the full one.
     fn stream_limits<T>(&self, request: &Request<T>) -> Limits {
         let mut limits = Limits::clone(&self.service.limits());
         if proxy_headers::is_from_proxy(request.metadata().as_ref()) {
@@ -195,7 +197,8 @@ impl LockApi {
             // The Rust client keeps its session when it detaches such a lock.
             Ok(holder.connected && runs_command)
         } else {
-            // A command without a connection is only reconnecting, while a library may have detached the lock and ended.
+            // A command without a connection is only reconnecting, while a library may have detached the lock and
+            // ended.
             Ok(holder.connected || runs_command)
         }
     }

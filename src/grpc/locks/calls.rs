@@ -1,4 +1,5 @@
-//! The calls that exist both as methods and on sessions: their permissions, their parameters, and their results with their metrics.
+//! The calls that exist both as methods and on sessions: their permissions, their parameters, and their results with
+//! their metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,8 @@ pub(in crate::grpc) fn check_key(
     check_own_key(service, key)
 }
 
-/// The same for a list or a watch. It is only refused if its prefix is not empty, and all its keys belong to other partitions.
+/// The same for a list or a watch. It is only refused if its prefix is not empty, and all its keys belong to other
+/// partitions.
 pub(in crate::grpc) fn check_prefix(service: &Service, caller: &Caller, prefix: &str) -> Result<(), ApiError> {
     caller.check(Permission::Inspect, prefix)?;
     check_partition(service, prefix, |own, assignment, _| {
@@ -62,8 +64,8 @@ pub(in crate::grpc) fn check_own_key(service: &Service, key: &str) -> Result<(),
     check_partition(service, key, |_, _, _| false)
 }
 
-/// Refuses a key of another partition, unless `is_exempt` returns true. It gets the name of this server's partition, the assignment of
-/// all prefixes, and the owner of the key.
+/// Refuses a key of another partition, unless `is_exempt` returns true. It gets the name of this server's partition,
+/// the assignment of all prefixes, and the owner of the key.
 #[inline]
 pub(in crate::grpc) fn check_partition(
     service: &Service,
@@ -130,7 +132,8 @@ pub(in crate::grpc) fn admit_unlock(service: &Service, caller: &Caller, unlock: 
     check_key(service, caller, Permission::Acquire, &unlock.key)
 }
 
-/// Checks that the client may renew locks of this key on this server. An item with an invalid `ttl` renews nothing, so it passes.
+/// Checks that the client may renew locks of this key on this server. An item with an invalid `ttl` renews nothing, so
+/// it passes.
 pub(in crate::grpc) fn admit_renewal(
     service: &Service,
     caller: &Caller,
@@ -142,7 +145,8 @@ pub(in crate::grpc) fn admit_renewal(
     }
 }
 
-/// Validates a request to read a key, and checks that the client may do so. Returns the maximum number of waiters in the reply.
+/// Validates a request to read a key, and checks that the client may do so. Returns the maximum number of waiters in
+/// the reply.
 pub(in crate::grpc) fn admit_get(
     service: &Service,
     caller: &Caller,
@@ -204,7 +208,8 @@ pub(in crate::grpc) fn unlock_result(telemetry: &Telemetry, reply: &UnlockReply)
     responses::unlock_response(reply)
 }
 
-/// Counts the result of a renewal in the metrics, and converts it. `left` is the new lease, or `None` if the lock is not held.
+/// Counts the result of a renewal in the metrics, and converts it. `left` is the new lease, or `None` if the lock is
+/// not held.
 pub(in crate::grpc) fn renew_result(telemetry: &Telemetry, left: Option<Duration>) -> v1::RenewResult {
     telemetry.count_renewal(Renewal::of(left.is_some()));
     responses::renew_result(left)

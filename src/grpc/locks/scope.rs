@@ -12,7 +12,8 @@ use crate::store::journal::AssignmentVersion;
 /// Bound: names of other partitions in a response.
 const OTHERS_MAX: usize = 100;
 
-/// Returns the partition of this server, and the others that own keys with this prefix. `None` if the store has no partitions.
+/// Returns the partition of this server, and the others that own keys with this prefix. `None` if the store has no
+/// partitions.
 pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::PartitionScope> {
     let partition = service.store().partition()?;
     let assignment = &partition.known().assignment;

@@ -41,7 +41,8 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
     }
 }
 
-/// True if a client has an address of this machine, as an operator does who uses the name in the certificate of the server.
+/// True if a client has an address of this machine, as an operator does who uses the name in the certificate of the
+/// server.
 pub(in crate::grpc) fn is_own_address(client: &str) -> bool {
     let Ok(client) = client.parse::<SocketAddr>() else {
         return false;
@@ -50,7 +51,8 @@ pub(in crate::grpc) fn is_own_address(client: &str) -> bool {
     let Ok(socket) = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }) else {
         return false;
     };
-    // Nothing is sent. The system only chooses a source address, and if the destination is one of its own addresses, it chooses that.
+    // Nothing is sent. The system only chooses a source address, and if the destination is one of its own addresses, it
+    // chooses that.
     if socket.connect((ip, client.port())).is_err() {
         return false;
     }

@@ -1,8 +1,9 @@
-//! The `Session` call of the API: reads batches of calls, passes them to the service, and sends all new events in one message.
+//! The `Session` call of the API: reads batches of calls, passes them to the service, and sends all new events in one
+//! message.
 //!
-//! A session has no task of its own. When the gRPC library polls it for the next message, it first executes all calls that have
-//! arrived, so that each wake-up sends a single message. It stops after a limited amount of work, so that other clients get their
-//! turn. While a client does not read its events, its calls are not read either.
+//! A session has no task of its own. When the gRPC library polls it for the next message, it first executes all calls
+//! that have arrived, so that each wake-up sends a single message. It stops after a limited amount of work, so that
+//! other clients get their turn. While a client does not read its events, its calls are not read either.
 //!
 //! Sessions avoid the headers, the memory and the HTTP/2 limit for resets that a stream for each lock costs.
 //!
@@ -102,8 +103,8 @@ impl SessionResponses {
         Ok(())
     }
 
-    /// Lets other tasks run, and continues afterwards if there is more to do. The HTTP/2 library does not do this after a message: it
-    /// asks for the next one at once.
+    /// Lets other tasks run, and continues afterwards if there is more to do. The HTTP/2 library does not do this after
+    /// a message: it asks for the next one at once.
     fn end_turn(&mut self, context: &Context<'_>) -> NextResponse {
         if self.steps >= STEPS_PER_TURN || self.protocol.session.has_heartbeat() {
             yield_turn(context);

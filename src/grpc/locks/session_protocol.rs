@@ -23,7 +23,8 @@ use crate::service::{CallReply, Service, ServiceError, Session, SessionItem};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{SessionCall, Telemetry};
 
-/// The approximate maximum size of a message. Larger ones are split, so that buffers stay small, except for a single long event.
+/// The approximate maximum size of a message. Larger ones are split, so that buffers stay small, except for a single
+/// long event.
 const MESSAGE_BYTES: usize = 64 * 1024;
 /// The maximum capacity of `Protocol::items` that is kept between two messages.
 const ITEMS_CAPACITY_MAX: usize = 64;
@@ -244,8 +245,8 @@ impl Protocol {
         self.send_event(id, 0, CallEvent::Error(session_responses::call_error(error)));
     }
 
-    /// Adds an event of the call `id` to the next message. `as_of` is the number of the client message from which a lease in the event
-    /// counts, or 0 if it has none.
+    /// Adds an event of the call `id` to the next message. `as_of` is the number of the client message from which a
+    /// lease in the event counts, or 0 if it has none.
     fn send_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
         self.end_measurement(id);
         self.buffer.push_event(id, as_of, event);

@@ -108,7 +108,8 @@ impl ResponseBuffer {
         self.push_with(id, as_of, || Some(event));
     }
 
-    /// Adds the event that `event` returns. It is created directly in the message, because it is large and moving it takes time.
+    /// Adds the event that `event` returns. It is created directly in the message, because it is large and moving it
+    /// takes time.
     #[inline]
     pub(in crate::grpc) fn push_with(&mut self, id: u64, as_of: u64, event: impl FnOnce() -> Option<CallEvent>) {
         let events = &mut self.message.events;
@@ -163,8 +164,8 @@ impl ResponseBuffer {
         }
     }
 
-    /// Returns the next message, or `None` if there is nothing to send. Then fills a new one with the events that did not fit.
-    /// `seen` is the number of the last message of the client that was read.
+    /// Returns the next message, or `None` if there is nothing to send. Then fills a new one with the events that did
+    /// not fit. `seen` is the number of the last message of the client that was read.
     pub fn take_message(&mut self, seen: u64) -> Option<v1::SessionResponse> {
         if self.is_empty() {
             return None;
@@ -280,7 +281,8 @@ pub(in crate::grpc) fn call_error(error: ApiError) -> v1::SessionError {
     }
 }
 
-/// Returns a page of at most `wanted` keys and `bytes_max` bytes. `views` contains one more key if there is a next page.
+/// Returns a page of at most `wanted` keys and `bytes_max` bytes. `views` contains one more key if there is a next
+/// page.
 #[must_use]
 pub fn locks_page(views: Vec<KeyView>, wanted: usize, bytes_max: usize) -> v1::ListLocksResponse {
     let mut page = v1::ListLocksResponse::default();

@@ -1,4 +1,5 @@
-//! The responses of `Lock` and `WatchLocks`, and what all long-lived streams share: their limits, permissions, errors and keepalives.
+//! The responses of `Lock` and `WatchLocks`, and what all long-lived streams share: their limits, permissions, errors
+//! and keepalives.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -85,8 +86,8 @@ impl CountedStream {
             return Err(Failure::new(ErrorReason::TooManyLocks, text).with("limit", limit));
         }
         let stream = Self::open(connection, telemetry, limits, Rpc::Lock, TicketState::Waiting)?;
-        // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be the last
-        // one.
+        // Bound: waiters per connection. Checked after this one is counted, so that two concurrent calls cannot both be
+        // the last one.
         if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
             let limit = limits.waiters_per_connection_max;
             let text = format!("the limit of {limit} waiters over one connection is reached");
@@ -126,7 +127,8 @@ impl CountedStream {
         }
     }
 
-    /// Returns the status for a stream that has lost its permission. Its locks stay, because the client still relies on their leases.
+    /// Returns the status for a stream that has lost its permission. Its locks stay, because the client still relies on
+    /// their leases.
     pub(super) fn deny(&self, error: ApiError) -> Status {
         if matches!(self.ticket_state, TicketState::Holding | TicketState::Session) {
             self.connection.unread_responses().end_response();
@@ -150,7 +152,8 @@ impl CountedStream {
             .log_refused_call(&call, error.reason.name(), &error.message);
     }
 
-    /// Counts a stream. Some streams of each connection are reserved for unary calls, so that an unlock is always possible.
+    /// Counts a stream. Some streams of each connection are reserved for unary calls, so that an unlock is always
+    /// possible.
     fn open(
         connection: &Arc<Connection>,
         telemetry: &Arc<Telemetry>,
@@ -356,7 +359,8 @@ impl Stream for WatchResponses {
     }
 }
 
-/// Tells a stream when it has to send an empty message, because proxies end streams without data. The default timer never expires.
+/// Tells a stream when it has to send an empty message, because proxies end streams without data. The default timer
+/// never expires.
 #[derive(Default)]
 pub(super) struct QuietTimer {
     limit: Option<(Clock, Duration)>,

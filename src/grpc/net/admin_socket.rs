@@ -32,8 +32,8 @@ pub struct AdminSocket {
 }
 
 impl AdminSocket {
-    /// Creates the socket. One that an earlier server has left at this path is replaced. If it is still in use, the error is
-    /// [`io::ErrorKind::AddrInUse`].
+    /// Creates the socket. One that an earlier server has left at this path is replaced. If it is still in use, the
+    /// error is [`io::ErrorKind::AddrInUse`].
     pub fn bind(path: &Path) -> io::Result<Self> {
         let (listener, file) = listen(path)?;
         let path = fs::canonicalize(path)?;
@@ -62,8 +62,8 @@ impl AdminSocket {
         Self::bind(&path)
     }
 
-    /// Returns the path for a server with this port, in a directory that only its user can open. The temporary directory is the last
-    /// choice, because a service can have a private one.
+    /// Returns the path for a server with this port, in a directory that only its user can open. The temporary
+    /// directory is the last choice, because a service can have a private one.
     pub fn default_path(port: u16) -> io::Result<PathBuf> {
         let name = format!("ticketlock-{}", geteuid().as_raw());
         // systemd separates several directories with colons.
@@ -83,7 +83,8 @@ impl AdminSocket {
         Ok(dir.join(format!("{port}.sock")))
     }
 
-    /// Creates the socket again if it was removed, but not in a directory that another user has created in the meantime.
+    /// Creates the socket again if it was removed, but not in a directory that another user has created in the
+    /// meantime.
     fn restore(&mut self) -> io::Result<()> {
         if self.is_at_path() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Limits the memory for incomplete requests and for responses that clients do not read.
 //!
-//! The HTTP/2 library keeps a part of each response until the client accepts it. Here, the buffers themselves count how long they are
-//! kept, because the library does not tell.
+//! The HTTP/2 library keeps a part of each response until the client accepts it. Here, the buffers themselves count how
+//! long they are kept, because the library does not tell.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,10 +22,12 @@ use crate::telemetry::{RefusedCall, Telemetry};
 /// Bound: bytes of a connection, if the clients of its address have too many.
 const CONNECTION_SHARE: usize = 64 * 1024;
 
-/// Bound: bytes of a stream, if its connection has too many. So a client does not suffer from others behind the same proxy.
+/// Bound: bytes of a stream, if its connection has too many. So a client does not suffer from others behind the same
+/// proxy.
 const STREAM_SHARE: usize = 1024;
 
-/// Counts bytes that the server keeps for clients: for a connection, and for all connections with the same client address.
+/// Counts bytes that the server keeps for clients: for a connection, and for all connections with the same client
+/// address.
 #[derive(Default)]
 pub struct ByteCount {
     connection: AtomicUsize,
@@ -50,13 +52,14 @@ impl ByteCount {
         self.has_ended_response.load(Ordering::Relaxed)
     }
 
-    /// Records that the server ends a response. The client counts as unreachable from now on, so its leases last as long as promised.
+    /// Records that the server ends a response. The client counts as unreachable from now on, so its leases last as
+    /// long as promised.
     pub(in crate::grpc) fn end_response(&self) {
         self.has_ended_response.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if a stream that needs `stream_bytes` must end: its address exceeds `address_max`, and both its connection and the
-    /// stream itself use more than their share.
+    /// Returns true if a stream that needs `stream_bytes` must end: its address exceeds `address_max`, and both its
+    /// connection and the stream itself use more than their share.
     pub(in crate::grpc) fn is_full(&self, stream_bytes: usize, address_max: usize) -> bool {
         stream_bytes > STREAM_SHARE
             && self.address.load(Ordering::Relaxed) > address_max

@@ -1,8 +1,8 @@
 //! Tracks the connections of clients: when data last arrived, why they ended, and how many streams they have.
 //!
-//! If a stream ends, HTTP/2 does not say why. The rules need the reason (T3): if the client has closed the stream, its lock ends
-//! at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module wraps the I/O of each
-//! connection, and a stream that is dropped calls [`Connection::detach_cause`].
+//! If a stream ends, HTTP/2 does not say why. The rules need the reason (T3): if the client has closed the stream, its
+//! lock ends at once; if the client is unreachable, its lock is kept until the promised lease ends. So this module
+//! wraps the I/O of each connection, and a stream that is dropped calls [`Connection::detach_cause`].
 
 use std::io;
 use std::net::IpAddr;
@@ -50,7 +50,8 @@ pub struct Connections {
     closed: Notify,
 }
 
-/// Counts the connections and tickets of the clients with the same address. Each connection keeps a reference to this, and each ticket one to `tickets`.
+/// Counts the connections and tickets of the clients with the same address. Each connection keeps a reference to this,
+/// and each ticket one to `tickets`.
 #[derive(Default)]
 struct ClientUsage {
     tickets: Arc<()>,
@@ -137,14 +138,15 @@ impl Connections {
         self.open_max
     }
 
-    /// Wraps a new connection. Returns `None` and closes it if too many are open. The clients of one address can use half of them,
-    /// so that others can still connect.
+    /// Wraps a new connection. Returns `None` and closes it if too many are open. The clients of one address can use
+    /// half of them, so that others can still connect.
     pub fn admit(self: &Arc<Self>, accepted: Accepted) -> Option<TrackedIo> {
         self.admit_or_refuse(accepted)
             .filter(|io| io.connection.exceeded.is_none())
     }
 
-    /// As [`admit`](Self::admit), but keeps a few connections over the limit for a moment, to send them their [`Connection::refusal`].
+    /// As [`admit`](Self::admit), but keeps a few connections over the limit for a moment, to send them their
+    /// [`Connection::refusal`].
     pub(in crate::grpc) fn admit_or_refuse(self: &Arc<Self>, (inner, peer): Accepted) -> Option<TrackedIo> {
         let usage = peer
             .ip()
@@ -177,7 +179,8 @@ impl Connections {
         })
     }
 
-    /// Returns the limit that a further connection of `peer` would exceed. `usage` belongs to its address, if it has one.
+    /// Returns the limit that a further connection of `peer` would exceed. `usage` belongs to its address, if it has
+    /// one.
     fn exceeded_limit(&self, peer: Peer, usage: Option<&Arc<ClientUsage>>) -> Option<ExceededLimit> {
         if let Some(usage) = usage {
             // Each connection has a reference, and so have `clients` and the caller.
@@ -200,8 +203,8 @@ impl Connections {
         None
     }
 
-    /// Closes connections that have not started HTTP/2 within the keepalive timeout. After that, the HTTP/2 library closes
-    /// connections that do not answer its pings. Never ends.
+    /// Closes connections that have not started HTTP/2 within the keepalive timeout. After that, the HTTP/2 library
+    /// closes connections that do not answer its pings. Never ends.
     pub async fn close_silent(&self) {
         loop {
             self.clock.sleep(CLEANUP_INTERVAL).await;
@@ -291,8 +294,8 @@ impl Connection {
         &self.address
     }
 
-    /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so only clients on
-    /// this machine may join its lock and receive its token, unless `trust_owners` is set.
+    /// Adds this client to a request for a lock. Without authentication, anybody can state the name of a holder, so
+    /// only clients on this machine may join its lock and receive its token, unless `trust_owners` is set.
     #[inline]
     pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
@@ -314,8 +317,8 @@ impl Connection {
         if self.is_closing.load(Ordering::SeqCst) || self.unread_responses.has_ended_response() {
             return DetachCause::Unreachable;
         }
-        // If a client cancels a stream or announces that it closes the connection (GOAWAY), it has just sent data. After a
-        // GOAWAY, the HTTP/2 library closes the connection first.
+        // If a client cancels a stream or announces that it closes the connection (GOAWAY), it has just sent data.
+        // After a GOAWAY, the HTTP/2 library closes the connection first.
         let last_read = Time(self.last_read_ns.load(Ordering::SeqCst));
         if self.clock.now().since(last_read) > self.silent_after {
             DetachCause::Unreachable

@@ -14,8 +14,8 @@ pub(in crate::grpc) fn is_from_proxy(headers: &HeaderMap) -> bool {
         .any(|name| headers.contains_key(name))
 }
 
-/// Returns true if a browser has sent the request for a page of another server. Such a page cannot set any of the headers that are read
-/// here without asking first, which this server does not allow.
+/// Returns true if a browser has sent the request for a page of another server. Such a page cannot set any of the
+/// headers that are read here without asking first, which this server does not allow.
 pub(in crate::grpc) fn is_from_other_site<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     let Some(origin) = headers.get(ORIGIN) else {

@@ -1,8 +1,8 @@
 //! Limits the memory for the requests of sessions, of which a proxy can open hundreds on one connection.
 //!
-//! While a client does not read its responses, nothing polls its session, and the HTTP/2 library keeps its requests without telling their
-//! size. For a few sessions of each connection, flow control is a sufficient limit. The requests of the others are read at once, so that
-//! they can be counted, and dropped if their address has too many.
+//! While a client does not read its responses, nothing polls its session, and the HTTP/2 library keeps its requests
+//! without telling their size. For a few sessions of each connection, flow control is a sufficient limit. The requests
+//! of the others are read at once, so that they can be counted, and dropped if their address has too many.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -72,8 +72,8 @@ struct RequestBuffer {
 }
 
 impl RequestBuffer {
-    /// Adds what the client has sent, and wakes the session. If its address exceeds `address_max`, drops all unread data and ends the
-    /// requests with an error.
+    /// Adds what the client has sent, and wakes the session. If its address exceeds `address_max`, drops all unread
+    /// data and ends the requests with an error.
     fn push(&mut self, frame: Option<Result<Frame<Bytes>, Status>>, address_max: usize) {
         match frame {
             Some(Ok(frame)) => {
@@ -95,7 +95,8 @@ impl RequestBuffer {
         }
     }
 
-    /// Removes the first message if it is complete. Of one that is too long, the decoder only needs the prefix to refuse it.
+    /// Removes the first message if it is complete. Of one that is too long, the decoder only needs the prefix to
+    /// refuse it.
     fn pop(&mut self, message_bytes_max: usize) -> Option<Bytes> {
         let [_, length @ ..] = *self.unread.first_chunk::<PREFIX_BYTES>()?;
         let size = match usize::try_from(u32::from_be_bytes(length)) {
@@ -110,7 +111,8 @@ impl RequestBuffer {
             // Frees the capacity, which is not counted.
             self.unread = BytesMut::new();
         }
-        // The bytes by which this message exceeds `longest` stay counted, because the buffer of the decoder grows by them.
+        // The bytes by which this message exceeds `longest` stay counted, because the buffer of the decoder grows by
+        // them.
         self.connection.incomplete_requests().remove(size.min(self.longest));
         self.longest = self.longest.max(size);
         Some(message.freeze())

@@ -1,7 +1,7 @@
 //! TLS for the connections of clients, with certificates that can be replaced while the server runs.
 //!
-//! TLS runs on top of [`TrackedIo`], which sees how a client closes the connection (T3). A client that is killed does not end the TLS
-//! stream properly, so on the outside, it could not be distinguished from one that is unreachable.
+//! TLS runs on top of [`TrackedIo`], which sees how a client closes the connection (T3). A client that is killed does
+//! not end the TLS stream properly, so on the outside, it could not be distinguished from one that is unreachable.
 
 use std::io;
 use std::path::Path;
@@ -65,7 +65,8 @@ impl Tls {
         })
     }
 
-    /// Loads the files again after they have changed. Until they are valid, new connections use the earlier certificate. Never ends.
+    /// Loads the files again after they have changed. Until they are valid, new connections use the earlier
+    /// certificate. Never ends.
     pub async fn reload_changes(&self, clock: Clock) {
         let mut files = self.watched.clone();
         loop {
@@ -140,8 +141,8 @@ fn file_error(path: &Path, error: io::Error) -> TlsError {
     TlsError::File(shown_path(path), Error::Io(error))
 }
 
-/// Returns the message for a file that cannot be used. An I/O error already names the file. The other errors of the library are not
-/// shown, because they quote the content, which can be a private key.
+/// Returns the message for a file that cannot be used. An I/O error already names the file. The other errors of the
+/// library are not shown, because they quote the content, which can be a private key.
 fn describe(path: &str, error: &Error) -> String {
     match error {
         Error::Io(error) => error.to_string(),

@@ -90,7 +90,8 @@ impl AdminApi {
         })
     }
 
-    /// Copies the store into memory, and returns the stream that sends this copy. Waits while another backup is in progress.
+    /// Copies the store into memory, and returns the stream that sends this copy. Waits while another backup is in
+    /// progress.
     async fn start_backup(&self, request: &Request<v1::BackupRequest>) -> Result<BackupParts, ApiError> {
         if !self.service.store().is_persistent() {
             let text = format!("the {} store does not support backups", self.service.store().name());
@@ -141,7 +142,8 @@ fn force_details(force: &OperatorRequest<Token>, within: Duration) -> Value {
     json!({ "key": *force.key, "token": force.target.0, "by": *force.by, "reason": *force.reason, "within_seconds": within })
 }
 
-/// Revokes a lock at once, or asks its holder to release it if `within` is not zero. Records the result in the audit log.
+/// Revokes a lock at once, or asks its holder to release it if `within` is not zero. Records the result in the audit
+/// log.
 async fn force_unlock(
     service: &Service,
     force: &OperatorRequest<Token>,

@@ -18,7 +18,8 @@ use crate::text::printable_json;
 
 /// The destination of the records.
 pub struct AuditLog {
-    /// The file is opened for each record, so that it can be moved away. `None` if the records are part of the normal log.
+    /// The file is opened for each record, so that it can be moved away. `None` if the records are part of the normal
+    /// log.
     path: Option<PathBuf>,
     next_number: AtomicU64,
 }

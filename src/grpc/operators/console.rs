@@ -30,7 +30,8 @@ const RUNS_MAX: usize = 10;
 const MATCHES_MAX: usize = 20;
 
 impl OperatorApi {
-    /// Describes the server and the permissions of the client. The address of the metrics is only for clients that may inspect all keys.
+    /// Describes the server and the permissions of the client. The address of the metrics is only for clients that may
+    /// inspect all keys.
     fn server_summary<T>(&self, request: &Request<T>) -> v1::GetServerSummaryResponse {
         let service = &self.admin.service;
         let caller = caller_of(request);
@@ -134,7 +135,8 @@ impl OperatorApi {
         Ok(())
     }
 
-    /// Reads a page of the keys with recorded runs, each with its latest runs. The first page also has the jobs that run or wait now.
+    /// Reads a page of the keys with recorded runs, each with its latest runs. The first page also has the jobs that
+    /// run or wait now.
     async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
         let fields = request.get_ref();
         let service = &self.admin.service;

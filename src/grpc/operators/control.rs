@@ -1,4 +1,5 @@
-//! The `ControlService` of the API: the checks that its calls share, promotions and corrections. Freezes and pools have files of their own.
+//! The `ControlService` of the API: the checks that its calls share, promotions and corrections. Freezes and pools have
+//! files of their own.
 
 mod freezes;
 mod pools;
@@ -33,7 +34,8 @@ struct StatedAction<'a> {
 }
 
 impl OperatorApi {
-    /// Checks that the client may act on the scope on this server. Returns the validated name and reason of the operator.
+    /// Checks that the client may act on the scope on this server. Returns the validated name and reason of the
+    /// operator.
     fn admit<T>(&self, request: &Request<T>, scope: &Scope, stated: StatedAction<'_>) -> Result<Notice, ApiError> {
         let service = &self.admin.service;
         let by = self.authorize_prefix(request, stated.action, &scope.prefix, stated.by)?;

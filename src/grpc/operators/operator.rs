@@ -40,7 +40,8 @@ struct ManualRequest {
 }
 
 impl OperatorApi {
-    /// Checks the permission of the client. Returns the name of the operator, which begins with the identity of the token.
+    /// Checks the permission of the client. Returns the name of the operator, which begins with the identity of the
+    /// token.
     fn authorize<T>(&self, request: &Request<T>, action: Action, key: &str, stated: &str) -> Result<String, Failure> {
         let key = requests::key(key, &self.admin.service.limits())?;
         self.authorize_prefix(request, action, &key, stated)
@@ -145,8 +146,8 @@ impl OperatorApi {
         Ok(v1::ReleaseHoldResponse { released })
     }
 
-    /// Gives a manual hold a new end, or releases it if `end` is `None`. The ticket 0 means that the request names none. Returns false
-    /// if there is no such hold.
+    /// Gives a manual hold a new end, or releases it if `end` is `None`. The ticket 0 means that the request names
+    /// none. Returns false if there is no such hold.
     async fn change<T: Sync>(
         &self,
         request: &Request<T>,

@@ -54,7 +54,8 @@ struct ShardSurvey {
 }
 
 impl ReportSources<'_> {
-    /// Returns what needs attention below a prefix, such as long holds, deadlocks and failed jobs, and a page of all its keys.
+    /// Returns what needs attention below a prefix, such as long holds, deadlocks and failed jobs, and a page of all
+    /// its keys.
     pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, ApiError> {
         let limits = self.service.limits();
         let prefix = requests::prefix(&request.prefix, &limits)?;
@@ -147,7 +148,8 @@ impl ReportSources<'_> {
         try_join_all(reads).await
     }
 
-    /// Returns the deadlocks that involve a key with the prefix. Leaves out those with a key that the client may not inspect.
+    /// Returns the deadlocks that involve a key with the prefix. Leaves out those with a key that the client may not
+    /// inspect.
     async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ServiceError> {
         let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
         let mut cycles = self.service.deadlocks().await?;
@@ -239,7 +241,8 @@ impl ReportSources<'_> {
             self.service.pending_revokes(&key),
         )?;
         self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
-        // The history also has the waits without a grant, older runs, and short holds that the statistics have left out.
+        // The history also has the waits without a grant, older runs, and short holds that the statistics have left
+        // out.
         let filter = HistoryFilter {
             key: Some(Arc::clone(&key)),
             prefix: "".into(),

@@ -1,7 +1,7 @@
 //! The web page. Its files are joined into one document, so that it works below every path prefix.
 //!
-//! Each script is a module with one job, which its first line names. They are joined without their imports, so no two of them may declare
-//! the same name, and each has to come after those that it imports.
+//! Each script is a module with one job, which its first line names. They are joined without their imports, so no two
+//! of them may declare the same name, and each has to come after those that it imports.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,5 @@
-//! Selects jobs for the web page. The work depends on the limit of keys with recorded runs, and not on the number of locks.
+//! Selects jobs for the web page. The work depends on the limit of keys with recorded runs, and not on the number of
+//! locks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -40,8 +41,9 @@ impl Service {
         Ok(keys)
     }
 
-    /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a time of the wall
-    /// clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one skip such a job every time.
+    /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a
+    /// time of the wall clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one
+    /// skip such a job every time.
     pub(crate) async fn replaced_jobs(&self, prefix: &str, since: u64, limit: usize) -> Result<History, ServiceError> {
         let found = self.read_shards(|_, rules, _| find_replaced_jobs(rules, prefix, since));
         let mut skips = found.await?.concat();
@@ -56,7 +58,8 @@ impl Service {
     }
 }
 
-/// Returns the jobs of one shard that are in use, each with the start of its first hold or wait. A key can appear several times.
+/// Returns the jobs of one shard that are in use, each with the start of its first hold or wait. A key can appear
+/// several times.
 fn find_jobs_in_use(rules: &Rules, prefix: &str, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
     if !rules.has_jobs() {
         return Vec::new();

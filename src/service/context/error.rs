@@ -6,7 +6,8 @@ use ticketlock_core::command::Refusal;
 
 use crate::store::StoreError;
 
-/// The reason of [`ServiceError::LimitReached`] while a key gets no new tickets, because it is moved to another partition.
+/// The reason of [`ServiceError::LimitReached`] while a key gets no new tickets, because it is moved to another
+/// partition.
 pub(crate) const PREFIX_MOVING: &str = "PREFIX_MOVING";
 /// The same while the server cannot tell if a lock was released before a crash.
 pub(crate) const LOCK_IN_DOUBT: &str = "LOCK_IN_DOUBT";
@@ -23,8 +24,8 @@ pub enum ServiceError {
     /// Another server is active. Nothing was changed. The request can be repeated there.
     #[error("this server is a standby; the active server is {}", if .0.is_empty() { "unknown" } else { &**.0 })]
     NotActive(Arc<str>),
-    /// The store is unavailable, or the result of a commit is unknown. The request may have been carried out. It can be repeated
-    /// safely with the same request id.
+    /// The store is unavailable, or the result of a commit is unknown. The request may have been carried out. It can be
+    /// repeated safely with the same request id.
     #[error("the store is unavailable")]
     StoreUnavailable,
     /// The store has no space for new locks. Nothing was changed.

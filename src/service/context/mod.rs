@@ -1,4 +1,5 @@
-//! The objects that all shards and streams of a server share: store, configuration, clock, random numbers, observer and tasks.
+//! The objects that all shards and streams of a server share: store, configuration, clock, random numbers, observer and
+//! tasks.
 
 pub mod error;
 pub(in crate::service) mod latest_requests;
@@ -22,8 +23,8 @@ use crate::sync::{AsyncMutex, AtomicBool, AtomicU64, Handle, Mutex, Notify, Orde
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 
-/// The time that is reserved for each key, holder or waiter that is read. It is longer than the read itself, so that there is time for
-/// other work.
+/// The time that is reserved for each key, holder or waiter that is read. It is longer than the read itself, so that
+/// there is time for other work.
 const READ_TIME: Duration = Duration::from_micros(6);
 /// After a pause, reads of this duration in total need not wait.
 const READ_BURST_NANOS: u64 = 20_000_000;
@@ -67,7 +68,8 @@ pub(in crate::service) struct Context {
     /// True if all shards are closed. The tasks of the service end then.
     pub(in crate::service) closed: watch::Sender<bool>,
     pub(in crate::service) latest_requests: Arc<LatestRequests>,
-    /// The end of the latest run that has failed, in seconds since 1970. Stored runs count, so a restart does not reset it.
+    /// The end of the latest run that has failed, in seconds since 1970. Stored runs count, so a restart does not reset
+    /// it.
     pub(in crate::service) last_failure: Mutex<u64>,
     last_id: AtomicU64,
     /// The time until which the server has read for pages and snapshots, if each key and ticket takes [`READ_TIME`].
@@ -147,8 +149,8 @@ impl Context {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Call this after some keys, holders and waiters were read for a client. Returns the earliest time of its next read. So pages and
-    /// snapshots only use a part of the server's time, however many clients read them.
+    /// Call this after some keys, holders and waiters were read for a client. Returns the earliest time of its next
+    /// read. So pages and snapshots only use a part of the server's time, however many clients read them.
     pub(in crate::service) fn next_read(&self, count: usize) -> Time {
         let mut reading_until = self.reading_until.lock();
         let begin = self.clock.now().max(*reading_until);

@@ -43,7 +43,8 @@ pub trait Observer: Send + Sync + 'static {
         self.key_changed(shard, key_event);
     }
 
-    /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant to be stopped.
+    /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant
+    /// to be stopped.
     fn run_ended(&self, run: &Run) {
         let _ = run;
     }

@@ -1,7 +1,7 @@
 //! Keeps the same freezes in all shards.
 //!
-//! Order: the first shard commits each change before the others copy it, and the operator gets the response after all of them have. If
-//! the server fails in between, the copies are made later.
+//! Order: the first shard commits each change before the others copy it, and the operator gets the response after all
+//! of them have. If the server fails in between, the copies are made later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,8 @@ pub(crate) struct Frozen {
 }
 
 impl Service {
-    /// Freezes a scope from now on, instead of an earlier freeze of the same one. Unless `may_replace` is set, that must have the same notice.
+    /// Freezes a scope from now on, instead of an earlier freeze of the same one. Unless `may_replace` is set, that
+    /// must have the same notice.
     pub(crate) async fn freeze(
         &self,
         scope: &Scope,
@@ -56,7 +57,8 @@ impl Service {
             freeze.unix_time = start;
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
             let edited = self.edit_freezes(|all| {
-                // After a move, the scope can have several parts. That of another operator is named first, and then the longest.
+                // After a move, the scope can have several parts. That of another operator is named first, and then the
+                // longest.
                 let is_foreign = |active: &ActiveFreeze| active.freeze.notice != added.freeze.notice;
                 let earlier = all.iter().filter(|active| active.freeze.belongs_to(scope));
                 let replaced = earlier.max_by_key(|active| (is_foreign(active), active.end)).cloned();
@@ -123,7 +125,8 @@ impl Service {
         Ok(found.await?.concat())
     }
 
-    /// Returns the number of freezes, and of the tickets that wait for them. Both can include changes that are not committed yet.
+    /// Returns the number of freezes, and of the tickets that wait for them. Both can include changes that are not
+    /// committed yet.
     pub(crate) fn freeze_totals(&self) -> (usize, u64) {
         let freezes = self.shards.get(0).peek(|rules| rules.freezes().len());
         let waiters = self.shards.iter().map(|shard| shard.frozen_waiters());
@@ -156,7 +159,8 @@ impl Service {
         self.edit_and_copy(edit).await
     }
 
-    /// Lets `edit` change the freezes of the first shard that have not ended, and then copies the result to all other shards.
+    /// Lets `edit` change the freezes of the first shard that have not ended, and then copies the result to all other
+    /// shards.
     async fn edit_and_copy<T>(&self, edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T) -> Result<T, ServiceError> {
         let edited = self.shards.get(0).change_and_wait(|rules, now, steps| {
             let mut all = Vec::from_iter(rules.freezes().filter(|active| active.end > now).cloned());
@@ -171,7 +175,8 @@ impl Service {
         Ok(result)
     }
 
-    /// Makes the copies after a failed change, and after a shard with freezes was opened. Runs until the service is closed.
+    /// Makes the copies after a failed change, and after a shard with freezes was opened. Runs until the service is
+    /// closed.
     pub(in crate::service) async fn keep_freezes_equal(self) {
         let context = &self.shards.context;
         let mut closed = context.closed.subscribe();

@@ -1,4 +1,5 @@
-//! Finds the known keys of a new freeze, so that its operator notices a prefix that covers nothing, or more than was meant.
+//! Finds the known keys of a new freeze, so that its operator notices a prefix that covers nothing, or more than was
+//! meant.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Freezes, pools, promotions and corrections (rules F1, F2, M1 to M3, Q7 and R5 of `ticketlock-core`). The first two are *definitions*:
-//! they exist without tickets, and follow their keys to other partitions (`moves`).
+//! Freezes, pools, promotions and corrections (rules F1, F2, M1 to M3, Q7 and R5 of `ticketlock-core`). The first two
+//! are *definitions*: they exist without tickets, and follow their keys to other partitions (`moves`).
 
 mod freezes;
 mod frozen_keys;
@@ -24,7 +24,8 @@ pub(crate) use frozen_keys::FrozenKeys;
 pub(crate) const POOLS_MAX: usize = 10_000;
 /// Bound: members of all pools of a server.
 pub(crate) const MEMBERS_TOTAL_MAX: usize = 200_000;
-/// Even beyond the limits of the server, each identity can have this many freezes, and this many pools with [`MEMBERS_MAX`] members in all.
+/// Even beyond the limits of the server, each identity can have this many freezes, and this many pools with
+/// [`MEMBERS_MAX`] members in all.
 pub(crate) const DEFINITIONS_ASSURED: usize = 10;
 /// The number of waiters in the view of a pool.
 const POOL_WAITERS: usize = 10;
@@ -68,8 +69,8 @@ impl PoolUsage {
 }
 
 impl Service {
-    /// Promotes a waiting ticket in its queue, and removes those that it overtakes if `skips_overtaken` is set (Q7). Returns `None` if it
-    /// does not wait.
+    /// Promotes a waiting ticket in its queue, and removes those that it overtakes if `skips_overtaken` is set (Q7).
+    /// Returns `None` if it does not wait.
     pub(crate) async fn promote(
         &self,
         key: &str,
@@ -130,8 +131,8 @@ impl Service {
         self.change_definitions(&Scope::new(Arc::clone(key), true), work).await
     }
 
-    /// Fails if the server has no room for a pool with `size` members at this key. A pool can always shrink, even if a move has
-    /// exceeded the limits.
+    /// Fails if the server has no room for a pool with `size` members at this key. A pool can always shrink, even if a
+    /// move has exceeded the limits.
     fn check_room_for_pool(&self, key: &str, size: usize, notice: &Notice) -> Result<(), ControlError> {
         let present_size = self.shards.for_key(key).peek(|rules| {
             let pool = rules.pool(key)?;

@@ -1,7 +1,7 @@
 //! Lets freezes and pools follow their keys to another partition (rule P5 of `ticketlock-core`).
 //!
-//! Freezes and pools are called definitions, and the partition whose journal has them is their keeper. The new owner copies them from
-//! that journal, and records this in the assignment. Only then does the keeper delete them.
+//! Freezes and pools are called definitions, and the partition whose journal has them is their keeper. The new owner
+//! copies them from that journal, and records this in the assignment. Only then does the keeper delete them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,9 +40,11 @@ impl Service {
         self.change_before_move(scope, change).await
     }
 
-    /// Runs a change that has to follow the keys of a scope to their next partition. Fails if they have moved meanwhile.
+    /// Runs a change that has to follow the keys of a scope to their next partition. Fails if they have moved
+    /// meanwhile.
     ///
-    /// Order: the assignment is read after the commit. If the keys are still here then, their next owner will find the change.
+    /// Order: the assignment is read after the commit. If the keys are still here then, their next owner will find the
+    /// change.
     pub(super) async fn change_before_move<T>(
         &self,
         scope: &Scope,
@@ -129,8 +131,9 @@ impl Service {
         }
     }
 
-    /// Makes the definitions of this partition agree with a version of the assignment. It copies those of the prefixes that it has
-    /// received, deletes those that another partition keeps, and then records in the assignment that the copies exist.
+    /// Makes the definitions of this partition agree with a version of the assignment. It copies those of the prefixes
+    /// that it has received, deletes those that another partition keeps, and then records in the assignment that the
+    /// copies exist.
     async fn settle_definitions(&self, partition: &Partition, known: &Arc<AssignmentVersion>) -> Result<(), AnyError> {
         let own = partition.name();
         let assignment = &known.assignment;
@@ -156,7 +159,8 @@ impl Service {
             // A restore or an earlier version has replaced the assignment.
             return Ok(announce_definitions(partition).await?);
         }
-        // Order: a keeper deletes its definitions after the assignment has changed, so the journals that were read still had them.
+        // Order: a keeper deletes its definitions after the assignment has changed, so the journals that were read
+        // still had them.
         if !Arc::ptr_eq(&partition.read().await?, known) {
             return Err(DriverError::Taken.into());
         }
@@ -194,7 +198,8 @@ impl Service {
 }
 
 impl Incoming {
-    /// Adds the definitions that `source` keeps for the keys of `own`. A freeze of further keys is limited to the prefixes that have moved.
+    /// Adds the definitions that `source` keeps for the keys of `own`. A freeze of further keys is limited to the
+    /// prefixes that have moved.
     fn add(&mut self, extras: Vec<Extra>, source: &str, own: &str, assignment: &Assignment) {
         let moved_prefixes = |scope: &Scope| {
             let owners = assignment.owners(scope);
@@ -225,8 +230,8 @@ impl Incoming {
     }
 }
 
-/// Adds a freeze from another partition. Of two with the same scope, the one that ends later stays. If they come from different freezes,
-/// only a thaw of this scope ends it, because it then stands for both.
+/// Adds a freeze from another partition. Of two with the same scope, the one that ends later stays. If they come from
+/// different freezes, only a thaw of this scope ends it, because it then stands for both.
 fn add_moved_freeze(all: &mut Vec<ActiveFreeze>, moved: ActiveFreeze) {
     let Some(present) = all.iter_mut().find(|active| active.freeze.scope == moved.freeze.scope) else {
         return all.push(moved);
@@ -240,7 +245,8 @@ fn add_moved_freeze(all: &mut Vec<ActiveFreeze>, moved: ActiveFreeze) {
     }
 }
 
-/// Records in the assignment that freezes or pools may exist. From then on, the new owner of a prefix copies them before it grants locks.
+/// Records in the assignment that freezes or pools may exist. From then on, the new owner of a prefix copies them
+/// before it grants locks.
 async fn announce_definitions(partition: &Partition) -> Result<(), DriverError> {
     if partition.known().assignment.has_definitions {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Decides which calls a shard accepts. Requests for new locks are refused first, so that holders can still renew and unlock,
-//! and operators can act.
+//! Decides which calls a shard accepts. Requests for new locks are refused first, so that holders can still renew and
+//! unlock, and operators can act.
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ const RESERVED_STEPS: usize = 100_000;
 pub(in crate::service) enum Priority {
     /// The limit `held_per_shard_max` applies.
     Normal,
-    /// The limit is [`RESERVED_STEPS`] higher. This is for the calls that protect holders or reduce the load, and for operators.
+    /// The limit is [`RESERVED_STEPS`] higher. This is for the calls that protect holders or reduce the load, and for
+    /// operators.
     High,
 }
 
@@ -42,8 +43,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Refuses a request for a lock if the server shuts down, the key is being moved, or a limit is reached. A retry of a request that
-    /// has a ticket and an `attach_only` request pass the limits, and a manual hold passes an overload.
+    /// Refuses a request for a lock if the server shuts down, the key is being moved, or a limit is reached. A retry of
+    /// a request that has a ticket and an `attach_only` request pass the limits, and a manual hold passes an overload.
     pub(super) fn admit_lock(
         &self,
         state: &mut ShardState,
@@ -100,8 +101,9 @@ impl Shard {
     }
 }
 
-/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of earlier owners (P2 to P5).
-/// During a move, a holder may still re-enter its lock, because it could not finish otherwise.
+/// Returns true if the partition may accept a new request, and makes the tokens of its key greater than those of
+/// earlier owners (P2 to P5). During a move, a holder may still re-enter its lock, because it could not finish
+/// otherwise.
 fn prepare_key(partition: &Partition, spec: &LockSpec, job: Option<&Job>, rules: &mut Rules) -> bool {
     let assignment = &partition.known().assignment;
     rules.continue_after(assignment.last_token);

@@ -1,7 +1,7 @@
 //! Passes the changes of queued steps to the store, and continues when the store reports their results.
 //!
-//! A store reports a result at once, or later from any thread. Its callback only adds the result to a list, which one task for all
-//! shards works through. So the callback never locks a shard, and the store can go on writing.
+//! A store reports a result at once, or later from any thread. Its callback only adds the result to a list, which one
+//! task for all shards works through. So the callback never locks a shard, and the store can go on writing.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ impl Shard {
         }
     }
 
-    /// Releases the steps that need no commit, or starts the next one. Returns true if a further commit may be possible.
+    /// Releases the steps that need no commit, or starts the next one. Returns true if a further commit may be
+    /// possible.
     fn advance_once(self: &Arc<Self>, state: &mut ShardState) -> bool {
         let ShardPhase::Open(open) = &mut state.phase else {
             return false;
@@ -33,8 +34,8 @@ impl Shard {
         let steps = queue.steps.len();
         let changes = queue.output.changes.len();
         if changes == 0 && queue.waiting_syncs == 0 && !self.context.is_shared {
-            // Steps without changes only wait for earlier ones. With a shared store, they need a commit, too, because another server
-            // may have taken over (J1).
+            // Steps without changes only wait for earlier ones. With a shared store, they need a commit, too, because
+            // another server may have taken over (J1).
             if !queue.join_latest_commit() {
                 self.release_steps(state, steps);
             }
@@ -78,7 +79,8 @@ impl Shard {
         }
     }
 
-    /// Adds the result of a commit to the list. For the first one, it returns the function that starts the task that empties the list.
+    /// Adds the result of a commit to the list. For the first one, it returns the function that starts the task that
+    /// empties the list.
     fn add_result(self: Arc<Self>, number: u64, result: Result<(), StoreError>) -> Option<WakeFn> {
         let mut results = self.commit_results.lock();
         results.push(CommitResult {
@@ -105,8 +107,8 @@ impl Shard {
     /// Releases the steps of a commit and of all earlier ones, or fails the shard.
     fn end_commit(self: &Arc<Self>, number: u64, result: Result<(), StoreError>) {
         let mut state = self.state.lock();
-        // An error only counts while its commit is in progress. Otherwise the commit is released already, or the shard has failed,
-        // and its steps have received an error.
+        // An error only counts while its commit is in progress. Otherwise the commit is released already, or the shard
+        // has failed, and its steps have received an error.
         if let Err(error) = result
             && state.open().is_ok_and(|open| open.queue.has_commit(number))
         {
@@ -120,7 +122,8 @@ impl Shard {
         self.advance(state);
     }
 
-    /// Call this after a successful commit. `mark` is the highest value of the counter of tickets and tokens that it has stored.
+    /// Call this after a successful commit. `mark` is the highest value of the counter of tickets and tokens that it
+    /// has stored.
     fn record_commit(&self, state: &mut ShardState, mark: u64, took: Duration, changes: usize) {
         state.failures = 0;
         state.seen.mark = state.seen.mark.max(mark);

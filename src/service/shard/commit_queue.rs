@@ -29,7 +29,8 @@ pub(super) struct CommitContent {
 pub(in crate::service) enum AfterCommit {
     /// Call this function with the reply, or with an error if the commit failed.
     Reply(Box<dyn FnOnce(CommittedReply<Reply>) + Send>),
-    /// Report to this call of a client if its lock request was refused. Otherwise the events of the step contain the result.
+    /// Report to this call of a client if its lock request was refused. Otherwise the events of the step contain the
+    /// result.
     ReportRefusal(Arc<EventQueue>, u64),
     /// Report the result of an unlock to this call of a client.
     ReportUnlock(Arc<EventQueue>, u64),
@@ -102,7 +103,8 @@ impl CommitQueue {
         self.commits.front().is_some_and(|oldest| oldest.number <= number)
     }
 
-    /// Lets all further steps, which must have no changes, be released with the latest commit. Returns false if there is none.
+    /// Lets all further steps, which must have no changes, be released with the latest commit. Returns false if there
+    /// is none.
     pub(super) fn join_latest_commit(&mut self) -> bool {
         let Some(latest) = self.commits.back_mut() else {
             return false;
@@ -112,7 +114,8 @@ impl CommitQueue {
         true
     }
 
-    /// Starts a commit with the next steps, and returns their changes. Returns `None` if there is no step, or no room for one.
+    /// Starts a commit with the next steps, and returns their changes. Returns `None` if there is no step, or no room
+    /// for one.
     ///
     /// Bound: all commits in progress fit into `limits`, but a step is never split.
     pub(super) fn begin_commit(&mut self, number: u64, limits: CommitLimits, clock: Clock) -> Option<CommitContent> {

@@ -12,9 +12,10 @@ use super::Shards;
 impl Shards {
     /// Refuses the latest request of an owner if it would close a cycle of owners that wait for each other.
     ///
-    /// Order: each request is added to its shard and to the latest requests before it is checked. So the latest request of a cycle finds
-    /// all others. Only this one is refused, because later requests are ignored. The shards are read one after the other, but the result is
-    /// consistent: a request that still waits has waited since the check began, and its owner has released nothing in the meantime.
+    /// Order: each request is added to its shard and to the latest requests before it is checked. So the latest request
+    /// of a cycle finds all others. Only this one is refused, because later requests are ignored. The shards are read
+    /// one after the other, but the result is consistent: a request that still waits has waited since the check began,
+    /// and its owner has released nothing in the meantime.
     pub(in crate::service) fn refuse_deadlock(&self, owner: &Arc<str>) {
         let requests = &self.context.latest_requests;
         let Some(latest) = requests.get(owner) else { return };

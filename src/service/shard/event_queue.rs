@@ -24,8 +24,8 @@ pub enum SessionItem {
         mode: Mode,
         ticket: TicketId,
         event: Event,
-        /// The number of the latest client message that the server had received when it sent the event. The lease counts from
-        /// this message (T2).
+        /// The number of the latest client message that the server had received when it sent the event. The lease
+        /// counts from this message (T2).
         as_of: u64,
     },
     Reply(CallReply),
@@ -39,7 +39,8 @@ pub enum CallReply {
     /// The server ends the lock, because of this error.
     Ended(ServiceError),
     Unlock(Result<UnlockReply, ServiceError>),
-    /// The new lease, or `None` if the lock is not held, and the number of the client message from which the lease counts.
+    /// The new lease, or `None` if the lock is not held, and the number of the client message from which the lease
+    /// counts.
     Renew(u64, Result<Option<Duration>, ServiceError>),
     Get(Result<Box<(KeyView, Reservation)>, ServiceError>),
     /// The requested page size, and the keys. There is one more key than requested if there is a next page.
@@ -107,7 +108,8 @@ struct UnreadItems {
 }
 
 impl UnreadItems {
-    /// Returns the item at `position` if it is still unread, and is an event of the same lock and the same kind as `event`.
+    /// Returns the item at `position` if it is still unread, and is an event of the same lock and the same kind as
+    /// `event`.
     #[inline]
     fn replaceable(
         &mut self,
@@ -263,7 +265,8 @@ impl EventQueue {
         self.as_of.load(Ordering::Acquire)
     }
 
-    /// Moves all unread items into `items`, which must be empty, and replaces `details` with theirs. After an error, there are no further items.
+    /// Moves all unread items into `items`, which must be empty, and replaces `details` with theirs. After an error,
+    /// there are no further items.
     pub(in crate::service) fn poll(
         &self,
         context: &Context<'_>,
@@ -289,7 +292,8 @@ impl EventQueue {
     }
 }
 
-/// Collects the results of a heartbeat from several shards. When the last shard drops it, the result is sent to the client.
+/// Collects the results of a heartbeat from several shards. When the last shard drops it, the result is sent to the
+/// client.
 pub(in crate::service) struct PendingHeartbeat {
     queue: Arc<EventQueue>,
     result: Mutex<HeartbeatResult>,
@@ -308,8 +312,8 @@ impl PendingHeartbeat {
         })
     }
 
-    /// Adds the result of one lock. `known_ttl` is the lease that the client assumes. `left` is the new lease, or `None` if the
-    /// lock could not be renewed.
+    /// Adds the result of one lock. `known_ttl` is the lease that the client assumes. `left` is the new lease, or
+    /// `None` if the lock could not be renewed.
     pub(super) fn add_result(&self, call: u64, known_ttl: Duration, left: Option<Duration>) {
         match left {
             None => self.result.lock().not_renewed.push(call),

@@ -1,5 +1,5 @@
-//! Explains why a request has to wait: the holders of its key, the keys for which these holders wait themselves, and so on. It also
-//! finds the deadlocks of the whole server.
+//! Explains why a request has to wait: the holders of its key, the keys for which these holders wait themselves, and so
+//! on. It also finds the deadlocks of the whole server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +133,8 @@ async fn contended_keys(
     Ok(all)
 }
 
-/// Returns the cycles of keys whose holders have waited for each other for some time. It also sees requests that have not asked for a check.
+/// Returns the cycles of keys whose holders have waited for each other for some time. It also sees requests that have
+/// not asked for a check.
 pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>, ServiceError> {
     let keys_max = DEADLOCK_KEYS_MAX / shards.iter().len();
     let mut reads = Reads::default();

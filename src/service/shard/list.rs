@@ -1,7 +1,7 @@
 //! Lists keys of all shards in byte order.
 //!
-//! This is a merge of sorted lists: each shard returns a few keys at a time, and the smallest of all keys is added to the page.
-//! So few more keys are read than the page contains, and no shard is locked for a whole page.
+//! This is a merge of sorted lists: each shard returns a few keys at a time, and the smallest of all keys is added to
+//! the page. So few more keys are read than the page contains, and no shard is locked for a whole page.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -108,7 +108,8 @@ pub(in crate::service) async fn most_contended(
     prefix: &str,
     limit: usize,
 ) -> Result<Vec<Arc<str>>, ServiceError> {
-    // The longest queues so far. The top is the one to drop first: it has the fewest waiters, and among those the last key.
+    // The longest queues so far. The top is the one to drop first: it has the fewest waiters, and among those the last
+    // key.
     let mut longest = BinaryHeap::new();
     let mut reads = Reads::default();
     for shard in shards.iter() {
@@ -131,7 +132,8 @@ pub(in crate::service) async fn most_contended(
     Ok(sorted.map(|Reverse((_, Reverse(key)))| key).collect())
 }
 
-/// Calls `read` for each shard with the steps 0, 1 and so on, until it needs no further one. Other clients can use the shard in between.
+/// Calls `read` for each shard with the steps 0, 1 and so on, until it needs no further one. Other clients can use the
+/// shard in between.
 pub(in crate::service) async fn scan(
     shards: &Shards,
     mut read: impl FnMut(&Rules, usize) -> ScanStep,

@@ -1,16 +1,18 @@
 //! A shard: it applies commands to the lock rules, commits the changes, and then sends the events and replies.
 //!
 //! All commands take the same path. The command is applied while the shard is locked, which adds a step to a queue.
-//! [`Shard::advance`] passes the changes of queued steps to the store, and releases their events and replies when they are durable.
+//! [`Shard::advance`] passes the changes of queued steps to the store, and releases their events and replies when they
+//! are durable.
 //!
-//! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed. Reads are
-//! steps without changes, so they also wait until everything that they have read is committed.
+//! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed.
+//! Reads are steps without changes, so they also wait until everything that they have read is committed.
 //!
-//! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the store, and `release`
-//! sends their events and replies. `recover` acquires the shard from the store and handles failures. `timer` handles deadlines.
-//! `subscriber` and `watcher` receive events, and `event_queue` stores them until the client reads them. `watcher_index` finds the
-//! watches of a key. `deadlock` refuses requests that would never be granted. `list` and `explain` combine the `reads` of several shards,
-//! and `wait_graph` finds who waits for whom. `state` contains the data of the shard.
+//! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the
+//! store, and `release` sends their events and replies. `recover` acquires the shard from the store and handles
+//! failures. `timer` handles deadlines. `subscriber` and `watcher` receive events, and `event_queue` stores them until
+//! the client reads them. `watcher_index` finds the watches of a key. `deadlock` refuses requests that would never be
+//! granted. `list` and `explain` combine the `reads` of several shards, and `wait_graph` finds who waits for whom.
+//! `state` contains the data of the shard.
 
 mod admission;
 mod commit;
@@ -110,8 +112,8 @@ impl Shards {
 }
 
 impl Shard {
-    /// Executes a command of a client. `reply` is called once, after the commit. The shard is locked at that time, so `reply`
-    /// must not call it.
+    /// Executes a command of a client. `reply` is called once, after the commit. The shard is locked at that time, so
+    /// `reply` must not call it.
     pub(super) fn call(
         self: &Arc<Self>,
         command: impl Into<WithOptions<Command>>,
@@ -137,7 +139,8 @@ impl Shard {
         self.advance(state);
     }
 
-    /// As [`call`](Self::call), but waits for the reply. If the future is dropped, the command is executed nevertheless.
+    /// As [`call`](Self::call), but waits for the reply. If the future is dropped, the command is executed
+    /// nevertheless.
     pub(super) async fn call_and_wait(
         self: &Arc<Self>,
         command: impl Into<WithOptions<Command>>,
@@ -188,8 +191,8 @@ impl Shard {
         value.ok_or(ServiceError::Bug)
     }
 
-    /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of `call`.
-    /// The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
+    /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of
+    /// `call`. The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
     pub(super) fn request_lock(
         self: &Arc<Self>,
         request: &WithOptions<LockRequest>,
@@ -323,7 +326,8 @@ impl Shard {
         value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
     }
 
-    /// Calls `read` with the current state. `reply` is called as in [`call`](Self::call), after that state is committed.
+    /// Calls `read` with the current state. `reply` is called as in [`call`](Self::call), after that state is
+    /// committed.
     pub(super) fn read<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Rules, Time) -> T,
@@ -345,8 +349,9 @@ impl Shard {
         self.advance(state);
     }
 
-    /// Applies a command to the lock rules, and queues the step. Returns the reply, which must not be sent
-    /// yet, or `None` if `then` has received an error. If the rules panic, which is a bug, the shard is recovered from the store.
+    /// Applies a command to the lock rules, and queues the step. Returns the reply, which must not be sent yet, or
+    /// `None` if `then` has received an error. If the rules panic, which is a bug, the shard is recovered from the
+    /// store.
     fn apply<'a>(
         self: &Arc<Self>,
         state: &'a mut ShardState,
@@ -374,7 +379,8 @@ impl Shard {
                 return None;
             }
         };
-        // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier step.
+        // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier
+        // step.
         let now = self.context.clock.now();
         let changes_before = queue.output.changes.len();
         if rules.has_jobs() {
@@ -467,7 +473,8 @@ impl Shard {
         self.peek(Rules::totals).unwrap_or_default()
     }
 
-    /// Adds the revokes that are due, also if they are not committed yet, and returns the earliest deadline of the others.
+    /// Adds the revokes that are due, also if they are not committed yet, and returns the earliest deadline of the
+    /// others.
     pub(super) fn find_due_revokes(&self, due: &mut Vec<PendingRevoke>) -> Time {
         let mut state = self.state.lock();
         let now = self.context.clock.now();

@@ -1,8 +1,8 @@
 //! Acquires a shard from the store when the server starts and after a failure, and closes it at the end.
 //!
-//! If a commit fails or its result is unknown, the server drops its state of the shard and acquires the shard again. That
-//! prevents all further commits of earlier writers. The server then continues with the records of the store. Open lock streams
-//! are attached to their tickets again, without any action of the clients.
+//! If a commit fails or its result is unknown, the server drops its state of the shard and acquires the shard again.
+//! That prevents all further commits of earlier writers. The server then continues with the records of the store. Open
+//! lock streams are attached to their tickets again, without any action of the clients.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::system::clock::{ManualEnd, unix_time};
 
 /// Added to the counter of ticket and token numbers if the store has lost committed changes.
 const MARK_JUMP: u64 = 1 << 20;
-/// The number of attempts to acquire a shard at the start if the result is unknown. For example, a full disk may have free space
-/// by then.
+/// The number of attempts to acquire a shard at the start if the result is unknown. For example, a full disk may have
+/// free space by then.
 const START_ATTEMPTS: usize = 3;
 
 impl Shard {
@@ -58,7 +58,8 @@ impl Shard {
             let mut state = self.state.lock();
             state.failures = failures;
             if let ShardPhase::Recovering { error: reply, .. } = &mut state.phase {
-                // The next attempt of a standby lasts until it is active. Meanwhile, its clients belong on the active server.
+                // The next attempt of a standby lasts until it is active. Meanwhile, its clients belong on the active
+                // server.
                 *reply = match self.context.store.role().map(|role| role.borrow().clone()) {
                     Some(Role::Standby { active_address }) => ServiceError::NotActive(active_address),
                     _ => ServiceError::from(&error),
@@ -156,7 +157,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Checks that the store has not lost changes that this server has committed. Otherwise tokens would be assigned twice.
+    /// Checks that the store has not lost changes that this server has committed. Otherwise tokens would be assigned
+    /// twice.
     fn check_records(&self, state: &mut ShardState, acquired: &mut AcquiredShard) -> Result<(), StoreError> {
         let HighestSeen { epoch, mark } = state.seen;
         if acquired.epoch <= epoch {
@@ -179,8 +181,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Attaches all open streams to their tickets, and detaches the streams that have ended in the meantime. A stream whose
-    /// ticket no longer exists ends with an error.
+    /// Attaches all open streams to their tickets, and detaches the streams that have ended in the meantime. A stream
+    /// whose ticket no longer exists ends with an error.
     fn reattach_streams(self: &Arc<Self>, state: &mut ShardState) {
         let mut streams: Vec<StreamId> = state.subscribers.keys().copied().collect();
         streams.sort_unstable();
@@ -250,8 +252,8 @@ impl Shard {
         }
     }
 
-    /// Ends all streams that do not hold a lock, because the server shuts down. If `keeps_tickets` is set, the store keeps the
-    /// tickets of all streams that end from now on.
+    /// Ends all streams that do not hold a lock, because the server shuts down. If `keeps_tickets` is set, the store
+    /// keeps the tickets of all streams that end from now on.
     pub(in crate::service) fn drain(&self, keeps_tickets: bool) {
         let mut state = self.state.lock();
         state.keeps_tickets = keeps_tickets;
@@ -272,8 +274,8 @@ impl Shard {
         }
     }
 
-    /// Discards the state of the shard and ends all streams, because this server is not active. The shard is opened again when the
-    /// server is active. The tickets are not detached, so the clients can continue on the active server.
+    /// Discards the state of the shard and ends all streams, because this server is not active. The shard is opened
+    /// again when the server is active. The tickets are not detached, so the clients can continue on the active server.
     pub(in crate::service) fn suspend(self: &Arc<Self>, error: &ServiceError) {
         let mut state = self.state.lock();
         self.fail(&mut state, &ShardFailure::NotActive(error.clone()));

@@ -13,7 +13,8 @@ use crate::service::context::error::ServiceError;
 use crate::service::context::observer::EndDetails;
 
 impl Shard {
-    /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the queue.
+    /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the
+    /// queue.
     pub(super) fn release_steps(self: &Arc<Self>, state: &mut ShardState, count: usize) {
         let ShardPhase::Open(open) = &mut state.phase else {
             return;

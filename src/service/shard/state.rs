@@ -43,7 +43,8 @@ pub(in crate::service) struct Shard {
 
 pub(super) struct ShardState {
     pub(super) phase: ShardPhase,
-    /// The lock streams that receive events of this shard. They are boxed because a map keeps its size when it is empty again.
+    /// The lock streams that receive events of this shard. They are boxed because a map keeps its size when it is empty
+    /// again.
     pub(super) subscribers: HashMap<StreamId, Box<Subscriber>, foldhash::fast::FixedState>,
     pub(super) watchers: WatcherIndex,
     /// The number of the latest commit that has begun.

@@ -1,5 +1,5 @@
-//! The subscription of a lock stream to the events of its ticket, with the data that is needed to attach the stream again after a
-//! recovery.
+//! The subscription of a lock stream to the events of its ticket, with the data that is needed to attach the stream
+//! again after a recovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ pub(super) struct Subscriber {
     /// The call of the client that requested the lock. All items in the queue have this number.
     pub(super) call: u64,
     latest: LatestEvents,
-    /// The ticket of the stream, or `None` until the rules have assigned one. It stays `None` if the request has ended already, and the
-    /// stream then receives one last event.
+    /// The ticket of the stream, or `None` until the rules have assigned one. It stays `None` if the request has ended
+    /// already, and the stream then receives one last event.
     pub(super) ticket: Option<TicketId>,
     /// The client's latest message before the grant that is not sent yet was decided.
     granted_as_of: Option<u64>,
@@ -91,8 +91,8 @@ impl Subscriber {
         is_last
     }
 
-    /// Records the client's latest message when a grant is decided. Another server may take over before the grant is sent, so the
-    /// client must not count its lease from a later message (T2).
+    /// Records the client's latest message when a grant is decided. Another server may take over before the grant is
+    /// sent, so the client must not count its lease from a later message (T2).
     pub(super) fn record_grant(&mut self) {
         let as_of = self.queue.as_of();
         self.granted_as_of.get_or_insert(as_of);
@@ -121,8 +121,8 @@ impl Subscriber {
         Some((hold, &self.spec))
     }
 
-    /// Call this if a commit has failed. If the lock request was part of this commit, the client receives an error. Returns true
-    /// if the subscriber can be removed:
+    /// Call this if a commit has failed. If the lock request was part of this commit, the client receives an error.
+    /// Returns true if the subscriber can be removed:
     ///
     /// - A request with an id can be repeated, and then finds its ticket if the store has it.
     /// - The ticket of a request without an id must be removed. So the subscriber stays, and recovery detaches it.

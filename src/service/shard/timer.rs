@@ -1,5 +1,5 @@
-//! The timer of a shard. It sleeps until the next deadline, for example the end of a lease. Then it expires what is due in small
-//! steps, so that commands can run in between.
+//! The timer of a shard. It sleeps until the next deadline, for example the end of a lease. Then it expires what is due
+//! in small steps, so that commands can run in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use ticketlock_core::types::Time;
 use super::commit_queue::AfterCommit;
 use super::state::{Shard, ShardPhase, ShardState};
 
-/// After a stall of the server (T1), the timer pauses for this time. So renewals that have arrived during the stall are applied
-/// before leases expire.
+/// After a stall of the server (T1), the timer pauses for this time. So renewals that have arrived during the stall are
+/// applied before leases expire.
 const STALL_PAUSE: Duration = Duration::from_millis(50);
 
 enum TimerAction {

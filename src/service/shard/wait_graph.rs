@@ -1,7 +1,9 @@
-//! Finds the keys for which the holders of a key wait, and the cycles among them. `why` and the overview both use this search.
+//! Finds the keys for which the holders of a key wait, and the cycles among them. `why` and the overview both use this
+//! search.
 //!
-//! A wait belongs to a holder if its request names the key as an enclosing lock. If one of the two says nothing about that, the same owner
-//! is taken as a guess. `deadlock` has another search, because it refuses requests, and only for owners that have asked for it.
+//! A wait belongs to a holder if its request names the key as an enclosing lock. If one of the two says nothing about
+//! that, the same owner is taken as a guess. `deadlock` has another search, because it refuses requests, and only for
+//! owners that have asked for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,14 +25,15 @@ pub(super) struct KeyTickets {
     waiters: Vec<Waiter>,
     /// The grant of its first holder.
     held_since: Time,
-    /// True if its waiters need not wait for a certain holder. Of several holders of permits, any can make room. Beside holders that are
-    /// not exclusive, a waiter may only wait for a freeze.
+    /// True if its waiters need not wait for a certain holder. Of several holders of permits, any can make room. Beside
+    /// holders that are not exclusive, a waiter may only wait for a freeze.
     pub has_other_room: bool,
 }
 
 struct Holder {
     owner: Arc<str>,
-    /// True if the requests within this lock name it. A lock with only a lease can outlive its program, which then promises nothing.
+    /// True if the requests within this lock name it. A lock with only a lease can outlive its program, which then
+    /// promises nothing.
     is_named_by_inner_requests: bool,
 }
 
@@ -247,7 +250,8 @@ impl<'a> WaitGraph<'a> {
         }
     }
 
-    /// Returns the requests for which the holders of a key wait. The certain ones come last, so that the search follows them first.
+    /// Returns the requests for which the holders of a key wait. The certain ones come last, so that the search follows
+    /// them first.
     fn waits_of_holders(&self, key: &KeyTickets, evidence: Evidence) -> Vec<Wait<'a>> {
         let mut waits = Vec::new();
         if evidence == Evidence::Any {
@@ -279,7 +283,8 @@ fn add_wait<'a>(waits: &mut Vec<Wait<'a>>, wait: Wait<'a>) {
 mod tests {
     use super::*;
 
-    /// Returns a key with one holder and one waiter. If `enclosing` is set, both are commands, and the waiter runs within these locks.
+    /// Returns a key with one holder and one waiter. If `enclosing` is set, both are commands, and the waiter runs
+    /// within these locks.
     fn key(name: &str, holder: &str, waiter: &str, enclosing: Option<&[&str]>) -> KeyTickets {
         let enclosing = enclosing.map(|keys| {
             let mut locks = EnclosingLocks::default();
@@ -308,7 +313,8 @@ mod tests {
         WaitGraph::new(keys).cycles().iter().map(describe).collect()
     }
 
-    /// Goal: each cycle is found once, without the keys that only lead to it. Chains, and owners with several tasks, are no deadlock.
+    /// Goal: each cycle is found once, without the keys that only lead to it. Chains, and owners with several tasks,
+    /// are no deadlock.
     #[test]
     fn cycles_of_owners_are_guesses() {
         let keys = [

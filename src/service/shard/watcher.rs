@@ -1,11 +1,12 @@
-//! The buffer of a watch: for each shard a snapshot of its keys, and then its changes. Missing changes are always reported.
+//! The buffer of a watch: for each shard a snapshot of its keys, and then its changes. Missing changes are always
+//! reported.
 //!
-//! Shards add events to the bounded buffer while they are locked, so this never blocks. If the buffer is full, or the shard was
-//! recovered, the watch receives `Resync` and a new snapshot of this shard.
+//! Shards add events to the bounded buffer while they are locked, so this never blocks. If the buffer is full, or the
+//! shard was recovered, the watch receives `Resync` and a new snapshot of this shard.
 //!
-//! A snapshot is read in pages, so that the shard is not locked for long. There can be changes between two pages. A page contains
-//! the whole state of its keys at the time of the page, so a client has the current state if it applies pages and changes in
-//! their order.
+//! A snapshot is read in pages, so that the shard is not locked for long. There can be changes between two pages. A
+//! page contains the whole state of its keys at the time of the page, so a client has the current state if it applies
+//! pages and changes in their order.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -304,7 +305,8 @@ mod tests {
         }
     }
 
-    /// Changes after the read of the page may have been dropped by the overflow, so the page must not complete the snapshot.
+    /// Changes after the read of the page may have been dropped by the overflow, so the page must not complete the
+    /// snapshot.
     #[test]
     fn a_page_from_before_an_overflow_is_ignored() {
         let watcher = Watcher::new(0, "".into(), 1, 1);

@@ -1,4 +1,5 @@
-//! The watches of a shard by their prefix, so that the cost of a change depends only on the watches that include its key.
+//! The watches of a shard by their prefix, so that the cost of a change depends only on the watches that include its
+//! key.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -38,7 +38,8 @@ struct UnreadItem {
     details: Option<Box<EffectDetails>>,
 }
 
-/// The events of one lock. The stream ends after the last event or an error. If it is dropped before, the ticket is detached.
+/// The events of one lock. The stream ends after the last event or an error. If it is dropped before, the ticket is
+/// detached.
 #[must_use = "the ticket is detached if the stream is dropped"]
 pub struct LockStream {
     session: Session,
@@ -106,7 +107,8 @@ impl LockStream {
         }
     }
 
-    /// Moves the items that the session has returned to `unread`, followed by the error with which the session has ended, if any.
+    /// Moves the items that the session has returned to `unread`, followed by the error with which the session has
+    /// ended, if any.
     fn take_items(&mut self, result: Result<(), ServiceError>) {
         let mut items = std::mem::take(&mut self.items);
         let count = items.len();
@@ -125,7 +127,8 @@ impl LockStream {
         }
     }
 
-    /// Adds an item, unless the last one was added already. `index` is its position among the items that the session has returned.
+    /// Adds an item, unless the last one was added already. `index` is its position among the items that the session
+    /// has returned.
     fn add_unread(&mut self, index: usize, item: Result<LockItem, ServiceError>) {
         if self.has_ended {
             return;

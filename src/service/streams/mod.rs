@@ -1,6 +1,7 @@
 //! The streams of clients: single locks, sessions with many locks, and watches of keys.
 //!
-//! Streams call the shards, which add the events to the queue of the stream. If a stream is dropped, its tickets are detached.
+//! Streams call the shards, which add the events to the queue of the stream. If a stream is dropped, its tickets are
+//! detached.
 
 mod lock;
 mod session;
@@ -18,7 +19,8 @@ pub use lock::{LockItem, LockStream};
 pub use session::Session;
 pub use watch::WatchStream;
 
-/// Returns the reason why a stream has ended. It is called when the stream is dropped, and checks the state of the connection.
+/// Returns the reason why a stream has ended. It is called when the stream is dropped, and checks the state of the
+/// connection.
 pub type DetachProbe = Arc<dyn Fn() -> DetachCause + Send + Sync>;
 
 /// The open sessions of a server.

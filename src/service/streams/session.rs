@@ -1,7 +1,7 @@
 //! A session: many locks of one client that share a stream.
 //!
-//! A session ends with its stream. Its locks are detached then, and their `on_disconnect` policies determine what happens to
-//! them.
+//! A session ends with its stream. Its locks are detached then, and their `on_disconnect` policies determine what
+//! happens to them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ pub struct Session {
 
 /// Bound: keys, holders and waiters in the replies that are prepared for a session.
 const PREPARED_MAX: usize = 1_000;
-/// Bound: calls of a session that wait for their commit. With more of them, the commits of other clients would take longer.
+/// Bound: calls of a session that wait for their commit. With more of them, the commits of other clients would take
+/// longer.
 const UNANSWERED_MAX: usize = 256;
 /// The same while the session catches up with its client.
 const CATCHING_UP_MAX: usize = 8_192;
@@ -64,7 +65,8 @@ impl Session {
     pub(in crate::service) fn open(sessions: &Arc<Sessions>, probe: DetachProbe) -> Self {
         let context = &sessions.shards.context;
         let shards = Arc::clone(&sessions.shards);
-        // Detaches all locks if the client does not read its events. This needs a task, because a shard is locked during the call.
+        // Detaches all locks if the client does not read its events. This needs a task, because a shard is locked
+        // during the call.
         let on_full = move |queue: &Arc<EventQueue>| {
             let all = Arc::clone(&shards);
             let queue = Arc::clone(queue);
@@ -108,14 +110,16 @@ impl Session {
         self.locks.len() - self.holding
     }
 
-    /// True if too many calls are waiting for their commit or their reply. No further ones should be executed until then.
+    /// True if too many calls are waiting for their commit or their reply. No further ones should be executed until
+    /// then.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.must_wait(false)
     }
 
-    /// As [`is_busy`](Self::is_busy), but with a higher limit if the session holds locks and `is_behind` with the messages of its client.
-    /// Otherwise its heartbeats would wait behind all requests for new locks that it has not read yet.
+    /// As [`is_busy`](Self::is_busy), but with a higher limit if the session holds locks and `is_behind` with the
+    /// messages of its client. Otherwise its heartbeats would wait behind all requests for new locks that it has not
+    /// read yet.
     pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
         let limit = if is_behind && self.holding > 0 {
             CATCHING_UP_MAX
@@ -131,8 +135,8 @@ impl Session {
         self.locks.contains_key(&call)
     }
 
-    /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number of this
-    /// call.
+    /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number
+    /// of this call.
     pub fn lock(&mut self, call: u64, request: LockRequest) {
         self.lock_with_kind(StreamKind::Session, call, request.into());
     }
@@ -242,8 +246,8 @@ impl Session {
             .read_for_client(Priority::Normal, read, reply);
     }
 
-    /// Reads a page of at most `limit` keys. The reply contains one more key if there is a next page. The session is busy until it
-    /// was taken, so it prepares one page at a time.
+    /// Reads a page of at most `limit` keys. The reply contains one more key if there is a next page. The session is
+    /// busy until it was taken, so it prepares one page at a time.
     pub fn list(&self, call: u64, prefix: Arc<str>, after: Option<Arc<str>>, limit: usize, waiters_limit: usize) {
         let reservation = self.queue.reserve(PREPARED_MAX);
         let shards = Arc::clone(&self.sessions.shards);
@@ -260,7 +264,8 @@ impl Session {
         });
     }
 
-    /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the session.
+    /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the
+    /// session.
     pub fn poll_items(
         &mut self,
         context: &Context<'_>,
@@ -279,7 +284,8 @@ impl Session {
         result
     }
 
-    /// Returns the details of the item with this index among those that [`poll_items`](Self::poll_items) has returned last.
+    /// Returns the details of the item with this index among those that [`poll_items`](Self::poll_items) has returned
+    /// last.
     #[inline]
     pub(crate) fn take_details(&mut self, index: usize) -> Option<EffectDetails> {
         if self.details.is_empty() {
@@ -331,7 +337,8 @@ impl Session {
 }
 
 impl Drop for Session {
-    /// Detaches the first few locks at once, and the others in a task, so that a large session does not block its thread.
+    /// Detaches the first few locks at once, and the others in a task, so that a large session does not block its
+    /// thread.
     fn drop(&mut self) {
         self.sessions.open.remove(&self.id);
         if self.locks.is_empty() {

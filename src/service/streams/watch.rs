@@ -1,4 +1,5 @@
-//! The stream of a watch of keys. It requests the next page of a snapshot only when the client has read the previous events.
+//! The stream of a watch of keys. It requests the next page of a snapshot only when the client has read the previous
+//! events.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -68,7 +69,8 @@ impl WatchStream {
         }
     }
 
-    /// Reads the next page of a snapshot, which the watcher receives after its commit. Starts a pause if reads take too much time.
+    /// Reads the next page of a snapshot, which the watcher receives after its commit. Starts a pause if reads take too
+    /// much time.
     fn request_page(&mut self, shard: u32, snapshot_number: u64, after: Option<&str>) {
         let watcher = Arc::clone(&self.watcher);
         let mut count = 0;

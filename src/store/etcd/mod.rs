@@ -1,7 +1,7 @@
 //! The etcd store: a journal in a cluster that several servers can use. One of them is active, the others are standbys.
 //!
-//! Each entry has its own key, which contains its number and its writer. A transaction adds an entry if its predecessor exists and no
-//! other entry has the same number, so two servers can never both write.
+//! Each entry has its own key, which contains its number and its writer. A transaction adds an entry if its predecessor
+//! exists and no other entry has the same number, so two servers can never both write.
 
 mod prefixes;
 mod requests;
@@ -42,7 +42,8 @@ const COMPACTED_BYTES: u64 = 16 * 1024 * 1024;
 /// The same while the cluster is nearly full.
 const COMPACTED_BYTES_IF_FULL: u64 = 256 * 1024;
 
-/// Opens the journal in an etcd cluster, or creates it there. `address` is the address at which clients reach this server.
+/// Opens the journal in an etcd cluster, or creates it there. `address` is the address at which clients reach this
+/// server.
 pub async fn open(
     url: &str,
     address: String,
@@ -228,7 +229,8 @@ impl EtcdDriver {
         (self.keys_of(kind, id.number) + &writer).into()
     }
 
-    /// Returns the operations that add an entry. If it is long, its parts are written before, and its own value is empty.
+    /// Returns the operations that add an entry. If it is long, its parts are written before, and its own value is
+    /// empty.
     async fn put_entry(&self, id: EntryId, entry: &[u8]) -> Result<Vec<RequestOp>, DriverError> {
         let put = |key, value: &[u8]| {
             let request = PutRequest {
@@ -280,7 +282,8 @@ impl EtcdDriver {
         }
     }
 
-    /// Returns at most `limit` keys from `key` up to `range_end`, each with its value. An empty `range_end` selects only `key`.
+    /// Returns at most `limit` keys from `key` up to `range_end`, each with its value. An empty `range_end` selects
+    /// only `key`.
     async fn range(
         &self,
         key: Vec<u8>,
@@ -344,7 +347,8 @@ impl EtcdDriver {
             Ok(_) => DriverError::Taken,
             Err(error) => driver_error(&error),
         };
-        // The entry may exist because this is a repeated attempt. A full cluster refuses it without checking the conditions.
+        // The entry may exist because this is a repeated attempt. A full cluster refuses it without checking the
+        // conditions.
         let may_exist = matches!(error, DriverError::Taken | DriverError::Full);
         if may_exist && !self.range(own, Vec::new(), 1).await?.is_empty() {
             return Ok(());

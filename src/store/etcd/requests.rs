@@ -4,7 +4,8 @@ use ticketlock_etcd::{COMPARE_CREATE, COMPARE_GREATER, Compare, Error};
 
 use crate::store::journal::DriverError;
 
-/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of etcd.
+/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of
+/// etcd.
 pub(super) fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(error) if error.to_string().contains("permission denied") => Ok(None),

@@ -81,8 +81,8 @@ impl ClusterUrl {
     }
 }
 
-/// Splits a URL at the `?` before its parameters. That need not be the first one: a password can contain `?`, and the value of a
-/// parameter can contain `@`.
+/// Splits a URL at the `?` before its parameters. That need not be the first one: a password can contain `?`, and the
+/// value of a parameter can contain `@`.
 fn split_parameters(url: &str) -> (&str, &str) {
     for (at, _) in url.match_indices('?') {
         let (address, rest) = url.split_at(at);

@@ -1,7 +1,8 @@
-//! What a file store knows about entries that were confirmed before their sync: its own, and those of the previous server.
+//! What a file store knows about entries that were confirmed before their sync: its own, and those of the previous
+//! server.
 //!
-//! Invariant: the database has a synced mark whenever such an entry may be missing in it, and the witness only names its newest entry if
-//! none is. `docs/decisions/syncing-in-the-background.md` explains both.
+//! Invariant: the database has a synced mark whenever such an entry may be missing in it, and the witness only names
+//! its newest entry if none is. `docs/decisions/syncing-in-the-background.md` explains both.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Recognises a directory of version 0.1, and replaces its database by a journal. `ticketlock-migrate` reads that database.
+//! Recognises a directory of version 0.1, and replaces its database by a journal. `ticketlock-migrate` reads that
+//! database.
 //!
 //! Invariant: whenever a conversion is interrupted, the server either refuses the directory or finds all of its locks.
 
@@ -10,7 +11,8 @@ use super::directory::{Directory, private_file};
 use super::error::{OpenError, io_error, open_error};
 use crate::store::journal::{DriverError, EntryHeader};
 
-/// The database of version 0.1. After a conversion it is empty, so that version 0.1 refuses to start instead of creating a new store.
+/// The database of version 0.1. After a conversion it is empty, so that version 0.1 refuses to start instead of
+/// creating a new store.
 pub(super) const OLD_DATABASE: &str = "locks.redb";
 /// The name of that database after a conversion.
 const CONVERTED_DATABASE: &str = "locks.redb.converted";

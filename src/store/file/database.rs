@@ -23,18 +23,20 @@ const NEW_DATABASE: &str = "journal.db.new";
 const READ_BYTES: usize = 4 * 1024 * 1024;
 /// The size of the write-ahead log after which it is moved into the database.
 const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The same for a store that syncs in the background, where each move interrupts many entries. Bound: the data that is not synced.
+/// The same for a store that syncs in the background, where each move interrupts many entries. Bound: the data that is
+/// not synced.
 const UNSYNCED_LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The additional space that an entry needs in the log, which consists of whole pages.
 const PAGE_BYTES: u64 = 8 * 1024;
-/// The size of the pieces in which the log is written again. It is a multiple of the size of a page in the kernel's cache.
+/// The size of the pieces in which the log is written again. It is a multiple of the size of a page in the kernel's
+/// cache.
 const REWRITE_BYTES: usize = 256 * 1024;
 
 /// Stores the journal in a directory of this machine.
 pub(super) struct FileDriver {
     connection: Mutex<Connection>,
-    /// The write-ahead log, to sync it. SQLite would also sync its metadata, unless it is compiled with a flag that neither
-    /// `cargo install --git` nor an application sets.
+    /// The write-ahead log, to sync it. SQLite would also sync its metadata, unless it is compiled with a flag that
+    /// neither `cargo install --git` nor an application sets.
     log: File,
     directory: Directory,
     /// Entries below this number are deleted together with the next append, which saves a sync.
@@ -84,7 +86,8 @@ impl FileDriver {
         Ok(driver)
     }
 
-    /// Finds out if the previous server may have lost entries, and lets this one confirm leases up to this length before their sync.
+    /// Finds out if the previous server may have lost entries, and lets this one confirm leases up to this length
+    /// before their sync.
     pub(super) fn for_server(self, unsynced_lease_max: Option<Duration>) -> Result<Self, DriverError> {
         let mark = read_mark(&self.connection.lock())?;
         let database = self.directory.path().join(DATABASE);
@@ -94,9 +97,9 @@ impl FileDriver {
 
     /// Makes sure that the disk has everything that SQLite has read from the log.
     ///
-    /// After a failed sync, Linux keeps the data in its cache, but no later sync stores it unless it is written again. A power loss
-    /// would leave a gap in the log, and SQLite would ignore all entries behind it. A checkpoint is no substitute, because the database
-    /// cannot grow on a full disk.
+    /// After a failed sync, Linux keeps the data in its cache, but no later sync stores it unless it is written again.
+    /// A power loss would leave a gap in the log, and SQLite would ignore all entries behind it. A checkpoint is no
+    /// substitute, because the database cannot grow on a full disk.
     fn make_log_durable(&self) -> Result<(), DriverError> {
         let mut rewritten = rewrite(&self.log);
         // File systems with copy-on-write need free space even to overwrite data.
@@ -329,9 +332,9 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
 
 fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
-    // The lock of the directory makes sure that there is only one process, which saves locks and shared memory for each entry.
-    // With `normal`, SQLite syncs the start of a log and each checkpoint, and `append` syncs each entry.
-    // Without `fullfsync`, macOS leaves the data in the cache of the disk.
+    // The lock of the directory makes sure that there is only one process, which saves locks and shared memory for each
+    // entry. With `normal`, SQLite syncs the start of a log and each checkpoint, and `append` syncs each entry. Without
+    // `fullfsync`, macOS leaves the data in the cache of the disk.
     connection.execute_batch(
         "pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = normal; \
          pragma fullfsync = on; pragma wal_autocheckpoint = 0",
@@ -389,7 +392,8 @@ fn is_out_of_space(error: &io::Error) -> bool {
 
 /// Returns true if a statement has failed because the disk is full or a quota is reached.
 ///
-/// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only `errno` tells.
+/// Order: call this directly after the failed statement. SQLite reports a reached quota like any failed write, so only
+/// `errno` tells.
 fn is_full(error: &rusqlite::Error) -> bool {
     let is_quota = io::Error::last_os_error().kind() == io::ErrorKind::QuotaExceeded;
     let Some(error) = error.sqlite_error() else {

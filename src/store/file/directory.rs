@@ -1,7 +1,7 @@
 //! The directory of a file store: only one process can use it at a time.
 //!
-//! Besides the database, it contains `lock`, which names the process that uses the directory; `progress`, the number of the last
-//! entry; and `reserve`, space for the time after the disk is full.
+//! Besides the database, it contains `lock`, which names the process that uses the directory; `progress`, the number of
+//! the last entry; and `reserve`, space for the time after the disk is full.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -110,8 +110,8 @@ impl Directory {
         self.path.join("reserve")
     }
 
-    /// Reserves space, unless it is reserved already. Fails if that would leave less free space than the reserve itself. Otherwise, the
-    /// store would switch between full and not full with each entry.
+    /// Reserves space, unless it is reserved already. Fails if that would leave less free space than the reserve
+    /// itself. Otherwise, the store would switch between full and not full with each entry.
     pub(super) fn reserve(&self) -> io::Result<()> {
         let path = self.reserve_path();
         if std::fs::metadata(&path).is_ok_and(|file| file.blocks() * 512 >= RESERVE_BYTES) {
@@ -133,7 +133,8 @@ impl Directory {
         reserved
     }
 
-    /// Gives the reserved space to an existing file of this directory, as space behind its end. Returns false if nothing was reserved.
+    /// Gives the reserved space to an existing file of this directory, as space behind its end. Returns false if
+    /// nothing was reserved.
     ///
     /// Each piece is only free for a moment, because other programs may fill the disk at the same time.
     pub(super) fn give_reserve_to(&self, name: &str) -> io::Result<bool> {
@@ -190,7 +191,8 @@ fn encode_number(number: u64) -> [u8; NUMBER_BYTES] {
     bytes
 }
 
-/// Options for files that only their owner can read, because keys and owners may be confidential. Symbolic links are refused.
+/// Options for files that only their owner can read, because keys and owners may be confidential. Symbolic links are
+/// refused.
 pub(super) fn private_file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.create(true).read(true).write(true).mode(0o600);

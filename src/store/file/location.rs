@@ -13,8 +13,8 @@ pub fn exists(dir: &Path) -> bool {
         .any(|name| dir.join(name).metadata().is_ok_and(|file| file.len() > 0))
 }
 
-/// Returns the directory that a setting means: the literal one if it contains a store, and otherwise the one without spaces around it.
-/// The error explains why no store is created there.
+/// Returns the directory that a setting means: the literal one if it contains a store, and otherwise the one without
+/// spaces around it. The error explains why no store is created there.
 pub fn resolve(dir: &Path) -> Result<PathBuf, &'static str> {
     let trimmed = dir.to_str().map_or(dir, |text| Path::new(text.trim()));
     if trimmed.as_os_str().is_empty() && !exists(dir) {

@@ -1,5 +1,5 @@
-//! The file store: a journal in an SQLite database. Every confirmed change survives a crash of the process, and by default also a power
-//! loss. `background` has what a store needs if it confirms changes before their sync.
+//! The file store: a journal in an SQLite database. Every confirmed change survives a crash of the process, and by
+//! default also a power loss. `background` has what a store needs if it confirms changes before their sync.
 
 mod background;
 mod conversion;

@@ -42,7 +42,8 @@ impl Witness {
         Ok(Self { path, file })
     }
 
-    /// Returns true if a database with this newest entry contains all that were confirmed. Its server may have written one more.
+    /// Returns true if a database with this newest entry contains all that were confirmed. Its server may have written
+    /// one more.
     pub(super) fn confirms(&self, newest: EntryId) -> bool {
         let mut bytes = [0; ID_BYTES];
         if self.file.read_exact_at(&mut bytes, 0).is_err() {

@@ -16,7 +16,8 @@ use crate::system::random::IdSource;
 /// A backup whose content was checked.
 #[doc(hidden)]
 pub struct Backup<'a> {
-    /// The partition from which it was taken, or an empty text for a store without partitions. `None` if its version did not record that.
+    /// The partition from which it was taken, or an empty text for a store without partitions. `None` if its version
+    /// did not record that.
     pub partition: Option<String>,
     /// All tokens of the restored store are greater than this number. The caller may raise it.
     pub tokens_above: u64,
@@ -72,7 +73,8 @@ impl<'a> Backup<'a> {
         owners.any(|owner| Some(&owner.partition) != self.partition.as_ref())
     }
 
-    /// Returns the first entry of a new journal. The store gets a new id, because its history differs from that of the original from now on.
+    /// Returns the first entry of a new journal. The store gets a new id, because its history differs from that of the
+    /// original from now on.
     #[must_use]
     pub fn first_entry(&self, ids: &IdSource) -> Vec<u8> {
         let mut header = self.header.clone();

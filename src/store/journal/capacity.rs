@@ -1,14 +1,18 @@
-//! Estimates how much the store can write in a short time, so that renewals and unlocks never wait long behind new locks.
+//! Estimates how much the store can write in a short time, so that renewals and unlocks never wait long behind new
+//! locks.
 //!
-//! The writer limits the changes in each entry to this size. New locks are refused while those of two such entries wait.
+//! The writer limits the changes in each entry to this size. New locks are refused while those of two such entries
+//! wait.
 
 use std::time::Duration;
 
-/// The intended duration of an entry under overload. Compaction can triple it, and a standby takes over after two seconds.
+/// The intended duration of an entry under overload. Compaction can triple it, and a standby takes over after two
+/// seconds.
 const ENTRY_TIME: Duration = Duration::from_millis(300);
 /// With this, a store with a long latency still writes a few hundred changes at once.
 const ENTRY_BYTES_MIN: usize = 32 * 1024;
-/// The duration of a smaller entry shows the latency of the store rather than its throughput, so it is no reason to refuse locks.
+/// The duration of a smaller entry shows the latency of the store rather than its throughput, so it is no reason to
+/// refuse locks.
 const MEASURABLE_BYTES: usize = 8 * 1024;
 /// The backlog that a store accepts before its throughput is known.
 pub(super) const FIRST_BACKLOG_BYTES: usize = 256 * 1024;

@@ -1,9 +1,11 @@
 //! The numbers at which the counters of tickets and tokens continue after a take-over (J5), and after a restore.
 //!
-//! A counter starts at the wall clock, with 2^20 numbers for each second, and then falls behind it, because no shard is that fast. So the
-//! clock is greater than all numbers in entries that a database has lost, or that a backup does not contain.
+//! A counter starts at the wall clock, with 2^20 numbers for each second, and then falls behind it, because no shard is
+//! that fast. So the clock is greater than all numbers in entries that a database has lost, or that a backup does not
+//! contain.
 //!
-//! Invariant: a counter that is ahead of the clock gains little more than the time that has passed, unless the clock goes back.
+//! Invariant: a counter that is ahead of the clock gains little more than the time that has passed, unless the clock
+//! goes back.
 
 use std::time::Duration;
 
@@ -26,8 +28,8 @@ pub(super) fn number_at(unix_time: Duration) -> u64 {
     unix_time.as_secs().saturating_mul(SECOND).saturating_add(fraction)
 }
 
-/// Returns the start of a counter after a take-over. `mark` is its stored value, and `now` the result of [`number_at`] for the present
-/// time. `written_at` is the second in which the newest entry was written, or zero.
+/// Returns the start of a counter after a take-over. `mark` is its stored value, and `now` the result of [`number_at`]
+/// for the present time. `written_at` is the second in which the newest entry was written, or zero.
 pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSource) -> u64 {
     let written = written_at.saturating_mul(SECOND);
     let was_ahead = written_at > 0 && mark > written.saturating_add(SECOND);
@@ -47,7 +49,8 @@ pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSour
     }
 }
 
-/// Returns the start of all counters after a restore. It grows with the age of the backup, so that this can be restored several times.
+/// Returns the start of all counters after a restore. It grows with the age of the backup, so that this can be restored
+/// several times.
 pub(super) fn after_restore(highest: u64, written_at: u64, now: u64) -> u64 {
     let written = written_at.saturating_mul(SECOND);
     let age = if written_at > 0 { now.saturating_sub(written) } else { 0 };
@@ -74,8 +77,8 @@ mod tests {
         mark
     }
 
-    /// Goal: a restore starts above all that the original has issued since the backup, however often it was restarted, and whatever the
-    /// clocks of earlier servers were.
+    /// Goal: a restore starts above all that the original has issued since the backup, however often it was restarted,
+    /// and whatever the clocks of earlier servers were.
     #[test]
     fn a_restore_overtakes_the_original() {
         for lead in [0, 10 * SECOND, 1_000 * HOUR] {

@@ -1,8 +1,8 @@
-//! The work that concerns several journals of a database: creating the assignment, restoring a partition, and moving a prefix away from a
-//! partition without a server.
+//! The work that concerns several journals of a database: creating the assignment, restoring a partition, and moving a
+//! prefix away from a partition without a server.
 //!
-//! Invariant: an assignment is created before the journal of any partition but `default`. So if it is missing beside such a journal, it was
-//! lost, and a new one would give keys a second owner.
+//! Invariant: an assignment is created before the journal of any partition but `default`. So if it is missing beside
+//! such a journal, it was lost, and a new one would give keys a second owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,8 +55,8 @@ impl<J: Journals> Database<J> {
         Ok(Partition::new(self.0.partition(), self.0.driver(ASSIGNMENT_MARK)?))
     }
 
-    /// As [`partition`](Self::partition), for a server that has not created its journal yet. If the assignment was lost, the server stays a
-    /// standby until an operator has created it again.
+    /// As [`partition`](Self::partition), for a server that has not created its journal yet. If the assignment was
+    /// lost, the server stays a standby until an operator has created it again.
     pub async fn partition_for_server(&self, ids: &IdSource) -> Result<Partition, DriverError> {
         let mut partition = self.partition()?;
         let has_assignment = self.ensure_assignment(ids).await?;
@@ -66,7 +66,8 @@ impl<J: Journals> Database<J> {
         Ok(partition)
     }
 
-    /// Returns the runs, freezes and pools in the journal of a partition. It has none if it was not restored with the others.
+    /// Returns the runs, freezes and pools in the journal of a partition. It has none if it was not restored with the
+    /// others.
     async fn extras_of(self, name: String) -> Result<Vec<Extra>, DriverError> {
         if !self.0.names().await?.contains(&name) {
             return Ok(Vec::new());
@@ -74,7 +75,8 @@ impl<J: Journals> Database<J> {
         Ok(self.load(&name).await?.records_of_extras().cloned().collect())
     }
 
-    /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition. Returns false if it was lost.
+    /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition.
+    /// Returns false if it was lost.
     async fn ensure_assignment(&self, ids: &IdSource) -> Result<bool, DriverError> {
         if self.0.partition().is_empty() || self.partition()?.read().await.is_ok() {
             return Ok(true);
@@ -113,8 +115,8 @@ impl<J: Journals> Database<J> {
             .await
     }
 
-    /// Creates the assignment if it agrees with the locks, freezes and pools in the existing journals, which have these names. Their
-    /// servers must not run, because they would go on with the assignment that they know.
+    /// Creates the assignment if it agrees with the locks, freezes and pools in the existing journals, which have these
+    /// names. Their servers must not run, because they would go on with the assignment that they know.
     async fn create_assignment(
         &self,
         mut first: AssignmentVersion,
@@ -154,7 +156,8 @@ impl<J: Journals> Database<J> {
         if is_created { Ok(()) } else { Err(exists()) }
     }
 
-    /// Creates the journal that the URL names from a backup, and the assignment if it is missing. It may raise `backup.tokens_above`.
+    /// Creates the journal that the URL names from a backup, and the assignment if it is missing. It may raise
+    /// `backup.tokens_above`.
     pub async fn restore(&self, backup: &mut Backup<'_>, ids: &IdSource) -> Result<(), DriverError> {
         let own = self.0.partition();
         let names = self.0.names().await?;
@@ -182,8 +185,8 @@ impl<J: Journals> Database<J> {
 
     /// Raises the start of the tokens of a restored partition if necessary, and records it in the assignment.
     ///
-    /// Keys may have moved between any partitions since a backup, and have taken their tokens along. So each partition starts above the
-    /// tokens of all backups, and above the latest hand-over in a database that is in use.
+    /// Keys may have moved between any partitions since a backup, and have taken their tokens along. So each partition
+    /// starts above the tokens of all backups, and above the latest hand-over in a database that is in use.
     async fn share_tokens(&self, backup: &mut Backup<'_>) -> Result<(), DriverError> {
         let partition = self.partition()?;
         let present = partition.read().await?;
@@ -206,10 +209,11 @@ impl<J: Journals> Database<J> {
         if is_created { Ok(()) } else { Err(store_exists()) }
     }
 
-    /// Creates or updates the assignment of the database from the one in a backup. If it cannot be replaced any more, this only checks
-    /// that the partition still owns the prefixes that it had in the backup.
+    /// Creates or updates the assignment of the database from the one in a backup. If it cannot be replaced any more,
+    /// this only checks that the partition still owns the prefixes that it had in the backup.
     ///
-    /// Backups of several partitions can contain different versions. The newest one counts, whatever the order of the restores is.
+    /// Backups of several partitions can contain different versions. The newest one counts, whatever the order of the
+    /// restores is.
     async fn restore_assignment(
         &self,
         saved: &AssignmentVersion,
@@ -295,10 +299,11 @@ impl<J: Journals> Database<J> {
         Ok(newest_if_silent(&self.0.driver(name)?).await?.is_none())
     }
 
-    /// Completes the move of a prefix whose owner has neither an active server nor a ticket below it. Returns false if nothing was moved.
+    /// Completes the move of a prefix whose owner has neither an active server nor a ticket below it. Returns false if
+    /// nothing was moved.
     ///
-    /// Order: the server may only be paused, so an entry directly after those that were read fences it. A server that takes over later changes
-    /// the assignment first. Then either the hand-over fails, or that server knows it (P2).
+    /// Order: the server may only be paused, so an entry directly after those that were read fences it. A server that
+    /// takes over later changes the assignment first. Then either the hand-over fails, or that server knows it (P2).
     pub async fn hand_over_without_server(&self, prefix: &str, ids: &IdSource) -> Result<bool, DriverError> {
         let partition = self.partition()?;
         let read = partition.read().await?;
@@ -355,8 +360,9 @@ struct SilentJournal<D> {
 }
 
 impl<D: JournalDriver> SilentJournal<D> {
-    /// Appends an entry, after which each server has to take over before it writes. Fails if one has written since the records were read.
-    /// Returns a number that no token of the journal exceeds, even if the database has lost entries (J5).
+    /// Appends an entry, after which each server has to take over before it writes. Fails if one has written since the
+    /// records were read. Returns a number that no token of the journal exceeds, even if the database has lost entries
+    /// (J5).
     async fn fence(self, partition: &str, ids: &IdSource) -> Result<u64, DriverError> {
         let mut fence = self.newest.clone();
         fence.id = EntryId {
@@ -373,8 +379,8 @@ impl<D: JournalDriver> SilentJournal<D> {
     }
 }
 
-/// Makes a new assignment keep the successes, freezes and pools in the journals of these partitions. Fails if a server would delete the
-/// only copy of one. After a move, the earlier owner still has a copy until its server runs again.
+/// Makes a new assignment keep the successes, freezes and pools in the journals of these partitions. Fails if a server
+/// would delete the only copy of one. After a move, the earlier owner still has a copy until its server runs again.
 fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) -> Result<(), DriverError> {
     let mut kept = BTreeSet::new();
     let mut deleted = Vec::new();
@@ -411,7 +417,8 @@ fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) 
     Ok(())
 }
 
-/// Tells the operator which prefixes have moved between the backups of two partitions, and what these backups may lack because of that.
+/// Tells the operator which prefixes have moved between the backups of two partitions, and what these backups may lack
+/// because of that.
 fn warn_about_moves(received: &[RunTransfer], assignment: &Assignment) {
     for RunTransfer { to, from, prefix, .. } in received {
         let definitions = if assignment.has_definitions {

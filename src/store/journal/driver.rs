@@ -7,7 +7,8 @@ use super::record_format::Unreadable;
 
 /// Stores the entries of a journal. An entry can only be appended directly after the newest one.
 pub trait JournalDriver: Send + Sync + 'static {
-    /// Returns the header of the newest entry. It may be outdated, because it only decides how long a standby server waits.
+    /// Returns the header of the newest entry. It may be outdated, because it only decides how long a standby server
+    /// waits.
     fn newest(&self) -> impl Future<Output = Result<EntryHeader, DriverError>> + Send;
 
     /// As [`newest`](Self::newest), but also returns the digest of the writer's access file, if the entry has one.
@@ -16,7 +17,8 @@ pub trait JournalDriver: Send + Sync + 'static {
         async { Ok((self.newest().await?, None)) }
     }
 
-    /// The time for which a standby server waits for [`newest`](Self::newest). It must suffice to try all hosts of the database.
+    /// The time for which a standby server waits for [`newest`](Self::newest). It must suffice to try all hosts of the
+    /// database.
     fn newest_timeout(&self) -> Duration {
         Duration::from_secs(1)
     }
@@ -31,7 +33,8 @@ pub trait JournalDriver: Send + Sync + 'static {
         None
     }
 
-    /// As [`append`](Self::append), but until the next call of that, a power loss may remove the entry together with all later ones.
+    /// As [`append`](Self::append), but until the next call of that, a power loss may remove the entry together with
+    /// all later ones.
     #[doc(hidden)]
     fn append_unsynced(
         &self,
@@ -48,7 +51,8 @@ pub trait JournalDriver: Send + Sync + 'static {
         None
     }
 
-    /// Stops reporting the lost entries, from the next [`append`](Self::append) on. Until then, they also count after a restart.
+    /// Stops reporting the lost entries, from the next [`append`](Self::append) on. Until then, they also count after a
+    /// restart.
     #[doc(hidden)]
     fn end_doubt(&self) {}
 
@@ -59,8 +63,8 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// Returns some of the entries from this number on, in their order; at least one if there is any.
     fn read(&self, from: u64) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send;
 
-    /// Deletes the entries with smaller numbers than `low`. Does nothing if the entry `because`, which made them unnecessary, does not
-    /// exist. Errors are ignored, because the entries are deleted later.
+    /// Deletes the entries with smaller numbers than `low`. Does nothing if the entry `because`, which made them
+    /// unnecessary, does not exist. Errors are ignored, because the entries are deleted later.
     fn trim(&self, low: u64, because: EntryId) -> impl Future<Output = ()> + Send;
 
     /// True if other servers can use the same journal.
@@ -68,12 +72,12 @@ pub trait JournalDriver: Send + Sync + 'static {
         false
     }
 
-    /// Keeps the total time in which servers were active, so that [`newest`](Self::newest) returns at least this value after a crash.
-    /// Called several times per second if the journal is not shared. Otherwise, the entries contain it.
+    /// Keeps the total time in which servers were active, so that [`newest`](Self::newest) returns at least this value
+    /// after a crash. Called several times per second if the journal is not shared. Otherwise, the entries contain it.
     fn set_active_time(&self, _active_time: Duration) {}
 
-    /// Reserves space, so that locks can still be released after the disk is full. Returns false if that is not possible.
-    /// `append` uses this space if there is no other.
+    /// Reserves space, so that locks can still be released after the disk is full. Returns false if that is not
+    /// possible. `append` uses this space if there is no other.
     fn reserve_space(&self) -> bool {
         true
     }

@@ -1,7 +1,8 @@
-//! Writes changes in the format of `messages`. Filling these messages and letting `prost` encode them takes eight times as long.
+//! Writes changes in the format of `messages`. Filling these messages and letting `prost` encode them takes eight times
+//! as long.
 //!
-//! Records are taken apart by patterns without `..`, so that no field is forgotten. Rust does not allow this for the types that are
-//! `#[non_exhaustive]`. The test `every_field_is_written` covers those, too.
+//! Records are taken apart by patterns without `..`, so that no field is forgotten. Rust does not allow this for the
+//! types that are `#[non_exhaustive]`. The test `every_field_is_written` covers those, too.
 
 use std::sync::Arc;
 use std::time::Duration;

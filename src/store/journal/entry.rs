@@ -12,12 +12,13 @@ use crate::system::random::IdSource;
 
 use super::record_format::{Unreadable, period_from_wire, period_to_wire};
 
-/// The format of new entries. A server only reads entries whose `format` is not greater, so raise it only if earlier versions must not
-/// read an entry. New optional fields do not require that.
+/// The format of new entries. A server only reads entries whose `format` is not greater, so raise it only if earlier
+/// versions must not read an entry. New optional fields do not require that.
 pub(super) const FORMAT: u32 = 1;
 /// The format of the entries of a partition. A server that does not know partitions would grant the keys of the others.
 const PARTITION_FORMAT: u32 = 2;
-/// The format of the entries of a journal with a freeze or a pool, so that a standby that does not know them never takes over.
+/// The format of the entries of a journal with a freeze or a pool, so that a standby that does not know them never
+/// takes over.
 const DEFINITION_FORMAT: u32 = 3;
 /// The same for a journal in which a holder has several members of a pool.
 const MEMBERS_FORMAT: u32 = 4;
@@ -109,7 +110,8 @@ struct WireHeader {
     /// Only in backups, which every version can read. They must not have the format of a partition.
     #[prost(message, optional, tag = "14")]
     origin: Option<BackupOrigin>,
-    /// The digest of the writer's access file. Only shared journals have it, and not in each entry. [`UnsyncedMark`] uses the tag 15.
+    /// The digest of the writer's access file. Only shared journals have it, and not in each entry. [`UnsyncedMark`]
+    /// uses the tag 15.
     #[prost(fixed64, optional, tag = "16")]
     access_digest: Option<u64>,
 }
@@ -126,8 +128,8 @@ impl WireHeader {
     }
 }
 
-/// Says that a store may have confirmed entries before their sync. Earlier releases take it for the header of the newest entry, and refuse
-/// its format.
+/// Says that a store may have confirmed entries before their sync. Earlier releases take it for the header of the
+/// newest entry, and refuse its format.
 #[derive(Clone, PartialEq, Message)]
 pub(in crate::store) struct UnsyncedMark {
     #[prost(uint32, tag = "1")]
@@ -189,13 +191,14 @@ impl EntryHeader {
         self.encode_for("", changes, entry);
     }
 
-    /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is empty.
+    /// As [`encode`](Self::encode), but only the servers of `partition` can take over after this entry, unless it is
+    /// empty.
     pub(super) fn encode_for(&self, partition: &str, changes: &[u8], entry: &mut Vec<u8>) {
         self.to_wire(format_of(partition), partition).write(changes, entry);
     }
 
-    /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further features, and with the
-    /// digest of the writer's access file.
+    /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further
+    /// features, and with the digest of the writer's access file.
     pub(super) fn encode_current(
         &self,
         partition: &str,
@@ -263,7 +266,8 @@ impl EntryHeader {
         )))
     }
 
-    /// As [`decode`](Self::decode), but also returns the name of the partition that has written the entry, which may be empty.
+    /// As [`decode`](Self::decode), but also returns the name of the partition that has written the entry, which may be
+    /// empty.
     pub(in crate::store) fn decode_with_partition(mut entry: &[u8]) -> Result<(Self, String, &[u8]), Unreadable> {
         let header = WireHeader::decode_length_delimited(&mut entry).map_err(Unreadable::new)?;
         let found = header.format;

@@ -51,7 +51,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
-    /// The digest of this server's access file. It is `None` until the server reports it, and if the journal is not shared.
+    /// The digest of this server's access file. It is `None` until the server reports it, and if the journal is not
+    /// shared.
     pub(super) access_digest: Mutex<Option<u64>>,
     /// The ages of the tickets of each shard that was acquired and has not taken them yet.
     pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
@@ -132,7 +133,8 @@ impl Inbox {
         drop(requests);
     }
 
-    /// Waits for requests until `deadline`, and moves all of them into `requests`, which is empty. Returns false if the store is closed.
+    /// Waits for requests until `deadline`, and moves all of them into `requests`, which is empty. Returns false if the
+    /// store is closed.
     pub(super) async fn take(&self, requests: &mut Vec<WriterRequest>, clock: &Clock, deadline: Time) -> bool {
         loop {
             {
@@ -178,7 +180,8 @@ impl Inbox {
         self.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Returns true if the backlog is too large, together with `unsent` changes that a shard has not passed to the store yet.
+    /// Returns true if the backlog is too large, together with `unsent` changes that a shard has not passed to the
+    /// store yet.
     pub(super) fn is_overloaded(&self, unsent: usize) -> bool {
         let backlog = self.backlog.load(Ordering::Relaxed) + unsent * CHANGE_BYTES;
         backlog >= self.backlog_max.load(Ordering::Relaxed)

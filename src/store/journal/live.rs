@@ -1,7 +1,7 @@
 //! The current records of all shards, and the entries that contain them.
 //!
-//! An entry is needed as long as it contains the latest version of a record. If the journal becomes much larger than the current
-//! records, each new entry also repeats records of the oldest entries, which can then be deleted.
+//! An entry is needed as long as it contains the latest version of a record. If the journal becomes much larger than
+//! the current records, each new entry also repeats records of the oldest entries, which can then be deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -141,9 +141,9 @@ impl LiveRecords {
         }
     }
 
-    /// Returns the active time at which the times of a record have started, such as a wait timeout or a lock delay, or `None` if it has
-    /// none. A recovery deducts the active time since then (T4). An entry is written after the decisions in it, so never too much is
-    /// deducted.
+    /// Returns the active time at which the times of a record have started, such as a wait timeout or a lock delay, or
+    /// `None` if it has none. A recovery deducts the active time since then (T4). An entry is written after the
+    /// decisions in it, so never too much is deducted.
     fn start_of_times(&self, shard: u32, change: &Change) -> Option<u64> {
         match change {
             Change::PutTicket(record) if record.has_running_time() => {
@@ -156,7 +156,8 @@ impl LiveRecords {
         }
     }
 
-    /// Returns the start of the hold or wait that a change of the current entry begins or continues, and zero for other changes.
+    /// Returns the start of the hold or wait that a change of the current entry begins or continues, and zero for other
+    /// changes.
     fn start_of(&self, shard: u32, change: &Change) -> u32 {
         let Change::PutTicket(record) = change else { return 0 };
         let records = self.shards.get(shard as usize);
@@ -199,7 +200,8 @@ impl LiveRecords {
     ///
     /// Bound: the work is proportional to the size of the entry so far, so that no entry takes much longer than others.
     pub(super) fn compact(&mut self, entry: &mut Vec<u8>) {
-        // Holders of several members come and go, so their format is only replaced in entries that have nothing else to do.
+        // Holders of several members come and go, so their format is only replaced in entries that have nothing else to
+        // do.
         let replaced = if entry.is_empty() {
             Features::SeveralMembers
         } else {
@@ -243,8 +245,8 @@ impl LiveRecords {
         self.entries.pop_back();
     }
 
-    /// Ends the current entry, whose total size is now known. If the records need further features, it remembers the entry, because
-    /// earlier releases cannot read the journal as long as that entry is needed.
+    /// Ends the current entry, whose total size is now known. If the records need further features, it remembers the
+    /// entry, because earlier releases cannot read the journal as long as that entry is needed.
     pub(super) fn finish_entry(&mut self, bytes: usize) {
         let features = self.features();
         if let Some(entry) = self.entries.back_mut() {
@@ -304,8 +306,8 @@ impl LiveRecords {
 
     /// Returns the extras of a shard at the time of the current entry.
     pub(super) fn extras(&self, shard: u32) -> ShardExtras {
-        // The active time since the times of a record have started. Both values were rounded down to a millisecond, so their
-        // difference can be one too large.
+        // The active time since the times of a record have started. Both values were rounded down to a millisecond, so
+        // their difference can be one too large.
         let spent = |notes: &TicketNotes| {
             let millis = self.active_time.saturating_sub(notes.times_since?);
             Some(Duration::from_millis(millis.saturating_sub(1)))
@@ -331,7 +333,8 @@ impl LiveRecords {
         all
     }
 
-    /// Returns the extras of all shards that have a record of their own. Of the copies of the freezes, those of the first shard count.
+    /// Returns the extras of all shards that have a record of their own. Of the copies of the freezes, those of the
+    /// first shard count.
     pub(super) fn records_of_extras(&self) -> impl Iterator<Item = &Extra> {
         self.shards.iter().enumerate().flat_map(|(shard, records)| {
             let is_copy = move |extra: &Extra| shard > 0 && matches!(extra, Extra::PutFreeze(..));
@@ -348,8 +351,8 @@ impl LiveRecords {
         of_shards.max().unwrap_or(Features::Basic)
     }
 
-    /// Returns true if an entry is still needed that earlier versions cannot read, although they could use the current records. Only
-    /// features up to `highest` count.
+    /// Returns true if an entry is still needed that earlier versions cannot read, although they could use the current
+    /// records. Only features up to `highest` count.
     pub(super) fn has_obsolete_format(&self, highest: Features) -> bool {
         let mut earlier = self.last_entries.iter();
         earlier.any(|(&features, &number)| features <= highest && number >= self.low() && features > self.features())
@@ -423,7 +426,8 @@ mod tests {
         }))
     }
 
-    /// Goal: the start of a wait, the extras and runs outlive the entry that has recorded them, whether a change or the compaction writes the ticket again.
+    /// Goal: the start of a wait, the extras and runs outlive the entry that has recorded them, whether a change or the
+    /// compaction writes the ticket again.
     #[test]
     fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
         let mut header = EntryHeader {

@@ -169,16 +169,18 @@ pub(super) struct WireChange {
     /// The duration and the reason of a deleted ticket, for the history.
     #[prost(message, optional, tag = "11")]
     pub(super) end: Option<WireTicketEnd>,
-    /// The start of the hold or wait of a ticket, in seconds since 1970. Zero if it is that of an earlier version, or the time of the entry.
+    /// The start of the hold or wait of a ticket, in seconds since 1970. Zero if it is that of an earlier version, or
+    /// the time of the entry.
     #[prost(uint32, tag = "12")]
     pub(super) since: u32,
     #[prost(message, optional, boxed, tag = "13")]
     pub(super) extras: Option<Box<WireExtras>>,
-    /// The active time in milliseconds at which the times of a ticket or a lock delay have started. Absent if it has none, or if this is
-    /// that of an earlier version, or that of the entry.
+    /// The active time in milliseconds at which the times of a ticket or a lock delay have started. Absent if it has
+    /// none, or if this is that of an earlier version, or that of the entry.
     #[prost(uint64, optional, tag = "14")]
     pub(super) times_since: Option<u64>,
-    /// Earlier versions may drop runs, but refuse an unknown `kind`. So this and the next two come with `DeleteEnd(0)`, which has no effect.
+    /// Earlier versions may drop runs, but refuse an unknown `kind`. So this and the next two come with `DeleteEnd(0)`,
+    /// which has no effect.
     #[prost(message, optional, boxed, tag = "15")]
     pub(super) put_run: Option<Box<WireRun>>,
     #[prost(uint64, optional, tag = "16")]

@@ -1,9 +1,9 @@
 //! The journal: a numbered list of entries, in which all durable stores keep the changes of the shards.
 //!
-//! The server keeps all records in memory, and reads the journal only when it starts. `writer` combines the changes of all shards
-//! into one entry at a time. `live` knows which entries are still needed. A [`JournalDriver`] stores the entries; `entry` and
-//! `messages` define their content, which `encode` writes and `record_format` reads. `counters` keeps tokens growing, also after a `backup`
-//! was restored. `partition` and `database` concern several journals.
+//! The server keeps all records in memory, and reads the journal only when it starts. `writer` combines the changes of
+//! all shards into one entry at a time. `live` knows which entries are still needed. A [`JournalDriver`] stores the
+//! entries; `entry` and `messages` define their content, which `encode` writes and `record_format` reads. `counters`
+//! keeps tokens growing, also after a `backup` was restored. `partition` and `database` concern several journals.
 //!
 //! Invariant: an entry is only appended directly after the newest one, so two servers can never both write.
 
@@ -71,8 +71,8 @@ pub struct JournalStore {
 }
 
 impl JournalStore {
-    /// Starts the writer of a journal. Other servers can use a shared journal, so this server may only be a standby at first. Otherwise,
-    /// the journal is loaded when this returns.
+    /// Starts the writer of a journal. Other servers can use a shared journal, so this server may only be a standby at
+    /// first. Otherwise, the journal is loaded when this returns.
     pub async fn start(
         driver: impl JournalDriver,
         options: JournalOptions,
@@ -82,8 +82,8 @@ impl JournalStore {
         Self::start_in(None, driver, options, clock, ids).await
     }
 
-    /// As [`start`](Self::start), but the journal only contains the keys of the partition `assignment`. If the name of that is empty, the
-    /// journal has all keys, and a new one is refused if the database has partitions.
+    /// As [`start`](Self::start), but the journal only contains the keys of the partition `assignment`. If the name of
+    /// that is empty, the journal has all keys, and a new one is refused if the database has partitions.
     #[doc(hidden)]
     pub async fn start_in(
         assignment: Option<Arc<Partition>>,
@@ -151,7 +151,8 @@ impl JournalStore {
         })
     }
 
-    /// Starts the writer of a journal that other servers can use, too. `properties` are the name and the durability of the store.
+    /// Starts the writer of a journal that other servers can use, too. `properties` are the name and the durability of
+    /// the store.
     pub async fn start_shared(
         driver: impl JournalDriver,
         properties: (&'static str, &'static str),
@@ -163,7 +164,8 @@ impl JournalStore {
         Self::start_partition(None, driver, properties, address, shards, clock, ids).await
     }
 
-    /// As [`start_shared`](Self::start_shared), but the journal only contains the keys of `partition`, unless its name is empty.
+    /// As [`start_shared`](Self::start_shared), but the journal only contains the keys of `partition`, unless its name
+    /// is empty.
     pub(super) async fn start_partition(
         partition: Option<Partition>,
         driver: impl JournalDriver,
@@ -202,7 +204,8 @@ impl JournalStore {
         self.identity
     }
 
-    /// Waits until the store has failed, and returns the reason. The server must end then, because nothing is stored any more.
+    /// Waits until the store has failed, and returns the reason. The server must end then, because nothing is stored
+    /// any more.
     pub fn failed(&self) -> impl Future<Output = String> + Send + 'static {
         let mut failure = self.inbox.failure.subscribe();
         async move {
@@ -216,8 +219,8 @@ impl JournalStore {
 }
 
 impl Drop for JournalStore {
-    /// Waits for the last entry, so that the store can be opened again. If the writer itself drops the store, it cannot wait for its
-    /// own end.
+    /// Waits for the last entry, so that the store can be opened again. If the writer itself drops the store, it cannot
+    /// wait for its own end.
     fn drop(&mut self) {
         self.inbox.close();
         if let Some(writer) = self.writer.take()

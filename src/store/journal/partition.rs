@@ -1,10 +1,10 @@
 //! The assignment of keys to partitions, as the database keeps it. [`ticketlock_core::partition`] contains its rules.
 //!
-//! It is a journal of its own, in which each entry contains the whole assignment. So a change only succeeds if it is based on the newest
-//! version, and needs nothing from a database but its [`JournalDriver`].
+//! It is a journal of its own, in which each entry contains the whole assignment. So a change only succeeds if it is
+//! based on the newest version, and needs nothing from a database but its [`JournalDriver`].
 //!
-//! Order: a server changes the assignment after each take-over, and before it opens a shard. So it knows all moves that have started, and
-//! the earlier active server cannot hand over a prefix any more.
+//! Order: a server changes the assignment after each take-over, and before it opens a shard. So it knows all moves that
+//! have started, and the earlier active server cannot hand over a prefix any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::store::types::BoxFuture;
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 
-/// Marks the entries of the assignment in the place of the name of a partition, so that no server takes them for its journal.
+/// Marks the entries of the assignment in the place of the name of a partition, so that no server takes them for its
+/// journal.
 #[doc(hidden)]
 pub const ASSIGNMENT_MARK: &str = "(the assignment)";
 pub(super) const ASSIGNMENT_LOST: &str = "the assignment of keys to partitions is missing, and a new one could give a key a second owner. \
@@ -105,7 +106,8 @@ impl Partition {
         self.known.load()
     }
 
-    /// Reads the assignment from the database. When this returns, [`known`](Self::known) returns this version or a newer one.
+    /// Reads the assignment from the database. When this returns, [`known`](Self::known) returns this version or a
+    /// newer one.
     pub async fn read(&self) -> Result<Arc<AssignmentVersion>, DriverError> {
         self.request(self.journal.read_if_changed(self.known.load_full())).await
     }
@@ -175,7 +177,8 @@ impl Partition {
         read.map_err(|_| DriverError::Failed(ASSIGNMENT_LOST.to_owned()))
     }
 
-    /// Refuses a server without a partition if the database has several. Call this if its journal is new, and so has no mark.
+    /// Refuses a server without a partition if the database has several. Call this if its journal is new, and so has no
+    /// mark.
     pub(super) async fn check_unused(&self) -> Result<(), DriverError> {
         match self.read().await {
             Ok(read) if read.assignment.addresses.contains_key(DEFAULT_PARTITION) => Err(DriverError::Failed(
@@ -198,7 +201,8 @@ impl Partition {
 
 /// Waits for a request, and stores its result in `known`.
 ///
-/// Invariant: a late response never replaces a newer version. Otherwise, a lower number means that the database has lost entries.
+/// Invariant: a late response never replaces a newer version. Otherwise, a lower number means that the database has
+/// lost entries.
 async fn make_known(known: &ArcSwap<AssignmentVersion>, request: VersionFuture<'_>) -> VersionResult {
     let at_start = known.load_full();
     let result = request.await?;
@@ -365,7 +369,8 @@ mod tests {
     use super::*;
     use crate::sync::oneshot;
 
-    /// Goal: a response that was delayed over a take-over does not bring back keys that were handed over in the meantime.
+    /// Goal: a response that was delayed over a take-over does not bring back keys that were handed over in the
+    /// meantime.
     #[tokio::test]
     async fn a_late_response_is_not_known() -> Result<(), DriverError> {
         let known = ArcSwap::from_pointee(AssignmentVersion::first(Assignment::initial(), &IdSource::seeded(1)));

@@ -1,10 +1,10 @@
 //! Reads the changes in journal entries. They are Protocol Buffers messages, so that later versions can add fields.
 //!
-//! Durations are stored in nanoseconds. A record with an unknown value is refused, because a lock that is only partially understood
-//! could be granted twice.
+//! Durations are stored in nanoseconds. A record with an unknown value is refused, because a lock that is only
+//! partially understood could be granted twice.
 //!
-//! Invariant: each message is taken apart by a pattern that names all its fields, without `..`. So a field that is added to `messages`
-//! does not compile until it is read here.
+//! Invariant: each message is taken apart by a pattern that names all its fields, without `..`. So a field that is
+//! added to `messages` does not compile until it is read here.
 
 mod extras;
 

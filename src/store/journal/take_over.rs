@@ -22,7 +22,8 @@ use crate::system::clock::unix_time;
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// The first entries of a server are repeated after this time, which includes a new connection.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// A server that was replaced within this time waits longer before it takes over again, so that two servers do not alternate.
+/// A server that was replaced within this time waits longer before it takes over again, so that two servers do not
+/// alternate.
 const SHORT_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after the journal could not be loaded, so that another server can try.
 const LOAD_PAUSE: Duration = Duration::from_secs(5);
@@ -59,7 +60,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
     }
 
-    /// Waits until the active server has shut down, or has not appended an entry for [`SILENCE_MAX`]. Returns the newest entry.
+    /// Waits until the active server has shut down, or has not appended an entry for [`SILENCE_MAX`]. Returns the
+    /// newest entry.
     async fn stand_by(&mut self) -> Result<EntryHeader, Stop> {
         let has_been_active = self.active_since > Time::default();
         let was_short = has_been_active && self.clock.now().since(self.active_since) < SHORT_PERIOD;
@@ -86,7 +88,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             self.inbox.set_problem(newest.as_ref().err());
             match newest {
                 Ok((newest, active_digest)) => {
-                    // Only a new entry shows that its writer still runs. An old one can be from this server before its restart.
+                    // Only a new entry shows that its writer still runs. An old one can be from this server before its
+                    // restart.
                     if unchanged.is_some_and(|(id, _)| id != newest.id) {
                         let own_digest = *self.inbox.access_digest.lock();
                         access.update(own_digest, active_digest, &newest.address);
@@ -170,7 +173,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         Ok(())
     }
 
-    /// Loads the assignment and the journal. Continues to append entries, so that no other server takes over in the meantime.
+    /// Loads the assignment and the journal. Continues to append entries, so that no other server takes over in the
+    /// meantime.
     async fn load(&mut self) -> Result<LiveRecords, DriverError> {
         let driver = Arc::clone(&self.driver);
         let newest = self.newest.clone();

@@ -1,7 +1,8 @@
 //! The writer combines the changes of all shards into entries, and appends them one after the other.
 //!
-//! Order: the writer handles the requests of a shard in their order, and replies to a request after its entry is durable. An entry that
-//! only has commits which need no sync is not synced until a later one is, at the latest after the next heartbeat.
+//! Order: the writer handles the requests of a shard in their order, and replies to a request after its entry is
+//! durable. An entry that only has commits which need no sync is not synced until a later one is, at the latest after
+//! the next heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::system::random::IdSource;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two attempts to append an entry if its result is unknown.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Old entries are deleted after this much was written, because deleting a single one costs almost as much as appending it.
+/// Old entries are deleted after this much was written, because deleting a single one costs almost as much as appending
+/// it.
 const TRIM_BYTES: usize = 128 * 1024;
 /// A server stops being active if no entry was confirmed for this time, and a standby server takes over after it.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -97,8 +99,8 @@ pub(super) struct JournalWriter<D> {
     pub(super) live: LiveRecords,
     /// The epoch of each shard. Commits with other epochs are refused.
     pub(super) epochs: Vec<u64>,
-    /// The time at which the latest shard was acquired, or `NEVER` until then. Its leases start again at this time, so only the time
-    /// after it may be deducted from them at the next recovery (J7).
+    /// The time at which the latest shard was acquired, or `NEVER` until then. Its leases start again at this time, so
+    /// only the time after it may be deducted from them at the next recovery (J7).
     pub(super) serving_since: Time,
     /// The start of the current or last period in which this server was active.
     pub(super) active_since: Time,
@@ -154,7 +156,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
     }
 
-    /// Runs until the store is closed or has failed. `is_active` is true if this server has already taken over the journal.
+    /// Runs until the store is closed or has failed. `is_active` is true if this server has already taken over the
+    /// journal.
     pub(super) async fn run(mut self, mut is_active: bool) {
         let stop = loop {
             if !is_active && let Err(stop) = self.become_active().await {
@@ -188,7 +191,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         loop {
             let mut is_open = true;
             if requests.is_empty() {
-                // Lets the shards add more requests to this entry, which is faster than another one if all cores are busy.
+                // Lets the shards add more requests to this entry, which is faster than another one if all cores are
+                // busy.
                 thread::yield_now();
                 let deadline = if self.inbox.is_full() {
                     self.clock.now().after(SPACE_CHECK_INTERVAL)
@@ -250,7 +254,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             .iter()
             .any(|request| matches!(request, WriterRequest::Heartbeat));
         if needs_entry && !self.driver.is_shared() {
-            // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete format.
+            // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete
+            // format.
             self.driver.set_active_time(active_time);
             needs_entry = !self.is_synced || self.live.has_obsolete_format(Features::SeveralMembers);
         }
@@ -301,7 +306,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             .store(self.capacity.backlog_bytes, Ordering::Relaxed);
         if replies.iter().any(|reply| matches!(reply, PendingReply::Acquire(..))) {
             self.serving_since = self.clock.now();
-            // The active time has just gone back, and an older, greater value would be deducted from the times that start now.
+            // The active time has just gone back, and an older, greater value would be deducted from the times that
+            // start now.
             self.driver.set_active_time(self.active_time());
         }
         // Order: all results are reported before their receivers are woken, so that those send their events together.
@@ -324,7 +330,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         start + self.clock.now().since(self.serving_since)
     }
 
-    /// Handles a request for the entry with this number. If its reply has to wait until the entry is durable, it is added to `replies`.
+    /// Handles a request for the entry with this number. If its reply has to wait until the entry is durable, it is
+    /// added to `replies`.
     fn add(&mut self, request: WriterRequest, number: u64, replies: &mut Vec<PendingReply>) {
         match request {
             WriterRequest::Commit {
@@ -374,8 +381,9 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
     }
 
-    /// Appends the current entry. If it had to be repeated, it may have been written by the first attempt, but not be durable: the
-    /// database may have been restarted before its replicas had received the entry. So another entry confirms it.
+    /// Appends the current entry. If it had to be repeated, it may have been written by the first attempt, but not be
+    /// durable: the database may have been restarted before its replicas had received the entry. So another entry
+    /// confirms it.
     async fn append_and_confirm(&mut self, header: EntryHeader) -> Result<(), Stop> {
         let mut is_repeated = self.append(header.id).await?;
         self.newest = header;

@@ -9,7 +9,8 @@ use tokio_postgres::error::Severity;
 
 use crate::store::journal::{DriverError, Partition};
 
-/// The settings of each connection. Locks of other sessions must not delay the journal, and [`has_warning`] needs the warnings.
+/// The settings of each connection. Locks of other sessions must not delay the journal, and [`has_warning`] needs the
+/// warnings.
 const SESSION: &str = "set synchronous_commit = on; set lock_timeout = '1s'; set client_min_messages = warning; \
                        set default_transaction_isolation = 'read committed'";
 
@@ -57,7 +58,8 @@ impl DatabaseUrl {
         })
     }
 
-    /// Opens a connection. Its statements must never be cancelled: the database would report a cancelled wait for a replica as a success.
+    /// Opens a connection. Its statements must never be cancelled: the database would report a cancelled wait for a
+    /// replica as a success.
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Connection, DriverError> {
         self.connector.connect(SESSION, timeout).await.map_err(|error| {
             let problem = format!("PostgreSQL at {error}");

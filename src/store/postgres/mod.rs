@@ -1,7 +1,8 @@
-//! The PostgreSQL store: a journal in a table that several servers can use. One of them is active, the others are standbys.
+//! The PostgreSQL store: a journal in a table that several servers can use. One of them is active, the others are
+//! standbys.
 //!
-//! Each statement is a transaction of its own. The connections belong to the runtime of the journal's writer, so a client that
-//! disconnects never cancels a statement.
+//! Each statement is a transaction of its own. The connections belong to the runtime of the journal's writer, so a
+//! client that disconnects never cancels a statement.
 
 mod connection;
 mod tables;
@@ -42,7 +43,8 @@ const DURABILITY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for reading [`READ_COUNT`] entries.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens the journal in a PostgreSQL database, or creates it there. `address` is the address at which clients reach this server.
+/// Opens the journal in a PostgreSQL database, or creates it there. `address` is the address at which clients reach
+/// this server.
 pub async fn open(
     url: &str,
     address: String,
@@ -98,8 +100,8 @@ pub async fn inspect(url: &str) -> Result<JournalContent, DriverError> {
 pub struct PostgresDriver {
     database: DatabaseUrl,
     table: String,
-    /// The connection for appends, with their statement. It is only used again after a success, because a statement may still be running
-    /// after an error.
+    /// The connection for appends, with their statement. It is only used again after a success, because a statement may
+    /// still be running after an error.
     writes: Mutex<Option<(Connection, Statement)>>,
     /// The connection for everything else, which is treated in the same way.
     reads: Mutex<Option<Arc<Connection>>>,
@@ -174,7 +176,8 @@ impl PostgresDriver {
         Err(driver_error(&error))
     }
 
-    /// Names the statement that lets the user create the table. Returns `None` if the user has these privileges, or if there is no schema.
+    /// Names the statement that lets the user create the table. Returns `None` if the user has these privileges, or if
+    /// there is no schema.
     async fn missing_grant(&self, connection: &Connection) -> Option<String> {
         let schema = self.table.split_once('.').map(|(schema, _)| schema);
         let query = "select quote_ident(current_database()), quote_ident(nspname), quote_ident(current_user) from pg_namespace \

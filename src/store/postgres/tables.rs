@@ -66,8 +66,9 @@ impl Journals for Tables {
 }
 
 impl Tables {
-    /// Returns the partition whose journal is in this table, or `None` if the table belongs to a store with another prefix. The name of
-    /// the table does not show that, and has `_` in the place of `-`, so this reads the newest entry.
+    /// Returns the partition whose journal is in this table, or `None` if the table belongs to a store with another
+    /// prefix. The name of the table does not show that, and has `_` in the place of `-`, so this reads the newest
+    /// entry.
     async fn partition_in(&self, table: &str) -> Result<Option<String>, DriverError> {
         let name = table
             .strip_prefix("partition_")

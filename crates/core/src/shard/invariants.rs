@@ -68,7 +68,8 @@ impl Shard {
         self.check_indexes();
     }
 
-    /// The holders are compatible and sorted by token, and `occupied` is their sum (G2). Their permit slots are unique (G6).
+    /// The holders are compatible and sorted by token, and `occupied` is their sum (G2). Their permit slots are unique
+    /// (G6).
     fn check_holders(&self, key: &Key) {
         let mut occupied = Occupancy::default();
         let mut last = Token::default();

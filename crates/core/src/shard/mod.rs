@@ -5,82 +5,94 @@
 //! Comments refer to these rules by name. `tests/rules/scripts` has examples for each of them.
 //!
 //! Queue
-//! - **Q1** Each key has one FIFO queue. The ticket at its head is granted as soon as its mode is compatible with all holders,
-//!   and no other ticket overtakes it, except by Q2 and Q7.
-//! - **Q2** A ticket leaves the queue when it is granted, times out, is cancelled, or loses its client. If the client at the head
-//!   is disconnected but may still return, the queue waits for it for at most `away_wait` and then skips its ticket. A ticket
-//!   that was skipped twice, or whose grant was withdrawn twice, moves to the tail.
-//! - **Q3** Creating a ticket and connecting its stream are one step. A client that disconnects at any time leaves no ticket
-//!   behind.
+//! - **Q1** Each key has one FIFO queue. The ticket at its head is granted as soon as its mode is compatible with all
+//!   holders, and no other ticket overtakes it, except by Q2 and Q7.
+//! - **Q2** A ticket leaves the queue when it is granted, times out, is cancelled, or loses its client. If the client
+//!   at the head is disconnected but may still return, the queue waits for it for at most `away_wait` and then skips
+//!   its ticket. A ticket that was skipped twice, or whose grant was withdrawn twice, moves to the tail.
+//! - **Q3** Creating a ticket and connecting its stream are one step. A client that disconnects at any time leaves no
+//!   ticket behind.
 //! - **Q4** A key exists only while it has a holder, a waiter or a lock delay.
-//! - **Q5** `TryLock` is refused whenever `Lock` would have to wait. The refusal contains the reason, and changes no lock.
+//! - **Q5** `TryLock` is refused whenever `Lock` would have to wait. The refusal contains the reason, and changes no
+//!   lock.
 //! - **Q6** Of the requests for a key that set `newest`, only the latest one waits.
-//! - **Q7** An operator can promote a waiting ticket. It moves to the front of its queue, and no freeze applies to it. The other waiters
-//!   are told. The promotion ends if the ticket moves to the tail (Q2). The operator can remove the overtaken tickets in the same step.
+//! - **Q7** An operator can promote a waiting ticket. It moves to the front of its queue, and no freeze applies to it.
+//!   The other waiters are told. The promotion ends if the ticket moves to the tail (Q2). The operator can remove the
+//!   overtaken tickets in the same step.
 //!
 //! Grants
 //! - **G1** No event, reply or read reveals a change before it is committed.
-//! - **G2** The holders of a key are always compatible. Each hold has its own fencing token, and the tokens of a key strictly
-//!   increase, also across restarts.
-//! - **G3** On a session, the client must acknowledge a grant that it had to wait for within `ack_timeout`, and may only rely on
-//!   it for this time until then. A grant that is not acknowledged is withdrawn, and the next ticket is granted. While the
-//!   stream is open, the withdrawal waits for the client's `ack_patience`, but not beyond the lease.
+//! - **G2** The holders of a key are always compatible. Each hold has its own fencing token, and the tokens of a key
+//!   strictly increase, also across restarts.
+//! - **G3** On a session, the client must acknowledge a grant that it had to wait for within `ack_timeout`, and may
+//!   only rely on it for this time until then. A grant that is not acknowledged is withdrawn, and the next ticket is
+//!   granted. While the stream is open, the withdrawal waits for the client's `ack_patience`, but not beyond the lease.
 //! - **G4** A client whose hold ends without its own unlock receives the reason, if it can be reached.
-//! - **G5** The outcome of a hold goes to the next holder, provided that its ticket was already in the queue when the hold ended.
+//! - **G5** The outcome of a hold goes to the next holder, provided that its ticket was already in the queue when the
+//!   hold ended.
 //! - **G6** Each holder of permits has a number (`permit_slot`) below the capacity that no other holder of the key has.
 //!
 //! Time
-//! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves backwards. If
-//!   the server was stalled, leases that have expired meanwhile are extended by half of their TTL.
-//! - **T2** A client may rely on a lease that the server sent in answer to one of its messages. The server never ends a hold
-//!   earlier, except for an unlock, a disconnect by the client, or an operator.
+//! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves
+//!   backwards. If the server was stalled, leases that have expired meanwhile are extended by half of their TTL.
+//! - **T2** A client may rely on a lease that the server sent in answer to one of its messages. The server never ends a
+//!   hold earlier, except for an unlock, a disconnect by the client, or an operator.
 //! - **T3** `on_disconnect` determines when a request ends after its stream has ended.
-//! - **T4** After a recovery, each hold gets its full lease again, and clients have `recovery_grace` to resume requests that
-//!   depend on a stream. Complete active periods of the server in which a client was silent are deducted. `min_hold`, `max_hold`,
-//!   lock delays and wait timeouts continue: they lose the time in which a server was active, but no downtime.
-//! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold, it stays
-//!   locked until `min_hold` has passed since the grant.
-//! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a proxy is alive.
-//! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect` is.
-//! - **T8** A manual hold has no client. It waits like a connected request, and ends at a fixed time as if it was unlocked. Clients can
-//!   neither renew nor unlock it.
-//! - **T9** If an operator asks a holder to release its lock, the earliest deadline is kept until the hold ends, also across restarts.
+//! - **T4** After a recovery, each hold gets its full lease again, and clients have `recovery_grace` to resume requests
+//!   that depend on a stream. Complete active periods of the server in which a client was silent are deducted.
+//!   `min_hold`, `max_hold`, lock delays and wait timeouts continue: they lose the time in which a server was active,
+//!   but no downtime.
+//! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold,
+//!   it stays locked until `min_hold` has passed since the grant.
+//! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a
+//!   proxy is alive.
+//! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect`
+//!   is.
+//! - **T8** A manual hold has no client. It waits like a connected request, and ends at a fixed time as if it was
+//!   unlocked. Clients can neither renew nor unlock it.
+//! - **T9** If an operator asks a holder to release its lock, the earliest deadline is kept until the hold ends, also
+//!   across restarts.
 //!
 //! Identity
-//! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its stream
-//!   replaces the earlier one. If the request has already lost the lock or left the queue, retries receive the same answer for
-//!   `request_memory`.
-//! - **I2** If the owner already holds the key, `same_owner` determines whether another request waits, is refused, or joins the
-//!   hold as a further *claim*.
-//! - **I3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other. The cycle can
-//!   contain keys of several shards ([`deadlock`](crate::deadlock)).
+//! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its
+//!   stream replaces the earlier one. If the request has already lost the lock or left the queue, retries receive the
+//!   same answer for `request_memory`.
+//! - **I2** If the owner already holds the key, `same_owner` determines whether another request waits, is refused, or
+//!   joins the hold as a further *claim*.
+//! - **I3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other.
+//!   The cycle can contain keys of several shards ([`deadlock`](crate::deadlock)).
 //!
 //! Jobs
-//! - **R1** The hold of a job is recorded as a run, in the step that ends it. A re-entry cannot undo its failure. The runs have a
-//!   budget of their own, and beyond it, the identity that has the most loses its oldest.
+//! - **R1** The hold of a job is recorded as a run, in the step that ends it. A re-entry cannot undo its failure. The
+//!   runs have a budget of their own, and beyond it, the identity that has the most loses its oldest.
 //! - **R2** A request with `once` is never granted after a remembered run of its key with the same id has succeeded.
 //! - **R3** A request with `sequence` is refused if one with a higher number waits, holds the key, or has succeeded.
 //! - **R4** A job that is refused by R2, R3 or Q6 is recorded as a skip, with its cause. Skips push out no runs.
-//! - **R5** An operator can remove the id of a success, or lower its number. R2 and R3 then use the corrected run, also after a move.
+//! - **R5** An operator can remove the id of a success, or lower its number. R2 and R3 then use the corrected run, also
+//!   after a move.
 //!
 //! Freezes
-//! - **F1** While a freeze contains a key, only promoted tickets are granted. Holders may renew and re-enter, and waiters keep their places.
-//! - **F2** A freeze ends at a fixed time. A recovery finds that time by the wall clock, but never leaves more than the whole duration.
+//! - **F1** While a freeze contains a key, only promoted tickets are granted. Holders may renew and re-enter, and
+//!   waiters keep their places.
+//! - **F2** A freeze ends at a fixed time. A recovery finds that time by the wall clock, but never leaves more than the
+//!   whole duration.
 //!
 //! Pools
-//! - **M1** On a key with a pool, each holder has a member of its own for each permit. A request is granted if all permits in use then fit
-//!   into the pool, without the free members that are out. Removed members that are still in use only count in a numbered pool. A stated
-//!   capacity only limits the slot that the request accepts. If necessary, a free named member moves to a vacant slot below it.
-//! - **M2** A change of a pool ends no hold, and grants at once what has become available. A member never has two holders, even if it is
-//!   removed and added again. A member that is out stays out then.
+//! - **M1** On a key with a pool, each holder has a member of its own for each permit. A request is granted if all
+//!   permits in use then fit into the pool, without the free members that are out. Removed members that are still in
+//!   use only count in a numbered pool. A stated capacity only limits the slot that the request accepts. If necessary,
+//!   a free named member moves to a vacant slot below it.
+//! - **M2** A change of a pool ends no hold, and grants at once what has become available. A member never has two
+//!   holders, even if it is removed and added again. A member that is out stays out then.
 //! - **M3** The member that has been free for the longest time is chosen, also after a recovery.
 //!
 //! Stores that sync in the background
-//! - **S1** A step may only be released before its sync if all its effects end within a bound, and no hold ends in it except by an unlock
-//!   with its request id. A power loss may remove such steps, but only together with all later ones.
+//! - **S1** A step may only be released before its sync if all its effects end within a bound, and no hold ends in it
+//!   except by an unlock with its request id. A power loss may remove such steps, but only together with all later
+//!   ones.
 //! - **S2** After such a loss, nothing is granted for the bound.
-//! - **S3** Until its client renews or resumes it, a recovered hold whose release may be lost is in doubt, and nothing else confirms it. A
-//!   client that resumes a hold whose grant was lost is told that it has none.
+//! - **S3** Until its client renews or resumes it, a recovered hold whose release may be lost is in doubt, and nothing
+//!   else confirms it. A client that resumes a hold whose grant was lost is told that it has none.
 //!
 //! # Files
 //!
@@ -123,13 +135,14 @@
 //!
 //! # Processing of a step
 //!
-//! [`Shard::apply`] first handles the timers that are due, and then runs the command. Functions that change a ticket call
-//! `mark_dirty`, so that its record is written once at the end of the step. Functions that free a key or change its queue call
-//! `grant_waiters`, which grants all tickets that can be granted.
+//! [`Shard::apply`] first handles the timers that are due, and then runs the command. Functions that change a ticket
+//! call `mark_dirty`, so that its record is written once at the end of the step. Functions that free a key or change
+//! its queue call `grant_waiters`, which grants all tickets that can be granted.
 //!
-//! Invariant: after each step, one of the following is true for every key with waiters, so no ticket that could be granted is
-//! forgotten:
-//! - The ticket at the head is incompatible with the holders or lock delays, its pool has no member for it, or the key is frozen.
+//! Invariant: after each step, one of the following is true for every key with waiters, so no ticket that could be
+//! granted is forgotten:
+//! - The ticket at the head is incompatible with the holders or lock delays, its pool has no member for it, or the key
+//!   is frozen.
 //! - The shard pauses after a power loss (S2).
 //! - The client at the head is disconnected, and a timer will fire when the queue has to skip it.
 //! - The key is in `grant_backlog`, because it has more grants to make than a single step may contain.
@@ -181,7 +194,8 @@ pub use reads::survey::Survey;
 pub struct Shard {
     config: Config,
     keys_by_name: HashIndex<KeyIndex>,
-    /// The keys in byte order, so that the cost of a page depends only on its own size. The newest are in `unsorted_keys` instead.
+    /// The keys in byte order, so that the cost of a page depends only on its own size. The newest are in
+    /// `unsorted_keys` instead.
     sorted_keys: BTreeMap<Arc<str>, KeyIndex>,
     unsorted_keys: [Option<KeyIndex>; UNSORTED_KEYS],
     keys: Slab<Key>,
@@ -189,7 +203,8 @@ pub struct Shard {
     contended_keys: BTreeSet<KeyIndex>,
     /// The tickets are boxed, so that the slab can grow without copying them, and removed tickets free their memory.
     tickets: Slab<Box<Ticket>>,
-    /// All tickets by ticket number, and holders also by token. Both numbers come from the same counter, so they never collide.
+    /// All tickets by ticket number, and holders also by token. Both numbers come from the same counter, so they never
+    /// collide.
     tickets_by_number: HashMap<u64, TicketIndex, FixedState>,
     /// The waiting or holding requests that can be retried (I1).
     live_requests: HashIndex<TicketIndex>,
@@ -266,8 +281,9 @@ impl Shard {
         step
     }
 
-    /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The caller commits what
-    /// [`Step::take_changes`] returns, and then calls [`Shard::release_with_details`] once for each step.
+    /// As [`Shard::apply`], or as [`Shard::expire_due`] without a command, but appends the step to earlier ones. The
+    /// caller commits what [`Step::take_changes`] returns, and then calls [`Shard::release_with_details`] once for each
+    /// step.
     pub fn apply_into(&mut self, command: Option<Command>, now: Time, steps: &mut Step) -> Reply {
         match command {
             Some(command) => self.apply_with_options(command.into(), now, steps),
@@ -290,7 +306,8 @@ impl Shard {
         self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }
 
-    /// Appends one step to `steps`: handles the timers that are due, calls `run`, and writes the records of the changed tickets.
+    /// Appends one step to `steps`: handles the timers that are due, calls `run`, and writes the records of the changed
+    /// tickets.
     fn add_step<T>(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> T) -> T {
         assert!(now >= self.now, "`now` is earlier than in the previous step");
         let earlier_effects = steps.effects.len();
@@ -352,8 +369,8 @@ impl Shard {
         }
     }
 
-    /// Handles the timers that are due and continues unfinished grants. The size of a step is limited, so call this again until
-    /// [`Shard::next_deadline`] is later than `now`.
+    /// Handles the timers that are due and continues unfinished grants. The size of a step is limited, so call this
+    /// again until [`Shard::next_deadline`] is later than `now`.
     ///
     /// # Panics
     /// Panics under the same conditions as [`Shard::apply`].
@@ -363,7 +380,8 @@ impl Shard {
         step
     }
 
-    /// Returns the time at which [`Shard::expire_due`] must be called next. It is in the past if unfinished work is left.
+    /// Returns the time at which [`Shard::expire_due`] must be called next. It is in the past if unfinished work is
+    /// left.
     #[must_use]
     #[inline]
     pub fn next_deadline(&self) -> Option<Time> {
@@ -379,7 +397,8 @@ impl Shard {
         earlier(earlier(timer, memory), earlier(self.freezes.next_end, self.pause_end))
     }
 
-    /// Returns true if the request waits or holds the lock. Repeating it then attaches to this ticket and creates no new one.
+    /// Returns true if the request waits or holds the lock. Repeating it then attaches to this ticket and creates no
+    /// new one.
     #[must_use]
     pub fn has_ticket(&self, spec: &LockSpec) -> bool {
         self.find_request(self.identity_of(spec)).is_some()
@@ -391,7 +410,8 @@ impl Shard {
         self.counter
     }
 
-    /// Makes all further tickets and tokens greater than `number`, because another shard has assigned it to one of the keys (P3).
+    /// Makes all further tickets and tokens greater than `number`, because another shard has assigned it to one of the
+    /// keys (P3).
     pub fn continue_after(&mut self, number: u64) {
         self.numbers_after = self.numbers_after.max(number);
     }

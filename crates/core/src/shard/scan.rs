@@ -103,7 +103,8 @@ impl<'a> KeyRef<'a> {
 }
 
 impl Shard {
-    /// Returns the keys with these indexes, or `None` after the last index. So the caller can process a few keys at a time.
+    /// Returns the keys with these indexes, or `None` after the last index. So the caller can process a few keys at a
+    /// time.
     #[must_use]
     #[inline]
     pub fn scan(&self, indexes: Range<usize>) -> Option<impl Iterator<Item = KeyRef<'_>>> {
@@ -128,7 +129,8 @@ impl Shard {
         Some(KeyRef { shard: self, key })
     }
 
-    /// Returns the next `count` keys for which somebody waits. Begin with the cursor 0, and continue with the returned one until it is `None`.
+    /// Returns the next `count` keys for which somebody waits. Begin with the cursor 0, and continue with the returned
+    /// one until it is `None`.
     #[must_use]
     pub fn scan_contended_from(&self, cursor: usize, count: usize) -> (Vec<KeyRef<'_>>, Option<usize>) {
         let mut indexes = self.contended_keys.range(cursor..);

@@ -1,4 +1,5 @@
-//! Unit tests for the leases of grants, for the queue and for the size of a step. The tests of all rules are in `tests/rules/`.
+//! Unit tests for the leases of grants, for the queue and for the size of a step. The tests of all rules are in
+//! `tests/rules/`.
 
 use alloc::boxed::Box;
 use alloc::string::ToString as _;
@@ -64,8 +65,8 @@ fn unlock(owner: &str, token: Token) -> Command {
     })
 }
 
-/// A grant that is sent again is valid for the full `ack_timeout` after the retry (T2), even if the commit takes longer than what
-/// was left before. The simulation found this defect.
+/// A grant that is sent again is valid for the full `ack_timeout` after the retry (T2), even if the commit takes longer
+/// than what was left before. The simulation found this defect.
 #[test]
 fn a_repeated_grant_is_kept_while_its_commit_takes_long() {
     let mut shard = new_shard(Time(1));
@@ -156,7 +157,8 @@ fn grants_in_order_and_leaves_nothing() {
     assert_eq!(shard.next_deadline(), None, "no timer is left");
 }
 
-/// Goal: a reader of a key with thousands of holders only gets a part of them, but learns whether it holds the key, and if a token is valid.
+/// Goal: a reader of a key with thousands of holders only gets a part of them, but learns whether it holds the key, and
+/// if a token is valid.
 #[test]
 fn a_view_of_many_holders_is_small() {
     let mut shard = new_shard(Time::default());
@@ -181,7 +183,8 @@ fn a_view_of_many_holders_is_small() {
     assert_eq!(last.lowest_valid, tokens.first().copied());
 }
 
-/// Only the newest keys of a shard are not sorted yet. Pages combine both kinds, also after keys were removed and added.
+/// Only the newest keys of a shard are not sorted yet. Pages combine both kinds, also after keys were removed and
+/// added.
 #[test]
 fn pages_of_many_keys_are_complete_and_sorted() {
     let (mut shard, mut keys) = (new_shard(Time(0)), Vec::new());

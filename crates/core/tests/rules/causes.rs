@@ -1,4 +1,5 @@
-//! Goal: a wait that ends has one cause, which its stream, its retries and the watchers all get. The harness compares it with the store.
+//! Goal: a wait that ends has one cause, which its stream, its retries and the watchers all get. The harness compares
+//! it with the store.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Goal: deadlocks are reported as soon as they exist, and nothing else is (I3). The result is compared with what happens when all owners
-//! that do not wait release their locks.
+//! Goal: deadlocks are reported as soon as they exist, and nothing else is (I3). The result is compared with what
+//! happens when all owners that do not wait release their locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,8 +95,8 @@ impl Owners {
     }
 }
 
-/// Executes requests of random owners until there is a deadlock. If `ordered` is set, no owner requests a key that comes before one of
-/// its own, so that there is none.
+/// Executes requests of random owners until there is a deadlock. If `ordered` is set, no owner requests a key that
+/// comes before one of its own, so that there is none.
 fn check(operations: &[(u8, u8, u8)], ordered: bool) {
     let mut owners = Owners {
         harness: ShardHarness::new(Config::default()),

@@ -1,8 +1,8 @@
 //! A shard together with the records that a store would keep for it. All tests of the rules use it.
 //!
-//! After each step, it applies the changes to the records, checks the invariants of the shard, and checks properties that depend
-//! on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the tickets. A wait
-//! that ends must have the same cause on its stream, in the published event and in the store.
+//! After each step, it applies the changes to the records, checks the invariants of the shard, and checks properties
+//! that depend on earlier steps: tokens increase, a ticket is never granted after its end, and the records match the
+//! tickets. A wait that ends must have the same cause on its stream, in the published event and in the store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -394,7 +394,8 @@ impl ShardHarness {
         sent
     }
 
-    /// Checks that the runs, skips, freezes and pools are those of the records, and that no other record outlives its member or hold.
+    /// Checks that the runs, skips, freezes and pools are those of the records, and that no other record outlives its
+    /// member or hold.
     fn check_extra_records(&self) {
         let is_current = |record: &Extra| match record {
             Extra::PutRun(run) => self.shard.runs_of(&run.spec.key).contains(run),

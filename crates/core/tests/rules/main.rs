@@ -1,4 +1,5 @@
-//! Tests of the locking rules: scripts with examples for each rule, and random operations that are compared with a simple model.
+//! Tests of the locking rules: scripts with examples for each rule, and random operations that are compared with a
+//! simple model.
 
 #![expect(
     clippy::indexing_slicing,

@@ -156,8 +156,8 @@ impl Comparison {
         }
     }
 
-    /// Assigns the new tokens of each key to the new grants of the model. Both are in the same order, because the tokens of a key
-    /// increase.
+    /// Assigns the new tokens of each key to the new grants of the model. Both are in the same order, because the
+    /// tokens of a key increase.
     fn match_tokens(&mut self) {
         let keys: Vec<_> = self.model.grants.clone();
         for key in ["a", "b"] {
@@ -212,8 +212,8 @@ impl Comparison {
         }
     }
 
-    /// Compares the events of each stream, including their order. The order between streams is undefined. The optional events
-    /// `Contended`, `Expiring` and later `Queued` updates are only tested by the scripts.
+    /// Compares the events of each stream, including their order. The order between streams is undefined. The optional
+    /// events `Contended`, `Expiring` and later `Queued` updates are only tested by the scripts.
     fn compare_events(&mut self, sent: Vec<SentEvent>) {
         let actual = sent
             .into_iter()

@@ -1,8 +1,8 @@
 //! Random operations of clients, streams, operators and time, which are applied to a [`ShardHarness`].
 //!
-//! Operations refer to streams and grants by their index in the harness, so that proptest can remove earlier operations from a
-//! failing sequence. The time spans of each operation differ by a few nanoseconds from those of all others, so that no two
-//! deadlines are equal. The order of their results would be undefined.
+//! Operations refer to streams and grants by their index in the harness, so that proptest can remove earlier operations
+//! from a failing sequence. The time spans of each operation differ by a few nanoseconds from those of all others, so
+//! that no two deadlines are equal. The order of their results would be undefined.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Goal: each key has one owner (P1), which only changes when its prefix is unused (P2), and its tokens keep growing (P3).
+//! Goal: each key has one owner (P1), which only changes when its prefix is unused (P2), and its tokens keep growing
+//! (P3).
 
 use proptest::prelude::*;
 use ticketlock_core::Config;

@@ -1,28 +1,32 @@
-//! Runs the examples in `scripts/*.txt`. They contain commands of clients and, indented below, the replies and events of the
-//! shard.
+//! Runs the examples in `scripts/*.txt`. They contain commands of clients and, indented below, the replies and events
+//! of the shard.
 //!
-//! Each line is a command. `#` starts a comment. An empty line ends an example, and the next one starts with a new shard. If
-//! `UPDATE_SCRIPTS=1` is set, the test writes the actual results into the files: check the difference before you commit it.
+//! Each line is a command. `#` starts a comment. An empty line ends an example, and the next one starts with a new
+//! shard. If `UPDATE_SCRIPTS=1` is set, the test writes the actual results into the files: check the difference before
+//! you commit it.
 //!
 //! Commands of clients, whose first argument is the name of the stream or owner:
-//! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`, `lease` or
-//!   a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=` (lock delay), `max=`
-//!   and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the kind of the stream), `kept=`
-//!   (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further time to acknowledge), `job`, `once=` and
-//!   `sequence=`.
-//! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`. An unlock can have
-//!   `outcome=`, `stopped`, and `overtime` if `max_hold` has ended the work.
+//! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`,
+//!   `lease` or a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=`
+//!   (lock delay), `max=` and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the
+//!   kind of the stream), `kept=` (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further
+//!   time to acknowledge), `job`, `once=` and `sequence=`.
+//! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`. An
+//!   unlock can have `outcome=`, `stopped`, and `overtime` if `max_hold` has ended the work.
 //! - `close` ends the stream, and `cut` makes the client unreachable.
 //!
 //! Other commands:
 //! - `force token=` and `cancel ticket=` are commands of an operator, with the reason in `owner=`.
-//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position, and can `skip` the overtaken tickets.
-//! - `pool` has one of `members=a,b`, `capacity=`, `out=`, `back=` and `remove`. A request with `permits=` and without `of=` takes a member.
+//! - `freeze 5s` and `thaw` have `prefix=` and `exact`. `promote 2` names a position, and can `skip` the overtaken
+//!   tickets.
+//! - `pool` has one of `members=a,b`, `capacity=`, `out=`, `back=` and `remove`. A request with `permits=` and without
+//!   `of=` takes a member.
 //! - `forget` has `once=` or `above=`.
 //! - `wait 5s` lets time pass, and `stall 5s` does so without handling timers.
-//! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, `clock-back 5s` sets the wall clock back, and `reattach` connects a stream again.
-//! - `show` prints the holders and waiters of a key, and `availability`, `runs` and `skips` print these. The shard remembers three runs
-//!   of two keys, and two skips.
+//! - `restart` recovers the shard without its streams, `restart 5s` does so after a downtime, `clock-back 5s` sets the
+//!   wall clock back, and `reattach` connects a stream again.
+//! - `show` prints the holders and waiters of a key, and `availability`, `runs` and `skips` print these. The shard
+//!   remembers three runs of two keys, and two skips.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

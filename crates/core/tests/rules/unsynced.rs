@@ -1,4 +1,5 @@
-//! Goal: only steps that are safe to forget go without a sync (S1), and a shard is careful after it has forgotten some (S2, S3).
+//! Goal: only steps that are safe to forget go without a sync (S1), and a shard is careful after it has forgotten some
+//! (S2, S3).
 
 use std::sync::Arc;
 use std::time::Duration;

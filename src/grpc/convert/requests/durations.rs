@@ -62,8 +62,8 @@ pub(in crate::grpc) fn required_duration(
     duration_in_range(ErrorReason::InvalidTtl, field, &value, range)
 }
 
-/// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as `google.protobuf.Duration`
-/// requires.
+/// Validates a duration: it must be in `range`, and its nanoseconds must be less than a second, as
+/// `google.protobuf.Duration` requires.
 pub(super) fn duration_in_range(
     reason: ErrorReason,
     field: &'static str,

@@ -42,8 +42,8 @@ pub(in crate::grpc) fn text(
     }
 }
 
-/// Checks the length of a text, and that it contains no control characters, because it is shown in logs and terminals. The error
-/// describes the problem.
+/// Checks the length of a text, and that it contains no control characters, because it is shown in logs and terminals.
+/// The error describes the problem.
 #[inline]
 pub(in crate::grpc::convert) fn check_text(value: &str, bytes_min: usize, bytes_max: usize) -> Result<(), String> {
     if value.len() < bytes_min {

@@ -1,4 +1,5 @@
-//! Adds the facts about jobs, freezes, pools and promotions to the messages that the released types of the core were converted into.
+//! Adds the facts about jobs, freezes, pools and promotions to the messages that the released types of the core were
+//! converted into.
 
 use prost::Message as _;
 use ticketlock_core::control::{ActiveFreeze, Freeze, Promotion};
@@ -36,8 +37,8 @@ pub(in crate::grpc) fn promotion(promotion: &Promotion) -> v1::Promotion {
     }
 }
 
-/// Says if a freeze or a pause stops a waiter. Returns the freeze and the promotion that explain its position. The owner of the
-/// promoted ticket is left out unless the client may inspect the key.
+/// Says if a freeze or a pause stops a waiter. Returns the freeze and the promotion that explain its position. The
+/// owner of the promoted ticket is left out unless the client may inspect the key.
 pub(in crate::grpc) fn add_to_queued(
     queued: &mut v1::Queued,
     details: &EffectDetails,
@@ -84,8 +85,8 @@ pub(in crate::grpc) fn availability(availability: Availability) -> v1::Availabil
     }
 }
 
-/// As [`lock_info`], with the details of the key. The promotions get at most a quarter of `bytes_max`, and at most half is reserved for
-/// the names of members.
+/// As [`lock_info`], with the details of the key. The promotions get at most a quarter of `bytes_max`, and at most half
+/// is reserved for the names of members.
 pub(in crate::grpc) fn detailed_lock_info(view: KeyView, details: &KeyDetails, bytes_max: usize) -> v1::LockInfo {
     let mut promotions = Vec::from_iter(details.promotions.iter().map(|promoted| promotion(promoted)));
     while list_bytes(&promotions) > bytes_max / 4 {

@@ -6,8 +6,8 @@ use ticketlock_proto::v1;
 
 use super::fields::{address, duration_field, metadata, mode, outcome, permits};
 
-/// Converts the state of a key into a message of at most `bytes_max`. If it is too long, it first leaves out the last waiters,
-/// and then the latest holders. `waiters_total` and `holders_total` always contain the full numbers.
+/// Converts the state of a key into a message of at most `bytes_max`. If it is too long, it first leaves out the last
+/// waiters, and then the latest holders. `waiters_total` and `holders_total` always contain the full numbers.
 #[must_use]
 pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
     let mut info = v1::LockInfo {

@@ -20,8 +20,8 @@ pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Calle
     refused_because(reason, obstacle, None, caller)
 }
 
-/// As [`refused`]. If the rules have named a cause, the message is derived from that. Clients that do not know its fields show the text of
-/// the obstacle.
+/// As [`refused`]. If the rules have named a cause, the message is derived from that. Clients that do not know its
+/// fields show the text of the obstacle.
 pub(in crate::grpc) fn refused_because(
     reason: RefusedReason,
     obstacle: Option<Obstacle>,

@@ -48,9 +48,9 @@ async fn a_client_that_responds_has_closed_its_stream() {
     assert_eq!(connection.detach_cause(), DetachCause::Closed, "closed by the client");
 }
 
-/// Goal: a client counts as unreachable if no data has arrived for more than half the keepalive timeout, whether or not the
-/// server has closed the connection. Otherwise the client has closed the stream, even if the server closed the connection
-/// first.
+/// Goal: a client counts as unreachable if no data has arrived for more than half the keepalive timeout, whether or not
+/// the server has closed the connection. Otherwise the client has closed the stream, even if the server closed the
+/// connection first.
 #[tokio::test(start_paused = true)]
 async fn a_silent_client_is_unreachable() {
     let (io, _theirs, connection, _connections) = connected();
@@ -110,7 +110,8 @@ async fn a_connection_without_a_handshake_is_closed() {
     assert_eq!(took.as_secs(), 6, "after the timeout, at the next check");
 }
 
-/// Goal: only a client on this machine can join the lock of somebody else by stating the owner, unless owners are trusted.
+/// Goal: only a client on this machine can join the lock of somebody else by stating the owner, unless owners are
+/// trusted.
 #[test]
 fn only_local_clients_reenter() {
     let may_reenter = |address: &str, trust_owners| {
@@ -142,8 +143,8 @@ async fn connections_are_limited() {
     assert!(connections.admit((Box::new(duplex(1).0), Peer::Unknown)).is_some());
 }
 
-/// Goal: a response counts as unread until its buffer is free. Above the limit, further responses end with an error, and the client
-/// counts as unreachable, because it does not know this yet.
+/// Goal: a response counts as unread until its buffer is free. Above the limit, further responses end with an error,
+/// and the client counts as unreachable, because it does not know this yet.
 #[tokio::test]
 async fn unread_responses_are_limited() {
     let (_io, _theirs, connection, connections) = connected();

@@ -182,8 +182,8 @@ fn check_round_trip(wire: &WireChange) {
     assert_eq!(again, *wire);
 }
 
-/// Goal: the encoder forgets no field of a stored message. The messages are built without defaults, so a new field does not compile
-/// until it has a value here. That value must not be zero or empty.
+/// Goal: the encoder forgets no field of a stored message. The messages are built without defaults, so a new field does
+/// not compile until it has a value here. That value must not be zero or empty.
 #[test]
 fn every_field_is_written() {
     let ticket = WireTicket {

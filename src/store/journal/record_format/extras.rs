@@ -1,4 +1,5 @@
-//! Reads the messages that become an [`Extra`]: runs, skips, freezes, pools, and what else is stored beside the released records.
+//! Reads the messages that become an [`Extra`]: runs, skips, freezes, pools, and what else is stored beside the
+//! released records.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Lets operators correct what the runs of a key mean for later requests, and keeps these corrections when the key moves (rule R5).
+//! Lets operators correct what the runs of a key mean for later requests, and keeps these corrections when the key
+//! moves (rule R5).
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -10,8 +11,8 @@ use crate::shard::{Shard, Step};
 use crate::types::Time;
 
 impl Shard {
-    /// Corrects the successes of a key. Returns the run that this call or an earlier one has corrected as requested, or `None` if the
-    /// key has no such success. The step is appended as by [`Shard::apply_into`].
+    /// Corrects the successes of a key. Returns the run that this call or an earlier one has corrected as requested, or
+    /// `None` if the key has no such success. The step is appended as by [`Shard::apply_into`].
     pub fn forget(
         &mut self,
         key: &str,
@@ -32,8 +33,8 @@ impl Shard {
         })
     }
 
-    /// Adds the runs of an earlier owner of their keys. This shard may still have them from before it handed the keys over, and then
-    /// keeps the version that refuses fewer requests. The step is appended as by [`Shard::apply_into`].
+    /// Adds the runs of an earlier owner of their keys. This shard may still have them from before it handed the keys
+    /// over, and then keeps the version that refuses fewer requests. The step is appended as by [`Shard::apply_into`].
     pub fn import_runs(&mut self, runs: &[Arc<Run>], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             for run in runs {
@@ -49,7 +50,8 @@ impl Shard {
         });
     }
 
-    /// Applies each lowered number to the earlier runs of the key. The partition that has lowered it may have forgotten some of them.
+    /// Applies each lowered number to the earlier runs of the key. The partition that has lowered it may have forgotten
+    /// some of them.
     fn lower_earlier_runs(&mut self, key: &str, step: &mut Step) {
         for position in (0..self.runs_of(key).len()).rev() {
             let runs = self.runs_of(key);

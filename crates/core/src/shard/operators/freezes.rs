@@ -12,7 +12,8 @@ use crate::record::Extra;
 use crate::shard::{Shard, Step};
 use crate::types::Time;
 
-/// Bound: changed scopes that are compared with each contended key. After more changes, all of these keys are checked for grants.
+/// Bound: changed scopes that are compared with each contended key. After more changes, all of these keys are checked
+/// for grants.
 const COMPARED_SCOPES_MAX: usize = 8;
 
 impl Shard {
@@ -40,7 +41,8 @@ impl Shard {
         Some(Arc::new(Cause::Frozen(Arc::clone(&active.freeze))))
     }
 
-    /// Replaces all freezes. Of two with the same scope, the last one counts. The step is appended as by [`Shard::apply_into`].
+    /// Replaces all freezes. Of two with the same scope, the last one counts. The step is appended as by
+    /// [`Shard::apply_into`].
     pub fn set_freezes(&mut self, wanted: &[ActiveFreeze], now: Time, steps: &mut Step) {
         self.add_step(now, steps, |shard, step| {
             let mut added = BTreeMap::from_iter(wanted.iter().map(|active| (&active.freeze.scope, active)));

@@ -1,6 +1,7 @@
 //! Manual holds: locks that an operator has taken by hand, without a client (rule T8).
 //!
-//! Such a request has no stream, and its `wait_timeout` is the time until its end, whether it waits or holds the lock then.
+//! Such a request has no stream, and its `wait_timeout` is the time until its end, whether it waits or holds the lock
+//! then.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -23,8 +24,8 @@ pub enum ManualChange {
 }
 
 impl Shard {
-    /// Changes the manual hold with this ticket, or else the only one of the key. Returns false if there is none. The step is appended as
-    /// by [`Shard::apply_into`].
+    /// Changes the manual hold with this ticket, or else the only one of the key. Returns false if there is none. The
+    /// step is appended as by [`Shard::apply_into`].
     pub fn change_manual_hold(
         &mut self,
         key: &str,

@@ -12,7 +12,8 @@ use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, Mode, Token};
 
 impl Shard {
-    /// Returns true if `mode` is compatible with all that is occupied of a key, and its pool has the members for it (Q1, M1).
+    /// Returns true if `mode` is compatible with all that is occupied of a key, and its pool has the members for it
+    /// (Q1, M1).
     #[inline]
     pub(crate) fn admits(&self, key: &str, occupied: Occupancy, mode: Mode) -> bool {
         if let Mode::Permits { permits, capacity } = mode
@@ -25,7 +26,8 @@ impl Shard {
         occupied.admits(mode)
     }
 
-    /// Returns the lowest slot below `capacity` that is not in use and has no member. A named member can move there (M1).
+    /// Returns the lowest slot below `capacity` that is not in use and has no member. A named member can move there
+    /// (M1).
     fn vacant_slot(&self, state: &PoolState, capacity: u32) -> Option<u32> {
         if state.pool.is_numbered {
             return None;
@@ -35,7 +37,8 @@ impl Shard {
         (0..capacity).find(|&slot| state.present_member(slot).is_none() && !is_taken(slot))
     }
 
-    /// Refuses a request for permits that the pool of its key could never grant, or that differs from the other tickets of a key without one.
+    /// Refuses a request for permits that the pool of its key could never grant, or that differs from the other tickets
+    /// of a key without one.
     #[inline]
     pub(crate) fn check_capacity(&self, spec: &LockSpec) -> Result<(), Refusal> {
         let Mode::Permits { permits, capacity } = spec.mode else {
@@ -146,8 +149,8 @@ impl Shard {
         }
     }
 
-    /// Frees a slot. If it belongs to a member of a pool, this also stores the release, so that the order of the free members survives a
-    /// restart (M3).
+    /// Frees a slot. If it belongs to a member of a pool, this also stores the release, so that the order of the free
+    /// members survives a restart (M3).
     pub(crate) fn release_slot(&mut self, key: KeyIndex, slot: u32, step: &mut Step) {
         self.keys[key].permit_slots.get_or_insert_default().release(slot);
         if self.member_name(&self.keys[key].name, Some(slot)).is_none() {
@@ -177,7 +180,8 @@ impl Shard {
         names.cloned().collect()
     }
 
-    /// Panics if the free members of a pool do not match the slots of its key, or if further members have outlived their hold.
+    /// Panics if the free members of a pool do not match the slots of its key, or if further members have outlived
+    /// their hold.
     pub(crate) fn check_pools(&self) {
         for (name, state) in &self.pools {
             let key = self.find_key(name).map(|index| &self.keys[index]);

@@ -1,4 +1,5 @@
-//! The rules for what operators control: manual holds, freezes, pools, promotions and corrections. Each file adds methods to `Shard`.
+//! The rules for what operators control: manual holds, freezes, pools, promotions and corrections. Each file adds
+//! methods to `Shard`.
 
 mod corrections;
 mod freezes;

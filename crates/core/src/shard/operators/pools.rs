@@ -50,7 +50,8 @@ impl Shard {
         })
     }
 
-    /// Returns the pool that the key has after this change, or `None` if the change removes it. The shard stays as it is.
+    /// Returns the pool that the key has after this change, or `None` if the change removes it. The shard stays as it
+    /// is.
     fn changed_pool(&self, key: &Arc<str>, change: PoolChange) -> Result<Option<Arc<Pool>>, PoolRefusal> {
         let state = self.find_key(key).map(|index| &self.keys[index]);
         let is_in_use = state.is_some_and(|state| state.permit_tickets > 0 || state.occupied.permits > 0);
@@ -108,7 +109,8 @@ impl Shard {
         Ok(Some(Arc::new(pool)))
     }
 
-    /// Stores or removes the pool of a key. A slot that has the same member as before keeps the record of its latest release (M3).
+    /// Stores or removes the pool of a key. A slot that has the same member as before keeps the record of its latest
+    /// release (M3).
     pub(crate) fn replace_pool(&mut self, key: &Arc<str>, pool: Option<Arc<Pool>>, step: &mut Step) {
         let mut releases = BTreeMap::new();
         let mut extras = Vec::new();
@@ -132,7 +134,8 @@ impl Shard {
         self.write_records_of_extras(extras, step);
     }
 
-    /// Adds a new or recovered pool with the number of its record. `releases` has the number of the latest release of each slot.
+    /// Adds a new or recovered pool with the number of its record. `releases` has the number of the latest release of
+    /// each slot.
     pub(crate) fn add_pool(&mut self, number: u64, pool: Arc<Pool>, releases: BTreeMap<u32, u64>) {
         let name = Arc::clone(&pool.key);
         let key = self.find_key(&name);
@@ -142,8 +145,8 @@ impl Shard {
     }
 }
 
-/// Returns the members with these names. New ones get the lowest slots that no other member has. An earlier member that is not named
-/// stays as a removed one while its slot is taken (M2).
+/// Returns the members with these names. New ones get the lowest slots that no other member has. An earlier member that
+/// is not named stays as a removed one while its slot is taken (M2).
 fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) -> bool) -> Vec<Member> {
     let mut members = Vec::new();
     // The names that have no member yet.
@@ -180,7 +183,8 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
     members
 }
 
-/// Takes those of the new `members` out that were out in the earlier pool, or when it has removed them. Returns the others of these (M2).
+/// Takes those of the new `members` out that were out in the earlier pool, or when it has removed them. Returns the
+/// others of these (M2).
 fn keep_members_out(earlier: Option<&Pool>, members: &mut [Member]) -> Vec<Member> {
     let Some(earlier) = earlier else { return Vec::new() };
     let present = members.iter_mut().filter(|member| !member.is_removed);

@@ -16,8 +16,9 @@ const LISTED_MAX: usize = 20;
 const SKIPPED_MAX: usize = 1_000;
 
 impl Shard {
-    /// Moves a waiting ticket to the front of its queue, where no freeze applies to it. Returns its promotion, also if it holds the lock
-    /// after an earlier one, and `None` if it does not wait for this key. The step is appended as by [`Shard::apply_into`].
+    /// Moves a waiting ticket to the front of its queue, where no freeze applies to it. Returns its promotion, also if
+    /// it holds the lock after an earlier one, and `None` if it does not wait for this key. The step is appended as by
+    /// [`Shard::apply_into`].
     pub fn promote(
         &mut self,
         key: &str,
@@ -30,7 +31,8 @@ impl Shard {
         Some(promoted.promotion)
     }
 
-    /// As [`Shard::promote`], but also returns the overtaken tickets. With `skips_overtaken`, the operator removes them in the same step.
+    /// As [`Shard::promote`], but also returns the overtaken tickets. With `skips_overtaken`, the operator removes them
+    /// in the same step.
     pub fn promote_and_report(
         &mut self,
         key: &str,

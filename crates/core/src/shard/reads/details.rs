@@ -39,7 +39,8 @@ impl Shard {
         }
     }
 
-    /// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive one.
+    /// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an
+    /// exclusive one.
     fn availability(&self, name: &str, now: Time) -> Availability {
         if self.freezes.contains(name) {
             return Availability::Frozen;
@@ -78,7 +79,8 @@ impl Shard {
         }
     }
 
-    /// Returns the state of a pool with at most `waiters_limit` waiters, and with the members that `is_wanted` selects by their position.
+    /// Returns the state of a pool with at most `waiters_limit` waiters, and with the members that `is_wanted` selects
+    /// by their position.
     #[must_use]
     pub fn pool_view(
         &self,
@@ -136,7 +138,8 @@ impl Shard {
         })
     }
 
-    /// As [`Shard::apply_with_options`] with [`Command::TryLock`](crate::Command::TryLock), with the details of its reply.
+    /// As [`Shard::apply_with_options`] with [`Command::TryLock`](crate::Command::TryLock), with the details of its
+    /// reply.
     ///
     /// # Errors
     /// The reason why the request was refused without any effect.
@@ -183,7 +186,8 @@ impl Shard {
         })
     }
 
-    /// Returns the freeze and the pause that apply to a waiter, and the latest promotion since it has joined the queue, if there is any.
+    /// Returns the freeze and the pause that apply to a waiter, and the latest promotion since it has joined the queue,
+    /// if there is any.
     fn details_of_wait(&self, index: TicketIndex) -> Option<EffectDetails> {
         let ticket = &self.tickets[index];
         let key = &self.keys[ticket.key];

@@ -30,8 +30,8 @@ pub struct Survey {
 }
 
 impl Shard {
-    /// Finds the `limit` longest holds and waits. If more than `keys_max` keys have the prefix, it only searches among the oldest holds of
-    /// the shard and some of its contended keys.
+    /// Finds the `limit` longest holds and waits. If more than `keys_max` keys have the prefix, it only searches among
+    /// the oldest holds of the shard and some of its contended keys.
     #[must_use]
     pub fn survey(&self, prefix: &str, limit: usize, keys_max: usize, now: Time) -> Survey {
         let mut survey = Survey::default();
@@ -83,7 +83,8 @@ impl Shard {
         survey
     }
 
-    /// Looks at the `searched` oldest holds of clients, and returns the keys with the prefix among them, each with its longest hold.
+    /// Looks at the `searched` oldest holds of clients, and returns the keys with the prefix among them, each with its
+    /// longest hold.
     fn oldest_holds(&self, prefix: &str, searched: usize, now: Time) -> Vec<(Duration, &Key)> {
         let client_holds = self.holds.iter(&self.tickets).filter_map(|(_, ticket)| {
             let held = client_hold(ticket, now)?;

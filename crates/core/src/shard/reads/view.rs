@@ -22,8 +22,8 @@ const QUEUE_SEARCHED_MAX: usize = 64;
 type PartialList<T> = (Vec<T>, Option<usize>);
 
 impl Shard {
-    /// Returns the state of a key with at most `waiters_limit` waiters, for an owner if there is a `caller`. A key that does not exist
-    /// has no holders and no waiters.
+    /// Returns the state of a key with at most `waiters_limit` waiters, for an owner if there is a `caller`. A key that
+    /// does not exist has no holders and no waiters.
     #[must_use]
     pub fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>, now: Time) -> KeyView {
         match self.find_key(key) {
@@ -74,9 +74,9 @@ impl Shard {
         self.page_of_keys(prefix, after, 1).first().map(|key| &key.name)
     }
 
-    /// Returns the duration of the longest current hold and of the longest current wait among the keys with these indexes, or
-    /// zero if there are none. Manual holds and the waits for frozen keys do not count. Returns `None` after the last index, so that the
-    /// caller can process a few keys at a time.
+    /// Returns the duration of the longest current hold and of the longest current wait among the keys with these
+    /// indexes, or zero if there are none. Manual holds and the waits for frozen keys do not count. Returns `None`
+    /// after the last index, so that the caller can process a few keys at a time.
     #[must_use]
     pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
         self.longest_hold_and_wait_of(indexes, |_| true, now)
@@ -107,8 +107,8 @@ impl Shard {
         Some((held, waited))
     }
 
-    /// Returns the next `count` keys for which somebody waits, with the number of their waiters. Begin with the cursor 0, and continue with
-    /// the returned one until it is `None`. So the caller can process a few keys at a time.
+    /// Returns the next `count` keys for which somebody waits, with the number of their waiters. Begin with the cursor
+    /// 0, and continue with the returned one until it is `None`. So the caller can process a few keys at a time.
     #[must_use]
     pub fn contended_keys(&self, cursor: usize, count: usize) -> PartialList<(u64, Arc<str>)> {
         self.read_contended(cursor, count, |key, found| {

@@ -11,8 +11,8 @@ use crate::types::{
 };
 
 impl Shard {
-    /// Handles the end of a stream (T3). If another stream has replaced it, it no longer belongs to a claim, and nothing changes
-    /// (I1).
+    /// Handles the end of a stream (T3). If another stream has replaced it, it no longer belongs to a claim, and
+    /// nothing changes (I1).
     pub(crate) fn detach(&mut self, key: &str, id: TicketId, stream: StreamId, cause: DetachCause, step: &mut Step) {
         let now = step.now;
         let Some(index) = self.find_ticket(key, id) else {
@@ -31,7 +31,8 @@ impl Shard {
         if claim.kept_until > now {
             self.arm_ticket_timer(index, now);
             if !is_holder {
-                // If earlier disconnects have used up the `away_wait` of this ticket, the next one can be granted immediately.
+                // If earlier disconnects have used up the `away_wait` of this ticket, the next one can be granted
+                // immediately.
                 self.grant_waiters(key, GrantCause::Other, step);
             }
         } else if is_holder {
@@ -69,8 +70,8 @@ impl Claim {
         let promised_end = |hold: &Hold| match hold.ack_deadline {
             // Until the grant is acknowledged, the client may only rely on it for `ack_timeout` (G3).
             Some(deadline) => deadline,
-            // Every lease on a session is the answer to a message, so the client may rely on it. On a plain stream, this is only
-            // true for renewals by the client (T2).
+            // Every lease on a session is the answer to a message, so the client may rely on it. On a plain stream,
+            // this is only true for renewals by the client (T2).
             None if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
             None => hold.promised_end,
         };

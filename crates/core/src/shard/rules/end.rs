@@ -16,7 +16,8 @@ use crate::shard::{Shard, Step};
 use crate::types::{LostReason, Mode, Outcome, OutcomeStatus, RefusedReason, TicketId, Time, Token};
 
 impl Shard {
-    /// Releases the claim that the unlock names by its token or request id. A request that still waits leaves the queue.
+    /// Releases the claim that the unlock names by its token or request id. A request that still waits leaves the
+    /// queue.
     pub(crate) fn unlock(&mut self, unlock: WithOptions<Unlock>, step: &mut Step) -> Result<UnlockReply, Refusal> {
         let Some(token) = unlock.token else {
             return Ok(self.unlock_by_request_id(unlock, step));
@@ -43,8 +44,8 @@ impl Shard {
         Ok(self.release_claim(index, claim_index, unlock, step))
     }
 
-    /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock contains both the
-    /// withdrawn token and the request id, because the client no longer wants the lock.
+    /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock
+    /// contains both the withdrawn token and the request id, because the client no longer wants the lock.
     fn unlock_ended(&mut self, token: Token, unlock: &Unlock, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         if let Some((index, _)) = self.find_request(identity)
@@ -131,8 +132,8 @@ impl Shard {
         UnlockReply::Released { claims: claims_left }
     }
 
-    /// Removes one of several claims from a hold. The hold continues with the longest remaining TTL, but its current lease does
-    /// not become shorter.
+    /// Removes one of several claims from a hold. The hold continues with the longest remaining TTL, but its current
+    /// lease does not become shorter.
     pub(crate) fn remove_claim(&mut self, index: TicketIndex, claim_index: usize, now: Time) -> Claim {
         let ticket = &mut self.tickets[index];
         let claim = ticket.claims.remove(claim_index);
@@ -145,7 +146,8 @@ impl Shard {
         claim
     }
 
-    /// Ends a hold or its lock delay. If `left` is not zero, it only asks the holder to release the lock within this time.
+    /// Ends a hold or its lock delay. If `left` is not zero, it only asks the holder to release the lock within this
+    /// time.
     pub(crate) fn force_unlock(
         &mut self,
         key: &str,
@@ -178,7 +180,8 @@ impl Shard {
         }
     }
 
-    /// Removes a waiter from the queue on behalf of `by`. Returns the owner of the ticket, or `None` if it is not waiting for this key.
+    /// Removes a waiter from the queue on behalf of `by`. Returns the owner of the ticket, or `None` if it is not
+    /// waiting for this key.
     pub(crate) fn cancel_ticket(
         &mut self,
         key: &str,
@@ -197,7 +200,8 @@ impl Shard {
         Some(owner)
     }
 
-    /// Ends a hold by an unlock, and passes its outcome to the next holder (G5). Only `min_hold` can keep the key locked afterwards (T5).
+    /// Ends a hold by an unlock, and passes its outcome to the next holder (G5). Only `min_hold` can keep the key
+    /// locked afterwards (T5).
     pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, is_stopped: bool, step: &mut Step) {
         let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
@@ -223,14 +227,14 @@ impl Shard {
         self.finish_hold(index, end, Some(PendingOutcome { outcome, last_ticket }), step);
     }
 
-    /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for retries
-    /// (I1).
+    /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for
+    /// retries (I1).
     pub(crate) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
         self.end_as_loss(index, reason, None, step);
     }
 
-    /// As `end_lost`. A client that has `reported` an outcome has stopped its work, so there is no lock delay, and the next holder
-    /// receives that outcome.
+    /// As `end_lost`. A client that has `reported` an outcome has stopped its work, so there is no lock delay, and the
+    /// next holder receives that outcome.
     fn end_as_loss(&mut self, index: TicketIndex, reason: LostReason, reported: Option<Outcome>, step: &mut Step) {
         let ticket = &self.tickets[index];
         let key = ticket.key;
@@ -247,7 +251,8 @@ impl Shard {
         };
         self.publish(index, lost, step);
         let end_reason = EndReason::Lost(reason.clone());
-        // A client that has never received a grant in doubt is still repeating its request, which then joins the queue again (S3).
+        // A client that has never received a grant in doubt is still repeating its request, which then joins the queue
+        // again (S3).
         let has_run_out = matches!(reason, LostReason::Expired | LostReason::Disconnected);
         if !(has_run_out && self.is_in_doubt(index)) {
             self.remember_ends(index, Some(token), &end_reason, step);
@@ -269,7 +274,8 @@ impl Shard {
             LostReason::Disconnected => "the client has disconnected",
             LostReason::Revoked { message, .. } => &**message,
             LostReason::MaxHold => "the maximum duration of the hold was reached",
-            // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this one.
+            // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this
+            // one.
             LostReason::NotAcked => {
                 self.end_further_members(token, step);
                 let outcome = self.keys[key].outcome.clone();
@@ -290,7 +296,8 @@ impl Shard {
         self.finish_hold(index, end, Some(PendingOutcome { outcome, last_ticket }), step);
     }
 
-    /// Removes the ticket of an ended hold, and grants the lock to the next ones. The outcome is only kept if somebody waits (G5).
+    /// Removes the ticket of an ended hold, and grants the lock to the next ones. The outcome is only kept if somebody
+    /// waits (G5).
     #[inline]
     fn finish_hold(&mut self, index: TicketIndex, end: TicketEnd, outcome: Option<PendingOutcome>, step: &mut Step) {
         let key = self.tickets[index].key;
@@ -305,7 +312,8 @@ impl Shard {
         self.end_wait_because(index, reason, None, None, step);
     }
 
-    /// As `end_wait`, with the party that has removed the ticket. The stream, retries, watchers and the store all get the same `cause`.
+    /// As `end_wait`, with the party that has removed the ticket. The stream, retries, watchers and the store all get
+    /// the same `cause`.
     pub(crate) fn end_wait_because(
         &mut self,
         index: TicketIndex,

@@ -15,8 +15,9 @@ use crate::shard::{Shard, Step};
 use crate::types::{Outcome, TicketId, Time, Token};
 
 impl Shard {
-    /// Asks a holder to release its lock, and keeps the deadline unless it has an earlier one. At that time, the caller ends the hold with
-    /// [`Command::ForceUnlock`](crate::Command::ForceUnlock). The step is appended as by [`Shard::apply_into`].
+    /// Asks a holder to release its lock, and keeps the deadline unless it has an earlier one. At that time, the caller
+    /// ends the hold with [`Command::ForceUnlock`](crate::Command::ForceUnlock). The step is appended as by
+    /// [`Shard::apply_into`].
     pub fn request_revoke(&mut self, key: &str, revoke: Revoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
             let by = revoke.by.clone();
@@ -35,8 +36,9 @@ impl Shard {
         self.revokes.values()
     }
 
-    /// Restores what a store keeps beside the records: freezes, pools, runs, promotions, revokes, and the time that tickets have spent.
-    /// Call this directly after [`Shard::recover`]. `unix_time` is the time on the wall clock, which cannot prolong a revoke.
+    /// Restores what a store keeps beside the records: freezes, pools, runs, promotions, revokes, and the time that
+    /// tickets have spent. Call this directly after [`Shard::recover`]. `unix_time` is the time on the wall clock,
+    /// which cannot prolong a revoke.
     pub fn restore_extras(&mut self, extras: ShardExtras, unix_time: Duration) {
         for (ticket, extras) in extras.tickets {
             self.restore_ticket(ticket, extras, unix_time);
@@ -55,7 +57,8 @@ impl Shard {
         }
     }
 
-    /// Restores the runs, freezes and pools. The records come in any order, so a pool is only added when the use of its members is known.
+    /// Restores the runs, freezes and pools. The records come in any order, so a pool is only added when the use of its
+    /// members is known.
     fn restore_records(&mut self, records: Vec<Extra>, unix_time: Duration) {
         let mut pools = Vec::new();
         let mut runs = Vec::new();
@@ -97,7 +100,8 @@ impl Shard {
         }
     }
 
-    /// Lets the times of a recovered ticket count from `start` (T4). No lease was promised beyond the real end of `max_hold`.
+    /// Lets the times of a recovered ticket count from `start` (T4). No lease was promised beyond the real end of
+    /// `max_hold`.
     fn continue_times(&mut self, ticket: TicketId, start: Time) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
@@ -128,7 +132,8 @@ impl Shard {
         self.arm_key_timer(key);
     }
 
-    /// Gives a recovered ticket its job, its promotion and its revoke. The wall clock determines what is left of the revoke.
+    /// Gives a recovered ticket its job, its promotion and its revoke. The wall clock determines what is left of the
+    /// revoke.
     fn restore_ticket(&mut self, ticket: TicketId, extras: TicketExtras, unix_time: Duration) {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;

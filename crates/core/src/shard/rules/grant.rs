@@ -23,8 +23,8 @@ pub(crate) enum GrantCause {
 }
 
 impl Shard {
-    /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). If the step reaches
-    /// its limit, the next one continues.
+    /// Grants tickets from the head of the queue, as long as the first one is compatible with the holders (Q1). If the
+    /// step reaches its limit, the next one continues.
     pub(crate) fn grant_waiters(&mut self, key: KeyIndex, cause: GrantCause, step: &mut Step) {
         while !self.keys[key].queue.is_empty()
             && let Some(index) = self.next_grantable(key, step.now)
@@ -69,7 +69,8 @@ impl Shard {
         }
     }
 
-    /// Keeps the key in `contended_keys` while it has waiters. Call this after tickets were added to its queue or removed from it.
+    /// Keeps the key in `contended_keys` while it has waiters. Call this after tickets were added to its queue or
+    /// removed from it.
     pub(crate) fn update_contended_keys(&mut self, key: KeyIndex) {
         let state = &mut self.keys[key];
         let is_contended = !state.queue.is_empty();
@@ -83,12 +84,12 @@ impl Shard {
         }
     }
 
-    /// Returns the ticket to grant now. The queue skips all that are ahead of it, because their clients have been disconnected for too
-    /// long (Q2).
+    /// Returns the ticket to grant now. The queue skips all that are ahead of it, because their clients have been
+    /// disconnected for too long (Q2).
     ///
-    /// If the client at the head is disconnected, this starts its `away_wait`, together with that of the disconnected clients
-    /// directly behind it. Several dead clients in a row therefore cost one `away_wait` in total. No `away_wait` starts while the
-    /// key is locked exclusively, or for a ticket that a freeze keeps waiting (F1).
+    /// If the client at the head is disconnected, this starts its `away_wait`, together with that of the disconnected
+    /// clients directly behind it. Several dead clients in a row therefore cost one `away_wait` in total. No
+    /// `away_wait` starts while the key is locked exclusively, or for a ticket that a freeze keeps waiting (F1).
     fn next_grantable(&mut self, key: KeyIndex, now: Time) -> Option<TicketIndex> {
         let occupied = self.keys[key].occupied;
         if occupied.exclusive > 0 || self.pause_end.is_some() {
@@ -193,8 +194,8 @@ impl Shard {
         self.push_to_claims(index, || Event::Granted(self.granted_event(index, now)), step);
     }
 
-    /// Starts or extends the lease when the step is released, because the grant is sent at that time (T2). Call this whenever the
-    /// step reports a grant. The hold cannot expire before the step is released.
+    /// Starts or extends the lease when the step is released, because the grant is sent at that time (T2). Call this
+    /// whenever the step reports a grant. The hold cannot expire before the step is released.
     pub(crate) fn start_lease_on_release(&mut self, index: TicketIndex, step: &mut Step) {
         self.sync_if_lasting(index, step);
         let ticket = &mut self.tickets[index];
@@ -206,8 +207,8 @@ impl Shard {
         }
     }
 
-    /// Returns a token that is greater than every earlier token of the key (G2). A ticket that is granted in the step that has
-    /// created it uses its own number, unless a greater number was issued in between.
+    /// Returns a token that is greater than every earlier token of the key (G2). A ticket that is granted in the step
+    /// that has created it uses its own number, unless a greater number was issued in between.
     fn assign_token(&mut self, index: TicketIndex, is_new: bool, step: &mut Step) -> Token {
         let id = self.tickets[index].id.0;
         if is_new && self.counter == id {
@@ -218,8 +219,8 @@ impl Shard {
         Token(token)
     }
 
-    /// Returns the outcome for a new holder, if its ticket was already in the queue when the previous hold ended (G5). When the
-    /// queue becomes empty, the outcome is deleted, because nobody is left to receive it.
+    /// Returns the outcome for a new holder, if its ticket was already in the queue when the previous hold ended (G5).
+    /// When the queue becomes empty, the outcome is deleted, because nobody is left to receive it.
     fn take_outcome(&mut self, key: KeyIndex, number: u64, step: &mut Step) -> Option<PendingOutcome> {
         let key = &mut self.keys[key];
         let may_receive = number <= key.outcome.as_ref()?.last_ticket;
@@ -271,8 +272,8 @@ impl Shard {
         self.mark_dirty(index);
     }
 
-    /// Withdraws a grant that was not acknowledged in time (G3). Its token is never used again, and it causes no lock delay. If
-    /// the client may still return within its grace period, the ticket goes back to the queue.
+    /// Withdraws a grant that was not acknowledged in time (G3). Its token is never used again, and it causes no lock
+    /// delay. If the client may still return within its grace period, the ticket goes back to the queue.
     pub(crate) fn withdraw_grant(&mut self, index: TicketIndex, step: &mut Step) {
         self.sync_step(step);
         let ticket = &self.tickets[index];
@@ -281,7 +282,8 @@ impl Shard {
             ticket.claims.len() == 1,
             "a hold with several claims was acknowledged by the re-entry"
         );
-        // Without a stream, a LEASE hold is kept until its lease ends. It has no grace period in which the client could return.
+        // Without a stream, a LEASE hold is kept until its lease ends. It has no grace period in which the client could
+        // return.
         let in_grace = |claim: &Claim| claim.kept_until > step.now && claim.kept_until != Time::NEVER;
         let is_replaced = ticket.spec.newest && self.newest_waiter(&ticket.spec.key).is_some();
         let may_return = !is_replaced && !ticket.is_connected() && ticket.claims.iter().any(in_grace);
@@ -339,7 +341,8 @@ impl Shard {
         (self.tickets[index].spec.owner == *owner).then_some(index)
     }
 
-    /// Removes the hold from a ticket, which invalidates its token. Its further members stay taken until `end_further_members`.
+    /// Removes the hold from a ticket, which invalidates its token. Its further members stay taken until
+    /// `end_further_members`.
     #[inline]
     pub(crate) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];

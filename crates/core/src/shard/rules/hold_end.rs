@@ -1,4 +1,5 @@
-//! The time and the reason of the end of a hold (rules T1 to T3, T5, T8, G3). Timers, commands and views all ask [`Ticket::hold_end`].
+//! The time and the reason of the end of a hold (rules T1 to T3, T5, T8, G3). Timers, commands and views all ask
+//! [`Ticket::hold_end`].
 
 use core::time::Duration;
 
@@ -15,8 +16,8 @@ pub(crate) struct HoldEnd {
 }
 
 impl Ticket {
-    /// Returns when and why the hold ends if its client sends no further messages. Of several reasons that apply now, `max_hold` comes
-    /// first, and the lease last. Only call this for a holder.
+    /// Returns when and why the hold ends if its client sends no further messages. Of several reasons that apply now,
+    /// `max_hold` comes first, and the lease last. Only call this for a holder.
     #[inline]
     pub(crate) fn hold_end(&self, now: Time) -> HoldEnd {
         let hold = self.hold();

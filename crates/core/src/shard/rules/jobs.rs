@@ -29,7 +29,8 @@ impl Shard {
         self.skips.with_prefix(prefix)
     }
 
-    /// Records that a new request is skipped, and returns the cause: an earlier run, or a waiter or holder with a higher `sequence`.
+    /// Records that a new request is skipped, and returns the cause: an earlier run, or a waiter or holder with a
+    /// higher `sequence`.
     pub(crate) fn skip_new_job(&mut self, spec: &Arc<LockSpec>, job: &Arc<Job>, step: &mut Step) -> Option<Arc<Cause>> {
         let cause = check_against(self.runs_of(&spec.key), job).or_else(|| self.find_rival(&spec.key, job))?;
         let cause = Arc::new(cause);
@@ -71,7 +72,8 @@ impl Shard {
             return;
         };
         let older_sequence = self.tickets[index].job.as_ref().and_then(|older| older.sequence);
-        // Unless both have a number, and the newer request has the higher one, it only wins because it has arrived later.
+        // Unless both have a number, and the newer request has the higher one, it only wins because it has arrived
+        // later.
         let higher = job.filter(|job| older_sequence.is_some() && job.sequence > older_sequence);
         let winner = Winner::of_request(newer, higher.cloned().unwrap_or_default(), WinnerState::Waiting);
         self.skip_waiter(index, Cause::Replaced(winner), step);
@@ -119,7 +121,8 @@ impl Shard {
         self.arm_ticket_timer(index, now);
     }
 
-    /// Ends a wait if its job is unnecessary, and returns true then. The success that has dismissed it may have been forgotten since.
+    /// Ends a wait if its job is unnecessary, and returns true then. The success that has dismissed it may have been
+    /// forgotten since.
     pub(crate) fn skip_if_obsolete(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         self.tickets[index].wait.is_dismissed = false;
         let Some(cause) = self.check_waiter(index) else {

@@ -1,4 +1,5 @@
-//! Leases: they start when a grant is sent, and renewals and heartbeats extend them (rules T1, T2). `timers` handles their end.
+//! Leases: they start when a grant is sent, and renewals and heartbeats extend them (rules T1, T2). `timers` handles
+//! their end.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -55,8 +56,8 @@ impl Shard {
         }
     }
 
-    /// Extends a lease and acknowledges its grant (G3). Returns the remaining lease, or `None` if the owner does not hold the lock with
-    /// this token.
+    /// Extends a lease and acknowledges its grant (G3). Returns the remaining lease, or `None` if the owner does not
+    /// hold the lock with this token.
     pub(crate) fn renew(&mut self, renew: &Renew, step: &mut Step) -> Option<Duration> {
         self.renew_hold(renew, RenewedBy::Token, step)
     }
@@ -88,7 +89,8 @@ impl Shard {
         }
         let ttl = ticket.ttl;
         let hold = ticket.hold.as_mut()?;
-        // The end of the lease never moves backwards (T1). The client may rely on this reply, so `promised_end` includes it (T2).
+        // The end of the lease never moves backwards (T1). The client may rely on this reply, so `promised_end`
+        // includes it (T2).
         hold.lease_end = hold.lease_end.max(now.after(ttl)).min(hold.max_hold_end);
         hold.promised_end = hold.promised_end.max(hold.lease_end);
         hold.is_expiring_sent = false;

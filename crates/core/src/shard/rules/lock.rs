@@ -38,8 +38,8 @@ impl Tried {
 }
 
 impl Shard {
-    /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received its last
-    /// event.
+    /// Returns the ticket whose events the stream receives from now on, or `None` if the stream has already received
+    /// its last event.
     pub(crate) fn lock(&mut self, request: &Request, step: &mut Step) -> Result<Option<TicketId>, Refusal> {
         let refused = |reason, obstacle| Event::Refused { reason, obstacle };
         let identity = self.identity_of(&request.spec);
@@ -155,8 +155,8 @@ impl Shard {
         }
     }
 
-    /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then a pause, holders, lock delays
-    /// and waiters.
+    /// Returns the reason why a request with this mode would have to wait. A freeze comes first, then a pause, holders,
+    /// lock delays and waiters.
     pub(crate) fn find_obstacle(&self, name: &str, mode: Mode, now: Time) -> Option<Obstacle> {
         if let Some(active) = self.freeze_of(name) {
             let Notice { by, reason } = active.freeze.notice.clone();
@@ -194,8 +194,8 @@ impl Shard {
         ahead.map(|(index, _)| Obstacle::Waiter(self.waiter_view(index, 0, now)))
     }
 
-    /// Returns the obstacle on a key that is too occupied for `mode`: its first holder, unless the request only fails because of lock
-    /// delays.
+    /// Returns the obstacle on a key that is too occupied for `mode`: its first holder, unless the request only fails
+    /// because of lock delays.
     fn holder_or_lock_delay(&self, key: &Key, mode: Mode, now: Time) -> Obstacle {
         let mut held = key.occupied;
         for delay in &key.lock_delays {
@@ -210,8 +210,8 @@ impl Shard {
         }
     }
 
-    /// Returns the current state of a waiter, for its stream. `WaitReason` has no variant for a freeze, so a frozen key counts as `Held`
-    /// here, and the details of the event name the freeze.
+    /// Returns the current state of a waiter, for its stream. `WaitReason` has no variant for a freeze, so a frozen key
+    /// counts as `Held` here, and the details of the event name the freeze.
     pub(crate) fn queued_event(&self, index: TicketIndex, position: u64) -> Queued {
         let key = &self.keys[self.tickets[index].key];
         let reason = if position > 0 {
@@ -271,7 +271,8 @@ impl Shard {
         claim.attach_number = request.attach_number;
         if let Some(hold) = &mut ticket.hold {
             if claim.spec.on_disconnect != OnDisconnect::Lease {
-                // The server answers the retry with the grant, so the client may measure its lease from this message (T2).
+                // The server answers the retry with the grant, so the client may measure its lease from this message
+                // (T2).
                 hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
@@ -289,8 +290,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Replaces the stream of a claim, and sends the current state of the ticket to its streams. A waiter is first granted the lock,
-    /// if possible.
+    /// Replaces the stream of a claim, and sends the current state of the ticket to its streams. A waiter is first
+    /// granted the lock, if possible.
     pub(crate) fn connect(
         &mut self,
         index: TicketIndex,
@@ -324,8 +325,8 @@ impl Shard {
             self.push_granted(index, step);
             return;
         }
-        // The disconnect of this client may have been the only reason for not granting the lock. In this case, `grant_waiters`
-        // sends the event.
+        // The disconnect of this client may have been the only reason for not granting the lock. In this case,
+        // `grant_waiters` sends the event.
         self.keys[key].queue.stop_skipping(&self.tickets, index);
         self.grant_waiters(key, GrantCause::Other, step);
         if self.tickets[index].hold.is_none() {
@@ -346,8 +347,8 @@ impl Shard {
         spec.same_owner == SameOwner::Reenter && holder.is_some_and(|index| !self.tickets[index].is_manual)
     }
 
-    /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has joined the
-    /// hold.
+    /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has
+    /// joined the hold.
     fn reenter(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
@@ -389,7 +390,8 @@ impl Shard {
         Ok(Some(index))
     }
 
-    /// Returns the ticket and the claim of an earlier attempt, or an error if the request id was used for a different request (I1).
+    /// Returns the ticket and the claim of an earlier attempt, or an error if the request id was used for a different
+    /// request (I1).
     #[inline]
     fn find_retried(
         &mut self,
@@ -411,8 +413,8 @@ impl Shard {
         Ok(found)
     }
 
-    /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to wait, its
-    /// stream receives its position.
+    /// Adds a new ticket to the tail of the queue, and grants all tickets that can be granted. If the new one has to
+    /// wait, its stream receives its position.
     fn enqueue(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<TicketIndex, Refusal> {
         let key = self.get_or_create_key(&request.spec.key);
         let limit = self.config.waiters_max;

@@ -11,7 +11,8 @@ use crate::shard::{Shard, Step};
 use crate::types::{Time, Token};
 
 impl Shard {
-    /// Keeps the key locked for incompatible requests until `lock_delay` from now, and until `min_hold` after the grant (T5).
+    /// Keeps the key locked for incompatible requests until `lock_delay` from now, and until `min_hold` after the grant
+    /// (T5).
     pub(crate) fn start_lock_delay(&mut self, index: TicketIndex, hold: &Hold, lock_delay: Duration, step: &mut Step) {
         let now = step.now;
         let ticket = &self.tickets[index];

@@ -1,5 +1,5 @@
-//! The rules for the requests of clients, from a new ticket to its end, and across a restart. Each file adds methods to `Shard`.
-//! The [parent module](super) lists the rules of each file.
+//! The rules for the requests of clients, from a new ticket to its end, and across a restart. Each file adds methods to
+//! `Shard`. The [parent module](super) lists the rules of each file.
 
 mod disconnect;
 mod end;

@@ -1,8 +1,8 @@
 //! Creation of a shard from the records in a store (rule T4).
 //!
-//! Leases start again. But if the client was silent during complete active periods, their length is deducted. So a dead client cannot
-//! keep a lock because the server is restarted repeatedly. The other time spans start in the same way, and `extras` then deducts what
-//! the store knows to have passed. Requests that depend on a stream are kept for
+//! Leases start again. But if the client was silent during complete active periods, their length is deducted. So a dead
+//! client cannot keep a lock because the server is restarted repeatedly. The other time spans start in the same way,
+//! and `extras` then deducts what the store knows to have passed. Requests that depend on a stream are kept for
 //! `recovery_grace`. If only the shard was restarted and not the server, their streams are still open and return by
 //! `Command::Reattach`.
 
@@ -30,12 +30,12 @@ use crate::shard::{Shard, Step};
 use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
 
 impl Shard {
-    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set. Call [`Shard::restore_extras`] next,
-    /// because freezes, pools and runs are not part of the records.
+    /// Creates a shard from the records in a store. For a new store, only `mark` and `base` are set. Call
+    /// [`Shard::restore_extras`] next, because freezes, pools and runs are not part of the records.
     ///
     /// # Panics
-    /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number exceeds the
-    /// mark.
+    /// Panics if the records contradict each other, for example if the holders of a key are incompatible or a number
+    /// exceeds the mark.
     #[must_use]
     pub fn recover(config: Config, mut records: Records, now: Time) -> Self {
         let hasher = || FixedState::with_seed(config.hash_seed);
@@ -114,7 +114,8 @@ impl Shard {
         shard
     }
 
-    /// Sets for how long a recovered ticket has held its lock, or has waited. Views and events show this time, and no rule uses it.
+    /// Sets for how long a recovered ticket has held its lock, or has waited. Views and events show this time, and no
+    /// rule uses it.
     pub fn set_age(&mut self, ticket: TicketId, age: Duration) {
         if let Some(&index) = self.tickets_by_number.get(&ticket.0) {
             let ticket = &mut *self.tickets[index];
@@ -126,8 +127,8 @@ impl Shard {
         }
     }
 
-    /// Connects an open stream to its ticket again. Returns false if the request has ended, or if another stream has already
-    /// replaced this one.
+    /// Connects an open stream to its ticket again. Returns false if the request has ended, or if another stream has
+    /// already replaced this one.
     pub(crate) fn reattach(&mut self, reattach: &Reattach, options: RequestOptions, step: &mut Step) -> bool {
         let found = self.tickets_by_number.get(&reattach.ticket.0).copied();
         let Some(index) = found.filter(|index| self.tickets[*index].id == reattach.ticket) else {
@@ -148,7 +149,8 @@ impl Shard {
         true
     }
 
-    /// Adds a stored ticket to the holders or to the queue of its key. Its lease and its other time spans count from `start`.
+    /// Adds a stored ticket to the holders or to the queue of its key. Its lease and its other time spans count from
+    /// `start`.
     fn recover_ticket(&mut self, record: &TicketRecord, start: Time) {
         assert!(
             record.ticket.0 <= self.mark && record.order <= self.mark,
@@ -210,8 +212,8 @@ impl Shard {
         self.arm_ticket_timer(index, self.now);
     }
 
-    /// Restores a claim, which has no stream yet. It is kept for `recovery_grace`, for its own grace period, and for as long as
-    /// the client may rely on an earlier lease. A LEASE hold only depends on its lease.
+    /// Restores a claim, which has no stream yet. It is kept for `recovery_grace`, for its own grace period, and for as
+    /// long as the client may rely on an earlier lease. A LEASE hold only depends on its lease.
     fn recover_claim(&self, record: &ClaimRecord, promised: Time, start: Time) -> Claim {
         let recovery = start.after(self.config.recovery_grace);
         let is_held = promised > Time::default();

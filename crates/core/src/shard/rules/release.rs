@@ -8,11 +8,12 @@ use crate::types::Time;
 const KEPT_CAPACITY_MAX: usize = 256;
 
 impl Shard {
-    /// Sends the events of a step, and starts the leases of its grants. The changes of the step must already be committed.
+    /// Sends the events of a step, and starts the leases of its grants. The changes of the step must already be
+    /// committed.
     ///
-    /// A client measures its lease from the latest of its messages that the server had received when it sent the grant. The
-    /// server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire before it is
-    /// released.
+    /// A client measures its lease from the latest of its messages that the server had received when it sent the grant.
+    /// The server therefore reads `clock` after sending, and starts the lease at that time (T2). A grant cannot expire
+    /// before it is released.
     pub fn release(&mut self, mut step: Step, clock: impl Fn() -> Time, send: impl FnMut(Effect)) {
         self.release_next(&mut step, clock, send);
     }
@@ -30,7 +31,8 @@ impl Shard {
         mut send: impl FnMut(Effect, Option<&EffectDetails>),
     ) {
         let length = steps.lengths.pop_front().unwrap_or_default();
-        // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all events.
+        // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all
+        // events.
         let mut sending_at = None;
         for _ in 0..length.effects {
             if let Some(Effect::Push {

@@ -12,7 +12,8 @@ use crate::shard::state::run_memory::{highest_success, latest_success};
 use crate::shard::{Shard, Step};
 use crate::types::{Outcome, OutcomeStatus};
 
-/// Bound: runs, ids and keys that a new run pushes out. More than one of each, so that the memory follows a lower limit.
+/// Bound: runs, ids and keys that a new run pushes out. More than one of each, so that the memory follows a lower
+/// limit.
 const FORGOTTEN_AT_ONCE: usize = 2;
 
 impl Shard {
@@ -21,7 +22,8 @@ impl Shard {
         self.runs.set_limits(limits);
     }
 
-    /// Returns true if a ticket of a job exists. The shard needs [`Shard::set_unix_seconds`] then, and before the request of a job.
+    /// Returns true if a ticket of a job exists. The shard needs [`Shard::set_unix_seconds`] then, and before the
+    /// request of a job.
     #[must_use]
     #[inline]
     pub fn has_jobs(&self) -> bool {
@@ -75,7 +77,8 @@ impl Shard {
         is_new
     }
 
-    /// Keeps the outcome of a claim that ends before the others, if it is the job's own. That claim is the first one until it ends.
+    /// Keeps the outcome of a claim that ends before the others, if it is the job's own. That claim is the first one
+    /// until it ends.
     pub(crate) fn keep_job_outcome(&mut self, index: TicketIndex, claim_index: usize, outcome: Outcome) {
         let ticket = &mut *self.tickets[index];
         if let Some(hold) = &mut ticket.hold
@@ -87,8 +90,8 @@ impl Shard {
         }
     }
 
-    /// Returns the outcome of a hold whose last claim has reported `last`. A re-entry can turn the result of a job into a failure, but
-    /// cannot undo one.
+    /// Returns the outcome of a hold whose last claim has reported `last`. A re-entry can turn the result of a job into
+    /// a failure, but cannot undo one.
     #[inline]
     pub(crate) fn outcome_of_hold(&self, index: TicketIndex, last: Outcome) -> Outcome {
         match self.tickets[index].hold().job_outcome.as_deref() {
@@ -98,13 +101,15 @@ impl Shard {
         }
     }
 
-    /// Returns true if the job's own claim has ended with a failure. A re-entry that is stopped later must not hide that.
+    /// Returns true if the job's own claim has ended with a failure. A re-entry that is stopped later must not hide
+    /// that.
     pub(crate) fn has_job_failed(&self, index: TicketIndex) -> bool {
         let own = self.tickets[index].hold().job_outcome.as_deref();
         own.is_some_and(|own| own.status == OutcomeStatus::Failure)
     }
 
-    /// Stores the hold of a job as a run. Call this directly after its end was published, because the run becomes a detail of that event.
+    /// Stores the hold of a job as a run. Call this directly after its end was published, because the run becomes a
+    /// detail of that event.
     pub(crate) fn record_run(
         &mut self,
         index: TicketIndex,
@@ -151,7 +156,8 @@ impl Shard {
         run
     }
 
-    /// Forgets a run of this key, an id and a key, if they exceed their limits. Adds the forgotten successes to `details`.
+    /// Forgets a run of this key, an id and a key, if they exceed their limits. Adds the forgotten successes to
+    /// `details`.
     fn forget_excess(&mut self, key: &Arc<str>, details: &mut EffectDetails, step: &mut Step) {
         let mut forgotten = Vec::new();
         forgotten.extend(self.runs.remove_excess_run(key));

@@ -1,5 +1,5 @@
-//! Timers: at most one for each ticket and key (rules T1 to T3). A renewal does not change the timer, which is set again when it
-//! fires.
+//! Timers: at most one for each ticket and key (rules T1 to T3). A renewal does not change the timer, which is set
+//! again when it fires.
 
 use crate::output::Event;
 use crate::shard::rules::grant::GrantCause;
@@ -13,8 +13,8 @@ use crate::types::{OnDisconnect, RefusedReason, Time};
 const CHANGES_MAX: usize = 2_048;
 
 impl Shard {
-    /// Handles the timers that are due, forgets old ends, and continues the grants of one key. The amount of work per step is
-    /// limited.
+    /// Handles the timers that are due, forgets old ends, and continues the grants of one key. The amount of work per
+    /// step is limited.
     pub(crate) fn handle_due_timers(&mut self, step: &mut Step) {
         let now = step.now;
         let changes_end = step.changes.len() + CHANGES_MAX;
@@ -49,9 +49,9 @@ impl Shard {
 
     /// Extends leases after the server was stalled (T1).
     ///
-    /// If a timer is handled much later than its deadline, the server was stalled, and clients could not renew their leases. The
-    /// leases that have expired meanwhile are extended by half of their TTL, so that messages that have already arrived are
-    /// processed first.
+    /// If a timer is handled much later than its deadline, the server was stalled, and clients could not renew their
+    /// leases. The leases that have expired meanwhile are extended by half of their TTL, so that messages that have
+    /// already arrived are processed first.
     fn extend_after_stall(&mut self, now: Time) {
         let Some(first) = self.timers.first() else {
             return;
@@ -71,7 +71,8 @@ impl Shard {
         }
     }
 
-    /// After a stall, gives a holder half of its TTL if its lease is over, and a full `ack_timeout` if it has not acknowledged its grant.
+    /// After a stall, gives a holder half of its TTL if its lease is over, and a full `ack_timeout` if it has not
+    /// acknowledged its grant.
     fn extend_lease(&mut self, index: TicketIndex, now: Time) {
         let ticket = &mut self.tickets[index];
         let extended_end = now.after(ticket.ttl / 2);
@@ -114,7 +115,8 @@ impl Shard {
         }
     }
 
-    /// Ends a hold or some of its claims if they are over, and sends `Expiring` if it is due. If the hold continues, the timer is set again.
+    /// Ends a hold or some of its claims if they are over, and sends `Expiring` if it is due. If the hold continues,
+    /// the timer is set again.
     fn handle_hold_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         // The lease starts when the grant is sent, which sets a new timer.
@@ -156,8 +158,9 @@ impl Shard {
         }
     }
 
-    /// Sends their new positions to the waiters, and the number of waiters to the holders, if they have requested these updates.
-    /// This iterates over the whole queue, so it is not part of a grant and happens at most once per `update_interval`.
+    /// Sends their new positions to the waiters, and the number of waiters to the holders, if they have requested these
+    /// updates. This iterates over the whole queue, so it is not part of a grant and happens at most once per
+    /// `update_interval`.
     fn push_updates(&mut self, key: KeyIndex, step: &mut Step) {
         let state = &mut self.keys[key];
         state.next_update_at = None;
@@ -193,8 +196,8 @@ impl Shard {
         }
     }
 
-    /// Schedules updates for the clients that have requested them, but not earlier than `update_interval` after the previous
-    /// ones.
+    /// Schedules updates for the clients that have requested them, but not earlier than `update_interval` after the
+    /// previous ones.
     pub(crate) fn schedule_updates(&mut self, key: KeyIndex, now: Time) {
         let state = &mut self.keys[key];
         // If the queue is empty, there is nothing to report, and the next waiter can be reported immediately.
@@ -208,8 +211,8 @@ impl Shard {
         self.arm_key_timer(key);
     }
 
-    /// Makes sure that a timer fires no later than the next deadline of the ticket. If the existing timer is earlier, it stays as
-    /// it is, and is set again when it fires.
+    /// Makes sure that a timer fires no later than the next deadline of the ticket. If the existing timer is earlier,
+    /// it stays as it is, and is set again when it fires.
     pub(crate) fn arm_ticket_timer(&mut self, index: TicketIndex, now: Time) {
         // Clamp to now; otherwise a deadline that is already past would look like a stalled server (T1).
         let deadline = self.ticket_deadline(index, now).max(now);

@@ -18,8 +18,9 @@ impl Shard {
         self.unsynced_lease_max = Some(bound);
     }
 
-    /// Call this after a recovery from a store that may have forgotten steps, and after [`Shard::restore_extras`]. `bound` is the one
-    /// with which that store was written. Nothing is granted before `until`, which must be at least `bound` after the loss (S2).
+    /// Call this after a recovery from a store that may have forgotten steps, and after [`Shard::restore_extras`].
+    /// `bound` is the one with which that store was written. Nothing is granted before `until`, which must be at least
+    /// `bound` after the loss (S2).
     pub fn pause_after_loss(&mut self, bound: Duration, until: Time) {
         self.lost_lease_max = Some(bound);
         self.pause_end = Some(until);
@@ -49,7 +50,8 @@ impl Shard {
         all.filter(|index| self.is_in_doubt(*index))
     }
 
-    /// Returns true if the answer to a request would confirm a hold that is in doubt (S3). The caller must refuse it for now.
+    /// Returns true if the answer to a request would confirm a hold that is in doubt (S3). The caller must refuse it
+    /// for now.
     #[must_use]
     #[inline]
     pub fn would_confirm_doubt(&self, request: &LockRequest) -> bool {
@@ -108,7 +110,8 @@ impl Shard {
         step.needs_sync = self.unsynced_lease_max.is_some();
     }
 
-    /// Makes the current step wait for its sync, unless all its changes may be forgotten. They begin at the index `first`.
+    /// Makes the current step wait for its sync, unless all its changes may be forgotten. They begin at the index
+    /// `first`.
     #[inline]
     pub(crate) fn sync_lasting_changes(&self, first: usize, step: &mut Step) {
         if self.unsynced_lease_max.is_none() {
@@ -121,8 +124,8 @@ impl Shard {
         }
     }
 
-    /// Returns true if all effects of a ticket end within `bound` after the last message from the server. Revokes and promotions do not
-    /// count, because they must not end a doubt. Their records are synced.
+    /// Returns true if all effects of a ticket end within `bound` after the last message from the server. Revokes and
+    /// promotions do not count, because they must not end a doubt. Their records are synced.
     fn may_be_forgotten(&self, index: TicketIndex, bound: Duration) -> bool {
         let ticket = &self.tickets[index];
         if ticket.hold.as_ref().is_some_and(|hold| hold.longest_lease > bound) {

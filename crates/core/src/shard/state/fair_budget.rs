@@ -1,4 +1,5 @@
-//! Decides which key has to make room in the memory of runs, so that one identity cannot push out the runs of others (rule R1).
+//! Decides which key has to make room in the memory of runs, so that one identity cannot push out the runs of others
+//! (rule R1).
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

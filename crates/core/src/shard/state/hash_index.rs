@@ -20,7 +20,8 @@ impl<T: Copy + PartialEq> HashIndex<T> {
         self.table.len()
     }
 
-    /// Returns a value with this hash for which `matches` is true. Different data can have the same hash, so `matches` must compare it.
+    /// Returns a value with this hash for which `matches` is true. Different data can have the same hash, so `matches`
+    /// must compare it.
     pub(crate) fn find(&self, hash: u64, matches: impl Fn(T) -> bool) -> Option<T> {
         let entry = self
             .table

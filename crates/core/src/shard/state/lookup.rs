@@ -1,4 +1,5 @@
-//! Finds keys by their names, and requests by their identities (I1). Both keep their hashes, so a text is hashed only once.
+//! Finds keys by their names, and requests by their identities (I1). Both keep their hashes, so a text is hashed only
+//! once.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! The data structures of a shard: keys, tickets, claims, holds and waits. The child modules contain their lists and indexes.
+//! The data structures of a shard: keys, tickets, claims, holds and waits. The child modules contain their lists and
+//! indexes.
 
 pub(super) mod fair_budget;
 pub(super) mod freeze_index;
@@ -151,7 +152,8 @@ pub(crate) struct Occupancy {
 }
 
 impl Occupancy {
-    /// Returns true if `mode` is compatible with all that is occupied, on a key without a pool. All its permit tickets have the same capacity.
+    /// Returns true if `mode` is compatible with all that is occupied, on a key without a pool. All its permit tickets
+    /// have the same capacity.
     #[inline]
     pub(crate) fn admits(&self, mode: Mode) -> bool {
         let has_room = match mode {
@@ -195,12 +197,14 @@ pub(crate) struct PermitSlots {
     free: BTreeSet<u32>,
     /// Numbers below this one are taken unless they are in `free`. The others are free unless they are in `taken`.
     end: u32,
-    /// The numbers from `end` on that are taken. With this set, taking a high number does not add all lower ones to `free`.
+    /// The numbers from `end` on that are taken. With this set, taking a high number does not add all lower ones to
+    /// `free`.
     taken: BTreeSet<u32>,
 }
 
 impl PermitSlots {
-    /// Returns the lowest number that is not taken. Without a pool, holders get this one, so all numbers are below the capacity.
+    /// Returns the lowest number that is not taken. Without a pool, holders get this one, so all numbers are below the
+    /// capacity.
     pub(crate) fn lowest_free(&mut self) -> u32 {
         while self.taken.remove(&self.end) {
             self.end += 1;
@@ -262,7 +266,8 @@ pub(crate) type Claims = SmallVec<[Claim; 1]>;
 #[derive(Debug)]
 pub(crate) struct Ticket {
     pub id: TicketId,
-    /// Defines the position among the waiters that are not promoted. It equals `id` until the ticket is moved to the tail.
+    /// Defines the position among the waiters that are not promoted. It equals `id` until the ticket is moved to the
+    /// tail.
     pub order: u64,
     pub key: KeyIndex,
     /// The request that created the ticket.
@@ -276,7 +281,8 @@ pub(crate) struct Ticket {
     pub hold: Option<Box<Hold>>,
     /// The neighbours in the queue or among the holders of the key, and those among all holders of the shard.
     pub links: [Links; 2],
-    /// The option of the request that created the ticket. The hold then ends at `wait.timeout_at`, and has no lease (T8).
+    /// The option of the request that created the ticket. The hold then ends at `wait.timeout_at`, and has no lease
+    /// (T8).
     pub is_manual: bool,
     /// Set if the hold is recorded as a run (R1).
     pub job: Option<Arc<Job>>,
@@ -344,8 +350,8 @@ impl Ticket {
         }
     }
 
-    /// Changes the length of the lease. If the new TTL is shorter, the client may still rely on the old one, so `longest_lease`
-    /// keeps it.
+    /// Changes the length of the lease. If the new TTL is shorter, the client may still rely on the old one, so
+    /// `longest_lease` keeps it.
     pub(crate) fn set_ttl(&mut self, ttl: Duration) {
         if let Some(hold) = &mut self.hold
             && ttl < self.ttl
@@ -369,8 +375,8 @@ pub(crate) struct Claim {
     /// The requested length of the lease, or the one of a later renewal.
     pub ttl: Duration,
     pub events: EventOptions,
-    /// For a claim without a stream, the time until which it is kept. `NEVER` for a claim with a stream, and for a hold with the
-    /// policy LEASE.
+    /// For a claim without a stream, the time until which it is kept. `NEVER` for a claim with a stream, and for a hold
+    /// with the policy LEASE.
     pub kept_until: Time,
     /// The options of the request that was attached last.
     pub options: RequestOptions,
@@ -401,8 +407,8 @@ pub(crate) struct Wait {
     pub since: Time,
     /// The end of the wait timeout, or `NEVER`.
     pub timeout_at: Time,
-    /// If the client is disconnected: the time from which the queue skips the ticket (Q2). It is set when the ticket reaches the
-    /// head, and by a recovery.
+    /// If the client is disconnected: the time from which the queue skips the ticket (Q2). It is set when the ticket
+    /// reaches the head, and by a recovery.
     pub skip_at: Option<Time>,
     /// The rest of `away_wait`. Each disconnect at the head of the queue uses some of it.
     pub away_wait_left: Duration,
@@ -438,20 +444,21 @@ pub(crate) struct Hold {
     pub min_hold_end: Time,
     /// The time that the ticket spent in the queue, or zero if it was granted immediately.
     pub waited: Duration,
-    /// The end of the lease: the TTL after the grant was sent or the last renewal was received. It never moves backwards (T1).
+    /// The end of the lease: the TTL after the grant was sent or the last renewal was received. It never moves
+    /// backwards (T1).
     pub lease_end: Time,
-    /// The end of the latest lease that the client may rely on, because the server sent it in answer to a message from the client
-    /// (T2).
+    /// The end of the latest lease that the client may rely on, because the server sent it in answer to a message from
+    /// the client (T2).
     pub promised_end: Time,
-    /// The longest lease that the client was ever granted, if the TTL is shorter now; otherwise zero. After a recovery, the hold
-    /// gets a lease of this length, because the shard does not know how much of the longer lease is left.
+    /// The longest lease that the client was ever granted, if the TTL is shorter now; otherwise zero. After a recovery,
+    /// the hold gets a lease of this length, because the shard does not know how much of the longer lease is left.
     pub longest_lease: Duration,
     /// The end of `max_hold`, or `NEVER`.
     pub max_hold_end: Time,
     /// The time at which the grant is withdrawn, if the client still has to acknowledge it (G3).
     pub ack_deadline: Option<Time>,
-    /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are sent, so
-    /// the hold cannot expire before.
+    /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
+    /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,
     /// True if `Expiring` was sent for the current lease.
     pub is_expiring_sent: bool,
@@ -459,7 +466,8 @@ pub(crate) struct Hold {
     pub sent_waiters: u64,
     /// The outcome that the `Granted` event contains (G5).
     pub previous_outcome: Outcome,
-    /// The highest ticket that may receive `previous_outcome`. If the grant is withdrawn, the next holder receives the outcome.
+    /// The highest ticket that may receive `previous_outcome`. If the grant is withdrawn, the next holder receives the
+    /// outcome.
     pub outcome_last_ticket: Option<u64>,
     /// For permits: the number that no other holder of the key has (G6).
     pub permit_slot: Option<u32>,

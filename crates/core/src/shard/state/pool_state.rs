@@ -66,8 +66,8 @@ impl PoolState {
 
     /// Returns the number of members that can be granted beside what is `occupied` (M1).
     ///
-    /// A permit can be in use without a member, for example if it is older than the pool. It takes the room of one. So does a removed
-    /// member of a numbered pool, because its size is what the operator has set.
+    /// A permit can be in use without a member, for example if it is older than the pool. It takes the room of one. So
+    /// does a removed member of a numbered pool, because its size is what the operator has set.
     pub(crate) fn available(&self, occupied: Occupancy) -> u64 {
         let mut in_use = occupied.permits;
         if !self.pool.is_numbered {

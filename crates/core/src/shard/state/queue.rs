@@ -123,7 +123,8 @@ impl Queue {
         returned.copied().or(TicketList::next(tickets, last))
     }
 
-    /// Records that the queue skips one more waiter. `index` must be the result of [`after_skipped`](Self::after_skipped).
+    /// Records that the queue skips one more waiter. `index` must be the result of
+    /// [`after_skipped`](Self::after_skipped).
     pub(crate) fn skip(&mut self, index: TicketIndex) {
         // That waiter is either the first one whose client had returned, or the one behind `last_skipped`.
         let first_returned = self.indexes.as_mut().and_then(|indexes| indexes.returned.pop_first());

@@ -75,7 +75,8 @@ impl RunMemory {
         })
     }
 
-    /// Removes a run of this key that is neither among its latest ones nor needed, or else its oldest id if it has too many.
+    /// Removes a run of this key that is neither among its latest ones nor needed, or else its oldest id if it has too
+    /// many.
     pub(crate) fn remove_excess_run(&mut self, key: &Arc<str>) -> Option<Arc<Run>> {
         let runs = self.of_key(key);
         let ids = runs.iter().filter(|run| has_id(run)).count();
@@ -168,12 +169,14 @@ impl Budgets {
     }
 }
 
-/// Returns true if one of these runs refuses requests, or has a correction, without which a move could bring its success back.
+/// Returns true if one of these runs refuses requests, or has a correction, without which a move could bring its
+/// success back.
 fn is_binding(runs: &[Arc<Run>]) -> bool {
     runs.iter().any(|run| run.is_binding() || has_id(run))
 }
 
-/// Returns true if the run is kept beyond the latest ones of its key. A corrected run is, because an earlier partition may still have it.
+/// Returns true if the run is kept beyond the latest ones of its key. A corrected run is, because an earlier partition
+/// may still have it.
 fn has_id(run: &Run) -> bool {
     (run.is_success() && run.job.once.is_some()) || run.correction.is_some()
 }
@@ -188,8 +191,8 @@ pub(crate) fn latest_success(runs: &[Arc<Run>]) -> Option<&Arc<Run>> {
     runs.iter().rfind(|run| run.has_finished_its_work())
 }
 
-/// Returns the positions of the runs that may be forgotten, the oldest first. The latest runs stay. So do the latest and the highest
-/// success, because a series of failures must not let an earlier job or an older deployment run again.
+/// Returns the positions of the runs that may be forgotten, the oldest first. The latest runs stay. So do the latest
+/// and the highest success, because a series of failures must not let an earlier job or an older deployment run again.
 fn old_positions<'a>(runs: &'a [Arc<Run>], limits: &RunLimits) -> impl Iterator<Item = usize> + use<'a> {
     let latest_once = runs.iter().rfind(|run| run.is_success() && run.job.once.is_some());
     let kept = [latest_once, latest_success(runs), highest_success(runs)];

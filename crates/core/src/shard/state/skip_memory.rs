@@ -38,7 +38,8 @@ impl SkipMemory {
         skips.insert(position, skip);
     }
 
-    /// Removes the oldest skip of `key` if it has too many, or else the oldest of all if there are more than `total_max`. Returns its number.
+    /// Removes the oldest skip of `key` if it has too many, or else the oldest of all if there are more than
+    /// `total_max`. Returns its number.
     pub(crate) fn remove_excess(&mut self, key: &Arc<str>, total_max: usize) -> Option<u64> {
         let losing_key = if self.of_key(key).len() > SKIPS_PER_KEY_MAX {
             Arc::clone(key)

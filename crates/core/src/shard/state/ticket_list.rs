@@ -1,5 +1,5 @@
-//! A doubly linked list of tickets, which stores its links in the tickets. Adding a ticket at the end and removing any ticket
-//! take constant time and allocate nothing.
+//! A doubly linked list of tickets, which stores its links in the tickets. Adding a ticket at the end and removing any
+//! ticket take constant time and allocate nothing.
 
 use alloc::boxed::Box;
 
@@ -58,8 +58,8 @@ impl<const LINKS: usize> TicketList<LINKS> {
         self.insert_after(tickets, self.tail.get(), index);
     }
 
-    /// Inserts the ticket before the first one with a later place. Tickets that are promoted or return to the queue belong near its head, so
-    /// this only iterates over a few tickets.
+    /// Inserts the ticket before the first one with a later place. Tickets that are promoted or return to the queue
+    /// belong near its head, so this only iterates over a few tickets.
     pub(crate) fn insert_by_order(&mut self, tickets: &mut Slab<Box<Ticket>>, index: TicketIndex) {
         let ahead = self
             .iter(tickets)

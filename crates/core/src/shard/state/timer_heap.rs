@@ -1,12 +1,13 @@
-//! The timers of a shard in a binary heap. Most timers are later than all others, and are cancelled within a moment. They never leave
-//! the bottom of the heap, so their cost does not depend on the number of other timers.
+//! The timers of a shard in a binary heap. Most timers are later than all others, and are cancelled within a moment.
+//! They never leave the bottom of the heap, so their cost does not depend on the number of other timers.
 
 use alloc::vec::Vec;
 
 use crate::shard::state::{KeyIndex, TicketIndex};
 use crate::types::{TicketId, Time};
 
-/// The ticket or key that a timer belongs to. If several timers have the same time, older tickets come first, and keys come last.
+/// The ticket or key that a timer belongs to. If several timers have the same time, older tickets come first, and keys
+/// come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// For the wait timeout, the lease, the grace period, the acknowledgement and the `Expiring` event.

@@ -1,4 +1,5 @@
-//! Goal: the rules for jobs hold for more waiters and keys than one step can handle, and for the runs of other partitions.
+//! Goal: the rules for jobs hold for more waiters and keys than one step can handle, and for the runs of other
+//! partitions.
 
 mod corrections;
 mod memory;

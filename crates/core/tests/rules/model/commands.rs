@@ -110,7 +110,8 @@ impl Model {
         self.is_frozen(key) || !self.admits(key, mode) || has_waiter
     }
 
-    /// Returns true if a request would be granted: one for a single permit if the key has a pool, and otherwise an exclusive one.
+    /// Returns true if a request would be granted: one for a single permit if the key has a pool, and otherwise an
+    /// exclusive one.
     pub fn is_free(&self, key: &str) -> bool {
         let mut mode = Mode::Exclusive;
         if self.pools.contains_key(key) {

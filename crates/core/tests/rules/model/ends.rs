@@ -62,7 +62,8 @@ impl Model {
         !ticket.is_connected() && ticket.claims.iter().any(in_grace)
     }
 
-    /// Withdraws a grant that was not acknowledged. Its ticket returns to the queue, because the client may still come back (G3).
+    /// Withdraws a grant that was not acknowledged. Its ticket returns to the queue, because the client may still come
+    /// back (G3).
     fn withdraw_grant(&mut self, index: usize) {
         let mut ticket = self.tickets.remove(index);
         self.restore_outcome(&ticket);

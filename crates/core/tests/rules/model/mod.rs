@@ -1,7 +1,7 @@
 //! A second, simple implementation of the locking rules, which the shard is compared with.
 //!
-//! It has a single list of tickets and no timers, indexes or limits on the size of a step. It identifies holds by the order of
-//! their grants, because only the shard issues tokens.
+//! It has a single list of tickets and no timers, indexes or limits on the size of a step. It identifies holds by the
+//! order of their grants, because only the shard issues tokens.
 
 mod commands;
 mod control;
@@ -91,7 +91,8 @@ pub struct ModelHold {
     max_hold_end: Option<Time>,
     ack_deadline: Option<Time>,
     previous_outcome: OutcomeStatus,
-    /// Until the grant is acknowledged: tickets below this number may receive `previous_outcome`, if the grant is withdrawn.
+    /// Until the grant is acknowledged: tickets below this number may receive `previous_outcome`, if the grant is
+    /// withdrawn.
     outcome_limit: Option<usize>,
     /// The slot of a holder of permits, followed by those of its further members.
     slots: Vec<u32>,
@@ -192,7 +193,8 @@ impl ModelTicket {
         self.claims.iter().any(|claim| claim.stream.is_some())
     }
 
-    /// Returns the time at which the claim ends without further messages from the client (T2, T3), or `None` if it does not end.
+    /// Returns the time at which the claim ends without further messages from the client (T2, T3), or `None` if it does
+    /// not end.
     fn claim_end(&self, claim: &ModelClaim) -> Option<Time> {
         let hold = self.hold.as_ref().unwrap();
         match (claim.on_disconnect, claim.stream) {
@@ -294,7 +296,8 @@ impl Model {
         !ticket.is_connected() && ticket.skip_at.is_some_and(|until| until <= self.now)
     }
 
-    /// Grants all tickets that can be granted (Q1, Q2). `created_ticket` is the ticket that the current command has created.
+    /// Grants all tickets that can be granted (Q1, Q2). `created_ticket` is the ticket that the current command has
+    /// created.
     pub fn grant_waiters(&mut self, key: &Arc<str>, created_ticket: Option<usize>) {
         let is_exclusive = |model: &Self| {
             let held = model

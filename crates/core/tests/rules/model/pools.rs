@@ -142,8 +142,8 @@ impl Model {
         }
     }
 
-    /// Returns the number of free members that can be granted. A permit without a member of its own takes the room of one, and so does
-    /// a removed member of a numbered pool.
+    /// Returns the number of free members that can be granted. A permit without a member of its own takes the room of
+    /// one, and so does a removed member of a numbered pool.
     fn room_in_pool(&self, key: &str) -> usize {
         let pool = &self.pools[key];
         let taken = self.taken_slots(key);
