@@ -153,7 +153,7 @@ const ANYWHERE: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        except: &[],
+        except: &["tests/support/src/wait.rs"],
         words: &[concat!("thread::", "sleep")],
         why: "threads must not sleep, but wait for an event",
     },
@@ -161,7 +161,7 @@ const ANYWHERE: &[BannedWords] = &[
 
 const IN_TESTS: &[BannedWords] = &[BannedWords {
     within: "",
-    except: &["tests/python/pauses.py"],
+    except: &["tests/python/pauses.py", "tests/support/src/wait.rs"],
     words: &[
         concat!("time::", "sleep("),
         concat!("time::", "sleep_until("),

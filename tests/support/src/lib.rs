@@ -3,6 +3,7 @@
 //! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
 //!   [`examples`] runs example programs against it.
 //! - [`ports`] reserves a port for a server that starts later.
+//! - [`wait`] waits for a condition that has no event.
 //! - [`simulated_time`] gives the Rust client a clock that does not depend on the speed of the machine.
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
 //! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
@@ -35,6 +36,7 @@ pub mod store_contract;
 pub mod store_fixture;
 #[cfg(feature = "server")]
 pub mod test_session;
+pub mod wait;
 
 use std::time::Duration;
 
