@@ -70,6 +70,7 @@ impl WaitGraph {
             }
             stuck = blocked;
         }
+
         // A breadth-first search finds the shortest way from the owner back to itself.
         let mut found = BTreeSet::new();
         let mut paths = VecDeque::from([vec![stuck.get_key_value(owner)?]]);
@@ -90,6 +91,7 @@ impl WaitGraph {
                 }
             }
         }
+
         None
     }
 }

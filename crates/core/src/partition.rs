@@ -175,6 +175,7 @@ impl Assignment {
         } else if found != prefix && self.prefixes.len() >= PREFIXES_MAX {
             return Err(MoveRefusal::TooManyPrefixes);
         }
+
         let moving_to = (owner.partition != target).then(|| target.into());
         let owner = PrefixOwner {
             moving_to,
@@ -244,6 +245,7 @@ impl Assignment {
                 });
             }
         };
+
         for unfinished in self.run_transfers.iter().filter(|transfer| transfer.to == owner) {
             // If one prefix contains the other, the keys that they have in common are those of the longer one.
             if unfinished.prefix.starts_with(prefix) {
@@ -253,6 +255,7 @@ impl Assignment {
             }
         }
         add(owner, prefix);
+
         self.run_transfers.extend(added);
     }
 
@@ -261,6 +264,7 @@ impl Assignment {
     pub fn catch_up(&mut self, partition: &str, earlier: &Self) -> Vec<RunTransfer> {
         let unfinished = earlier.run_transfers.iter().filter(|transfer| transfer.to == partition);
         self.run_transfers.extend(unfinished.cloned());
+
         let prefixes = BTreeSet::from_iter(self.prefixes.keys().chain(earlier.prefixes.keys()).cloned());
         let mut owners = BTreeMap::new();
         let mut received = Vec::new();
@@ -276,6 +280,7 @@ impl Assignment {
                     prefix: prefix.clone(),
                 });
             }
+
             if self.has_definitions
                 && owner.keeper() == partition
                 && owner.partition == partition
@@ -285,6 +290,7 @@ impl Assignment {
             }
             owners.insert(prefix, owner);
         }
+
         // Order: shorter prefixes come first, because a longer one is only listed if it differs from them.
         for (prefix, owner) in owners {
             // An unchanged prefix inside of one that is being moved must not become a move of its own.
@@ -292,6 +298,7 @@ impl Assignment {
                 self.set_owner(&prefix, owner);
             }
         }
+
         self.run_transfers.extend(received.iter().cloned());
         received
     }

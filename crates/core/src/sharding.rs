@@ -82,6 +82,7 @@ mod tests {
             word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             word ^ (word >> 31)
         };
+
         for count in [8, 32, 128, 256] {
             let shards = ShardCount::new(count).expect("a power of two");
             let mut loads = vec![0_u32; count as usize];
@@ -91,12 +92,14 @@ mod tests {
                     *load += 1;
                 }
             }
+
             let mean = 100_000.0 / f64::from(count);
             let highest = f64::from(loads.iter().copied().max().unwrap_or_default());
             assert!(
                 highest <= 1.3 * mean,
                 "{count} shards: one has {highest} keys, but the mean is {mean}"
             );
+
             let chi_square: f64 = loads.iter().map(|load| (f64::from(*load) - mean).powi(2) / mean).sum();
             // The mean of the chi-square distribution is its degrees of freedom, and its variance is twice that.
             let freedom = f64::from(count - 1);

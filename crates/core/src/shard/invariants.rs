@@ -19,6 +19,7 @@ impl Shard {
             "a step is unfinished"
         );
         assert!(self.counter <= self.mark, "a number exceeds the mark");
+
         let mut listed = 0;
         let mut holders = 0;
         for (index, key) in &self.keys {
@@ -41,6 +42,7 @@ impl Shard {
             listed += key.queue.len() + key.holders.len();
             holders += key.holders.len();
         }
+
         let tokens = self.holds.iter(&self.tickets).map(|(_, ticket)| ticket.token());
         assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
         let manual = self
@@ -48,6 +50,7 @@ impl Shard {
             .iter()
             .filter(|(_, ticket)| ticket.spec.stored_options().is_manual);
         assert!(manual.map(|(index, _)| index).eq(self.manual_tickets.iter().copied()));
+
         assert_eq!(self.keys_by_name.len(), self.keys.len());
         assert_eq!(self.page_of_keys("", None, usize::MAX).len(), self.keys.len());
         assert!(self.contended_keys.iter().all(|&key| self.keys.contains(key)));
@@ -57,12 +60,14 @@ impl Shard {
             "each ticket must be in exactly one list"
         );
         assert_eq!(holders, self.holds.len());
+
         let mut revokes = self.revokes.values();
         assert!(revokes.all(|pending| self.find_hold(&pending.key, pending.revoke.token).is_some()));
         assert_eq!(
             self.job_tickets,
             self.tickets.iter().filter(|(_, ticket)| ticket.job.is_some()).count()
         );
+
         self.runs.check_invariants();
         self.check_pools();
         self.check_indexes();
@@ -96,14 +101,17 @@ impl Shard {
             by_owner,
             "the index of owners contains an ended hold"
         );
+
         for delay in &key.lock_delays {
             occupied.add(delay.record.mode);
             slots.extend(self.further_slots(delay.record.token));
         }
         assert_eq!(occupied, key.occupied);
+
         slots.extend(key.lock_delays.iter().filter_map(|delay| delay.record.permit_slot));
         let distinct: BTreeSet<&u32> = slots.iter().collect();
         assert_eq!(distinct.len(), slots.len(), "two holders have the same permit slot");
+
         assert!(
             occupied.exclusive <= 1 && (occupied.exclusive == 0 || occupied.shared + occupied.permits == 0),
             "an exclusive holder is not the only one"
@@ -112,6 +120,7 @@ impl Shard {
             occupied.shared == 0 || occupied.permits == 0,
             "there are both shared holders and permit holders"
         );
+
         assert!(
             slots.iter().all(|slot| key.is_slot_taken(*slot)),
             "a slot in use is free"
@@ -142,10 +151,12 @@ impl Shard {
             last = ticket.place();
         }
         key.queue.check_indexes(&self.tickets, self.now);
+
         // The last step has reached its limit, so the next one continues with this key.
         if key.is_in_backlog || self.timers.first().is_some_and(|entry| entry.at <= self.now) {
             return;
         }
+
         let head = key
             .queue
             .iter(&self.tickets)
@@ -157,6 +168,7 @@ impl Shard {
         if is_frozen || self.pause_end.is_some() || key.occupied.exclusive > 0 {
             return;
         }
+
         if head.is_connected() {
             assert!(
                 !self.admits(&key.name, key.occupied, head.spec.mode),
@@ -190,6 +202,7 @@ impl Shard {
             self.live_requests.len(),
             "`live_requests` has an entry without a claim"
         );
+
         for (position, entry) in self.timers.entries.iter().enumerate() {
             assert!(self.timers.entries[position.saturating_sub(1) / 2] <= *entry);
             assert_eq!(self.timers.position(entry.timer), Some(position));
@@ -198,6 +211,7 @@ impl Shard {
                 Timer::Key(key) => assert!(self.keys.contains(key), "there is a timer without a key"),
             }
         }
+
         assert!(
             self.ends.len() <= self.config.ends_max.max(1),
             "too many ends are remembered"

@@ -310,21 +310,26 @@ impl Shard {
     /// tickets.
     fn add_step<T>(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> T) -> T {
         assert!(now >= self.now, "`now` is earlier than in the previous step");
+
         let earlier_effects = steps.effects.len();
         let earlier_lease_starts = steps.lease_starts.len();
         let earlier_changes = steps.changes.len();
         steps.now = now;
         steps.grant_count = 0;
         steps.needs_sync = false;
+
         if self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.handle_due_timers(steps);
             // The command has a separate limit: it must not fail because many leases have expired in the same step.
             steps.grant_count = 0;
         }
+
         self.now = now;
         let reply = run(self, steps);
+
         self.write_records(steps);
         self.sync_lasting_changes(earlier_changes, steps);
+
         steps.lengths.push_back(StepLength {
             effects: steps.effects.len() - earlier_effects,
             lease_starts: steps.lease_starts.len() - earlier_lease_starts,
@@ -431,9 +436,11 @@ impl Shard {
             let Some(ticket) = self.tickets.get_mut(index).filter(|ticket| ticket.is_dirty) else {
                 continue;
             };
+
             ticket.is_dirty = false;
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
+
             let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
             let may_have_extras = ticket.job.is_some()
                 || ticket.promotion.is_some()
@@ -441,6 +448,7 @@ impl Shard {
             if may_have_extras {
                 self.write_extras(index, step);
             }
+
             step.changes.push(Change::PutTicket(record));
             self.sync_if_lasting(index, step);
         }

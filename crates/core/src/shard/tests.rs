@@ -75,12 +75,14 @@ fn a_repeated_grant_is_kept_while_its_commit_takes_long() {
     apply(&mut shard, Command::Lock(request("y", 2, StreamKind::Session)), at(2));
     let (_, granted) = apply(&mut shard, unlock("x", Token(1)), at(3));
     let token = granted.first().map(|(_, token)| *token).unwrap_or_default();
+
     let mut retry = request("y", 3, StreamKind::Session);
     retry.attach_number = 1;
     let repeated = shard.apply(Command::Lock(retry), at(1_000));
     let other = shard.expire_due(at(1_500));
     shard.release(repeated, || at(1_800), |_| {});
     shard.release(other, || at(1_800), |_| {});
+
     let expired = shard.expire_due(at(2_700));
     shard.release(expired, || at(2_700), |_| {});
     let (reply, _) = apply(&mut shard, unlock("y", token), at(2_750));
@@ -95,6 +97,7 @@ fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
     let mut request = request("x", 1, StreamKind::Plain);
     Arc::make_mut(&mut request.spec).max_hold = Some(Duration::from_secs(10));
     let step = shard.apply(Command::Lock(request), at(1));
+
     let mut received = None;
     shard.release(
         step,
@@ -109,6 +112,7 @@ fn a_late_commit_shortens_the_grant_of_a_bounded_hold() {
             }
         },
     );
+
     let left = Duration::from_secs(6);
     assert_eq!(received, Some((left, Some(left))));
 }
@@ -127,6 +131,7 @@ fn a_step_is_small_however_much_expires() {
         let request = LockRequest::new(spec, Duration::from_secs(1));
         apply(&mut shard, Command::TryLock(Box::new(request)), Time(2));
     }
+
     let now = Time(1_500_000_000);
     while shard.next_deadline().is_some_and(|deadline| deadline <= now) {
         let step = shard.expire_due(now);
@@ -145,6 +150,7 @@ fn grants_in_order_and_leaves_nothing() {
         granted.extend(apply(&mut shard, lock(owner, stream), Time(2)).1);
     }
     assert_eq!(granted, [(1, Token(1))], "only the first is granted");
+
     let mut token = Token(1);
     for (owner, next) in [("x", Some(2)), ("y", Some(3)), ("z", None)] {
         let (reply, granted) = apply(&mut shard, unlock(owner, token), Time(3));
@@ -153,6 +159,7 @@ fn grants_in_order_and_leaves_nothing() {
         assert!(granted.iter().all(|(_, new)| *new > token), "tokens grow");
         token = granted.first().map_or(token, |(_, token)| *token);
     }
+
     assert_eq!(shard.totals(), crate::shard::Totals::default());
     assert_eq!(shard.next_deadline(), None, "no timer is left");
 }
@@ -171,10 +178,12 @@ fn a_view_of_many_holders_is_small() {
         tokens.extend(grants(&step).into_iter().map(|(_, token)| token));
         shard.release(step, Time::default, |_| {});
     }
+
     let view = shard.get("a", 10, Some("owner 2999"), Time::default());
     assert_eq!((view.holders.len(), view.holders_total), (1_000, 3_000));
     assert!(view.is_held_by_caller);
     assert!(!shard.get("a", 10, Some("other"), Time::default()).is_held_by_caller);
+
     let last = shard.check_token("a", tokens[2_999], Time::default());
     assert_eq!(
         last.holder.map(|holder| holder.spec.owner.to_string()).as_deref(),
@@ -196,8 +205,10 @@ fn pages_of_many_keys_are_complete_and_sorted() {
         keys.push((key, Time(number).after(request.ttl)));
         apply(&mut shard, Command::TryLock(request.into()), Time(number));
     }
+
     keys.retain(|(key, end)| *end > Time(399) && key.starts_with('4'));
     keys.sort();
+
     let mut listed: Vec<Arc<str>> = Vec::new();
     for _ in &keys {
         let page = shard.list("4", listed.last().map(|key| &**key), 3, 0, Time(399));

@@ -73,6 +73,7 @@ impl Shard {
                 Forget::Above(number) if job.sequence > Some(*number) => job.sequence = Some(*number),
                 Forget::Once(_) | Forget::Above(_) => continue,
             }
+
             let mut corrected = Run::clone(run);
             corrected.job = Arc::new(job);
             corrected.correction = Some(Arc::new(Correction {

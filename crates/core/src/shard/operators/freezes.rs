@@ -47,6 +47,7 @@ impl Shard {
         self.add_step(now, steps, |shard, step| {
             let mut added = BTreeMap::from_iter(wanted.iter().map(|active| (&active.freeze.scope, active)));
             added.retain(|_, active| active.end > now);
+
             // A freeze that is wanted and already present keeps its record. All other present ones are removed.
             let mut changed = shard.remove_freezes(step, |present| {
                 let scope = &present.freeze.scope;
@@ -56,12 +57,14 @@ impl Shard {
                 }
                 !stays
             });
+
             for (scope, active) in added {
                 let number = shard.next_number(step);
                 shard.write_records_of_extras([Extra::PutFreeze(number, Arc::clone(&active.freeze))], step);
                 shard.freezes.insert(number, active.clone());
                 changed.push(scope.clone());
             }
+
             shard.apply_freezes(&changed);
         });
     }

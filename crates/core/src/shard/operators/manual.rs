@@ -38,6 +38,7 @@ impl Shard {
             let Some(index) = shard.find_manual(key, ticket) else {
                 return false;
             };
+
             match change {
                 ManualChange::End(left, metadata) => {
                     shard.set_manual_end(index, left);

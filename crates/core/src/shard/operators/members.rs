@@ -44,6 +44,7 @@ impl Shard {
         let Mode::Permits { permits, capacity } = spec.mode else {
             return Ok(());
         };
+
         if let Some(state) = self.pool_state(&spec.key) {
             if permits > state.size {
                 return Err(Refusal::CapacityMismatch { capacity: state.size });
@@ -78,6 +79,7 @@ impl Shard {
         let state = self.pool_state(&name).expect("the key has no pool");
         let from = state.longest_free(POOL_CAPACITY).expect("the pool has no free member");
         let to = self.vacant_slot(state, capacity).expect("the pool has no vacant slot");
+
         let mut pool = Pool::clone(&state.pool);
         // A removed member that is no longer in use can still have the slot.
         pool.members.retain(|member| member.slot != to);
@@ -87,6 +89,7 @@ impl Shard {
             }
         }
         pool.members.sort_unstable_by_key(|member| member.slot);
+
         self.replace_pool(&name, Some(Arc::new(pool)), step);
         to
     }

@@ -58,6 +58,7 @@ impl Shard {
         let present = self.pool(key);
         let names = change.names();
         let is_numbered = matches!(change, PoolChange::Capacity(..));
+
         let with_out = |name: &str, out: Option<Notice>| {
             let mut pool = Pool::clone(present.ok_or(PoolRefusal::NoPool)?);
             let found = pool
@@ -68,6 +69,7 @@ impl Shard {
             member.out = out;
             Ok(pool)
         };
+
         let mut pool = match change {
             PoolChange::Import(pool) => return Ok(Some(pool)),
             PoolChange::Remove if present.is_none() => return Err(PoolRefusal::NoPool),
@@ -80,6 +82,7 @@ impl Shard {
                 if is_in_use && present.is_some() && same_kind.is_none() {
                     return Err(PoolRefusal::InUse);
                 }
+
                 let earlier: &[Member] = match same_kind {
                     Some(pool) => &pool.members,
                     None => &[],
@@ -87,6 +90,7 @@ impl Shard {
                 let is_taken = |slot| state.is_some_and(|state| state.is_slot_taken(slot));
                 let mut members = new_members(earlier, names.unwrap_or_default(), is_taken);
                 let removed_while_out = keep_members_out(present.map(Arc::as_ref), &mut members);
+
                 // If the members stay the same, so does the notice. A repeated definition then changes nothing.
                 let present_members = members.iter().filter(|member| !member.is_removed);
                 let notice = match same_kind {
@@ -102,6 +106,7 @@ impl Shard {
                 }
             }
         };
+
         make_room(&mut pool);
         if pool.present_members().count() > MEMBERS_MAX || pool.text_bytes() > POOL_TEXT_BYTES_MAX {
             return Err(PoolRefusal::TooLarge);
@@ -126,11 +131,13 @@ impl Shard {
             }
             extras.push(Extra::Delete(earlier.number));
         }
+
         if let Some(pool) = pool {
             let number = self.next_number(step);
             extras.push(Extra::PutPool(number, Arc::clone(&pool)));
             self.add_pool(number, pool, releases);
         }
+
         self.write_records_of_extras(extras, step);
     }
 
@@ -162,6 +169,7 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
             });
         }
     }
+
     let used = BTreeSet::from_iter(members.iter().map(|member| member.slot));
     let mut slot = 0;
     for name in names {
@@ -179,6 +187,7 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
         });
         slot += 1;
     }
+
     members.sort_unstable_by_key(|member| member.slot);
     members
 }
@@ -187,6 +196,7 @@ fn new_members(earlier: &[Member], names: Vec<Arc<str>>, is_taken: impl Fn(u32) 
 /// others of these (M2).
 fn keep_members_out(earlier: Option<&Pool>, members: &mut [Member]) -> Vec<Member> {
     let Some(earlier) = earlier else { return Vec::new() };
+
     let present = members.iter_mut().filter(|member| !member.is_removed);
     let mut by_name = BTreeMap::from_iter(present.map(|member| (Arc::clone(&member.name), member)));
     let mut removed = Vec::new();
@@ -199,6 +209,7 @@ fn keep_members_out(earlier: Option<&Pool>, members: &mut [Member]) -> Vec<Membe
             None => removed.push(member.clone()),
         }
     }
+
     removed
 }
 

@@ -48,6 +48,7 @@ impl Shard {
                 shard.move_to_front(index, notice.clone(), step);
             }
             let promotion = shard.tickets[index].promotion.clone()?;
+
             let mut overtaken = shard.overtaken_by(index, now);
             let overtaken_total = overtaken.len();
             let mut skipped_total = 0;
@@ -62,6 +63,7 @@ impl Shard {
                     skipped_total += usize::from(removed.is_some());
                 }
             }
+
             shard.grant_waiters(shard.tickets[index].key, GrantCause::Other, step);
             overtaken.truncate(LISTED_MAX);
             Some(Promoted {
@@ -106,6 +108,7 @@ impl Shard {
     pub(crate) fn set_promotion(&mut self, index: TicketIndex, promotion: Arc<Promotion>) {
         let is_waiting = self.tickets[index].hold.is_none();
         let key = &mut self.keys[self.tickets[index].key];
+
         let is_latest = key
             .last_promotion
             .as_ref()
@@ -114,6 +117,7 @@ impl Shard {
             key.last_promotion = Some(Arc::clone(&promotion));
             key.has_news = true;
         }
+
         if is_waiting {
             key.queue.remove(&mut self.tickets, index);
         }

@@ -22,6 +22,7 @@ impl Shard {
             let index = self.find_ticket(&view.key, id)?;
             self.tickets[index].promotion.clone()
         };
+
         let mut members = Vec::new();
         if self.pool(&view.key).is_some() {
             for holder in &view.holders {
@@ -29,6 +30,7 @@ impl Shard {
                 members.push((holder.token, names));
             }
         }
+
         KeyDetails {
             members,
             availability: self.availability(&view.key, self.now),
@@ -48,6 +50,7 @@ impl Shard {
         if self.pause_end.is_some() {
             return Availability::Paused;
         }
+
         let mut mode = Mode::Exclusive;
         if let Some(state) = self.pool_state(name) {
             if self.permits_of_next_grant(name, now) as usize > state.in_service() {
@@ -58,6 +61,7 @@ impl Shard {
                 capacity: POOL_CAPACITY,
             };
         }
+
         match self.find_obstacle(name, mode, now) {
             None => Availability::Free,
             Some(Obstacle::Holder(_)) => Availability::Held,
@@ -92,6 +96,7 @@ impl Shard {
         let state = self.pool_state(name)?;
         let key = self.find_key(name).map(|index| &self.keys[index]);
         let is_taken = |member: &Member| key.is_some_and(|key| key.is_slot_taken(member.slot));
+
         let listed = state
             .pool
             .members
@@ -107,6 +112,7 @@ impl Shard {
                 });
             }
         }
+
         let mut key_view = KeyView::default();
         if let Some(key) = key {
             for (index, ticket) in key.holders.iter(&self.tickets) {
@@ -121,6 +127,7 @@ impl Shard {
             let holders_limit = 0;
             key_view = self.key_view(key, holders_limit, waiters_limit, now);
         }
+
         let availability = self.availability(name, now);
         let available = match availability {
             Availability::Free => state.available(key.map(|key| key.occupied).unwrap_or_default()),
@@ -200,6 +207,7 @@ impl Shard {
             .clone()
             .filter(|promotion| promotion.number > ticket.id.0);
         let paused_for = self.pause_left(self.now);
+
         if freeze.is_none() && promotion.is_none() && paused_for.is_none() {
             return None;
         }

@@ -47,6 +47,7 @@ impl Shard {
                 survey.holds.push((held, key.name.clone()));
             }
         }
+
         let has_all_keys = !prefix.is_empty() && keys.len() <= keys_max;
         survey.are_totals_exact = has_all_keys;
         survey.are_lists_exact = has_all_keys;
@@ -54,6 +55,7 @@ impl Shard {
             survey.totals = self.totals();
             survey.are_totals_exact = true;
         }
+
         if !has_all_keys {
             let searched = keys_max * INDEX_FACTOR;
             let oldest = self.oldest_holds(prefix, searched, now);
@@ -69,11 +71,13 @@ impl Shard {
                 }
             }
         }
+
         for key in keys {
             if let Some(waited) = self.wait_of(key, now) {
                 survey.waits.push((waited, key.name.clone()));
             }
         }
+
         let manual = self.manual_tickets.iter().map(|&index| &self.tickets[index].spec.key);
         survey.manual = manual
             .filter(|key| key.starts_with(prefix))

@@ -93,6 +93,7 @@ impl Shard {
         if indexes.start >= self.keys.capacity() {
             return None;
         }
+
         let mut held = Duration::ZERO;
         let mut waited = Duration::ZERO;
         let keys = indexes.filter_map(|index| self.keys.get(index));
@@ -104,6 +105,7 @@ impl Shard {
                 waited = waited.max(wait);
             }
         }
+
         Some((held, waited))
     }
 
@@ -144,11 +146,13 @@ impl Shard {
         if waiting.hold.is_some() || key.holders.len() > BLOCKING_HOLDERS_MAX {
             return None;
         }
+
         let pool_size = self.pool_state(&key.name).map(|pool| pool.size);
         let permits_left = |mode| match mode {
             Mode::Permits { permits, capacity } => pool_size.unwrap_or(capacity).saturating_sub(permits),
             Mode::Exclusive | Mode::Shared => 0,
         };
+
         // Nobody overtakes those who are ahead in the queue (Q1), so it must be possible to grant their requests, too.
         let mut fewest_permits_left = permits_left(waiting.spec.mode);
         let queue = key.queue.iter(&self.tickets).take(QUEUE_SEARCHED_MAX);
@@ -157,6 +161,7 @@ impl Shard {
                 fewest_permits_left = fewest_permits_left.min(permits_left(ahead.spec.mode));
             }
         }
+
         let holders = key.holders.iter(&self.tickets).map(|(_, holder)| BlockingHolder {
             owner: holder.spec.owner.clone(),
             permits: match holder.spec.mode {

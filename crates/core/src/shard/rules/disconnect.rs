@@ -23,11 +23,13 @@ impl Shard {
         let Some(claim_index) = ticket.claims.iter().position(has_stream) else {
             return;
         };
+
         let key = ticket.key;
         let is_holder = ticket.hold.is_some();
         let claim = &mut ticket.claims[claim_index];
         claim.kept_until = claim.kept_after_detach(ticket.hold.as_deref(), cause, now);
         claim.stream = None;
+
         if claim.kept_until > now {
             self.arm_ticket_timer(index, now);
             if !is_holder {
@@ -49,6 +51,7 @@ impl Shard {
             self.end_lost(index, LostReason::Disconnected, step);
             return;
         }
+
         let token = self.tickets[index].hold().token;
         let reason = LostReason::Disconnected;
         self.remember_end(index, claim_index, None, &EndReason::Lost(reason.clone()), None, step);
@@ -57,6 +60,7 @@ impl Shard {
             note: "the client of the job has disconnected".into(),
         };
         self.keep_job_outcome(index, claim_index, outcome);
+
         let claim = self.remove_claim(index, claim_index, step.now);
         if let Some(stream) = claim.stream {
             Self::push_event(step, stream.id, self.tickets[index].id, Event::Lost { token, reason });
@@ -75,6 +79,7 @@ impl Claim {
             None if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
             None => hold.promised_end,
         };
+
         match (self.spec.on_disconnect, hold) {
             (OnDisconnect::Grace(_), Some(hold))
                 if self.options.kept_by == KeptBy::Nothing && hold.ack_deadline.is_none() =>

@@ -28,10 +28,12 @@ impl Shard {
         if self.end_if_due(index, step) {
             return Ok(self.ended_token_reply(token));
         }
+
         let ticket = &self.tickets[index];
         if !ticket.is_owned_by(&unlock.owner) {
             return Ok(UnlockReply::LockByOther);
         }
+
         let claim_index = match unlock.request_id {
             Some(id) => ticket.claims.iter().position(|claim| claim.spec.request_id == Some(id)),
             None if ticket.claims.len() > 1 => return Err(Refusal::RequestIdRequired),
@@ -41,6 +43,7 @@ impl Shard {
         let Some(claim_index) = claim_index else {
             return Ok(UnlockReply::AlreadyReleased { ended_by: None });
         };
+
         Ok(self.release_claim(index, claim_index, unlock, step))
     }
 
@@ -69,6 +72,7 @@ impl Shard {
                 Some(EndReason::Refused(_)) | None => UnlockReply::NotFound,
             };
         };
+
         if self.tickets[index].hold.is_none() {
             let reason = if unlock.options.is_abandoned {
                 RefusedReason::Disconnected
@@ -78,6 +82,7 @@ impl Shard {
             self.end_wait(index, reason, step);
             return UnlockReply::Cancelled;
         }
+
         let reason = self.tickets[index].lost_reason(step.now);
         if self.end_if_due(index, step) {
             return UnlockReply::AlreadyReleased { ended_by: reason };
@@ -112,6 +117,7 @@ impl Shard {
             // Others know the token, too, so the holder may still renew (S1).
             self.sync_step(step);
         }
+
         let claims_left = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);
         if unlock.options.is_abandoned {
             self.end_lost_claim(index, claim_index, step);
@@ -169,11 +175,13 @@ impl Shard {
             self.end_lost(index, LostReason::Revoked { by, message }, step);
             return ForceReply::Revoked { owner };
         }
+
         if left.is_zero()
             && let Some(owner) = self.end_lock_delay(key, token, step)
         {
             return ForceReply::Revoked { owner };
         }
+
         match self.ended_token_reply(token) {
             UnlockReply::NotFound => ForceReply::NotFound,
             _ => ForceReply::AlreadyReleased,
@@ -194,6 +202,7 @@ impl Shard {
         if self.tickets[index].hold.is_some() {
             return None;
         }
+
         let owner = self.tickets[index].spec.owner.clone();
         let cause = by.to_cause(reason).map(Arc::new);
         self.end_wait_because(index, reason, Some(by), cause, step);
@@ -210,6 +219,7 @@ impl Shard {
             outcome: outcome.clone(),
         };
         self.publish(index, released, step);
+
         let end = TicketEnd {
             lasted: held,
             reason: None,
@@ -218,11 +228,13 @@ impl Shard {
         if let Some(job) = self.tickets[index].job.clone() {
             self.record_run(index, job, &end, is_stopped, step);
         }
+
         let key = self.tickets[index].key;
         self.update_mean_hold(key, held);
         let hold = self.remove_hold(index, step);
         self.start_lock_delay(index, &hold, Duration::ZERO, step);
         self.spare_holds.keep(hold);
+
         let last_ticket = self.counter;
         self.finish_hold(index, end, Some(PendingOutcome { outcome, last_ticket }), step);
     }
@@ -240,6 +252,7 @@ impl Shard {
         let key = ticket.key;
         let token = ticket.hold().token;
         let held = step.now.since(ticket.hold().since);
+
         let event = || Event::Lost {
             token,
             reason: reason.clone(),
@@ -250,6 +263,7 @@ impl Shard {
             held,
         };
         self.publish(index, lost, step);
+
         let end_reason = EndReason::Lost(reason.clone());
         // A client that has never received a grant in doubt is still repeating its request, which then joins the queue
         // again (S3).
@@ -257,6 +271,7 @@ impl Shard {
         if !(has_run_out && self.is_in_doubt(index)) {
             self.remember_ends(index, Some(token), &end_reason, step);
         }
+
         let end = TicketEnd {
             lasted: held,
             reason: Some(end_reason),
@@ -268,6 +283,7 @@ impl Shard {
         {
             self.record_run(index, job, &end, false, step);
         }
+
         let hold = self.remove_hold(index, step);
         let note = String::from(match &reason {
             LostReason::Expired => "the lease has ended",
@@ -283,6 +299,7 @@ impl Shard {
                 return;
             }
         });
+
         let lock_delay = match reported {
             Some(_) => Duration::ZERO,
             None => self.tickets[index].spec.lock_delay,
@@ -325,26 +342,31 @@ impl Shard {
         let cause = cause.as_ref();
         let ticket = &self.tickets[index];
         let key = ticket.key;
+
         // A waiter has exactly one claim.
         if let Some(stream) = ticket.claims[0].stream {
             let obstacle = by.clone();
             Self::push_event(step, stream.id, ticket.id, Event::Refused { reason, obstacle });
             self.add_details_of_refusal(cause, step);
         }
+
         // A retry of a finished job gets the same answer from its run, as long as no operator has corrected that.
         let is_done = cause.is_some_and(|cause| matches!(**cause, Cause::Done(_)));
         if reason != RefusedReason::Disconnected && !is_done {
             self.remember_end(index, 0, None, &EndReason::Refused(reason), cause, step);
         }
+
         self.keys[key].queue.remove(&mut self.tickets, index);
         self.publish(index, KeyEventKind::Left { reason, by }, step);
         step.add_cause(cause);
+
         let end = TicketEnd {
             lasted: step.now.since(self.tickets[index].wait.since),
             reason: Some(EndReason::Refused(reason)),
             outcome: Outcome::default(),
         };
         self.remove_ticket(index, end, cause, step);
+
         if self.keys[key].queue.is_empty() {
             self.set_outcome(key, None, step);
         }
@@ -368,6 +390,7 @@ impl Shard {
         self.sync_if_lasting(index, step);
         let mut ticket = self.tickets.remove(index);
         self.timers.cancel(Timer::Ticket(ticket.id, index));
+
         for claim in &ticket.claims {
             self.keys[ticket.key].update_subscribers -= u32::from(claim.wants_updates());
             self.live_requests.remove(claim.hash, index);
@@ -380,9 +403,11 @@ impl Shard {
         if matches!(ticket.spec.mode, Mode::Permits { .. }) {
             self.keys[ticket.key].permit_tickets -= 1;
         }
+
         if ticket.is_stored {
             step.push_end(Change::DeleteTicket(ticket.id, end), cause);
         }
+
         // The box is kept for reuse, but must not count as a ticket of its client.
         ticket.client_tickets = None;
         self.spare_tickets.keep(ticket);

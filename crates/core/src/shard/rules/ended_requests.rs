@@ -34,10 +34,12 @@ impl Shard {
         if id.is_none() && token.is_none() {
             return;
         }
+
         // Bound: the number of remembered ends per shard.
         while self.ends.len() >= self.config.ends_max.max(1) {
             self.forget_oldest_end(step);
         }
+
         let number = self.next_number(step);
         let ticket = &self.tickets[index];
         let record = EndRecord {
@@ -48,6 +50,7 @@ impl Shard {
             token,
             end: end.clone(),
         };
+
         step.push_end(Change::PutEnd(record.clone()), cause);
         self.index_end(record, cause.cloned(), step.now);
     }
@@ -61,6 +64,7 @@ impl Shard {
         if let Some(token) = record.token {
             self.ended_tokens.insert(token, record.number);
         }
+
         let forget_at = now.after(self.config.request_memory);
         let end = RememberedEnd {
             record,

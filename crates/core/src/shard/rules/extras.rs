@@ -49,6 +49,7 @@ impl Shard {
                 end.cause = Some(cause);
             }
         }
+
         for (ticket, spent) in extras.spent_by_tickets {
             self.continue_times(ticket, self.now.before(spent));
         }
@@ -80,6 +81,7 @@ impl Shard {
                 Extra::Ticket(_) | Extra::Delete(_) => {}
             }
         }
+
         self.runs.restore(runs);
         self.freezes.update_index();
         for (number, pool) in pools {
@@ -106,6 +108,7 @@ impl Shard {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
         };
+
         let ticket = &mut *self.tickets[index];
         let end_of = |span: Option<Duration>| span.map_or(Time::NEVER, |span| start.after(span));
         if let Some(hold) = &mut ticket.hold
@@ -118,6 +121,7 @@ impl Shard {
         } else {
             ticket.wait.timeout_at = ticket.wait.timeout_at.min(end_of(ticket.spec.wait_timeout));
         }
+
         self.arm_ticket_timer(index, self.now);
     }
 
@@ -138,10 +142,12 @@ impl Shard {
         let Some(&index) = self.tickets_by_number.get(&ticket.0) else {
             return;
         };
+
         self.adopt_job(index, extras.job.as_ref());
         if let Some(promotion) = extras.promotion {
             self.set_promotion(index, promotion);
         }
+
         let Some(hold) = &mut self.tickets[index].hold else {
             return;
         };
@@ -188,6 +194,7 @@ impl Shard {
                 extras.outcome_last_ticket = hold.outcome_last_ticket.filter(|last| last + 1 != hold.token.0);
             }
         }
+
         if extras != TicketExtras::default() {
             step.extras.push((step.changes.len(), Extra::Ticket(extras)));
         }

@@ -37,6 +37,7 @@ impl Shard {
                 }
                 break;
             }
+
             // The grant skips all tickets from the head to `last_ahead`. Some of them may move to the tail meanwhile.
             let mut ahead = self.keys[key].queue.head().filter(|head| *head != index);
             let last_ahead = TicketList::previous(&self.tickets, index);
@@ -51,6 +52,7 @@ impl Shard {
             }
             step.grant_count += 1;
         }
+
         self.update_contended_keys(key);
         self.schedule_updates(key, step.now);
     }
@@ -95,6 +97,7 @@ impl Shard {
         if occupied.exclusive > 0 || self.pause_end.is_some() {
             return None;
         }
+
         let mut cursor = self.keys[key].queue.after_skipped(&self.tickets);
         let is_frozen = cursor.is_some() && self.freezes.contains(&self.keys[key].name);
         // The number of disconnected clients whose `away_wait` this call has started. The queue has to wait for them.
@@ -104,12 +107,14 @@ impl Shard {
             if is_frozen && ticket.promotion.is_none() {
                 return None;
             }
+
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
                 let is_grantable = started == 0 && self.admits(&ticket.spec.key, occupied, ticket.spec.mode);
                 let is_obsolete = ticket.job.is_some() && self.dismiss_if_obsolete(index, now);
                 return (is_grantable && !is_obsolete).then_some(index);
             }
+
             let ticket = &mut self.tickets[index];
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {
@@ -126,6 +131,7 @@ impl Shard {
                 Some(_) if started > 0 => return None,
                 Some(_) => self.keys[key].queue.skip(index),
             }
+
             cursor = match started {
                 0 => self.keys[key].queue.after_skipped(&self.tickets),
                 _ => TicketList::next(&self.tickets, index),
@@ -140,6 +146,7 @@ impl Shard {
         let key = self.tickets[index].key;
         let is_new = self.created_ticket == Some(index);
         self.keys[key].queue.remove(&mut self.tickets, index);
+
         let token = self.assign_token(index, is_new, step);
         let pending = self.take_outcome(key, self.tickets[index].id.0, step);
         let outcome_last_ticket = pending.as_ref().map(|pending| pending.last_ticket);
@@ -152,6 +159,7 @@ impl Shard {
             }
             Mode::Exclusive | Mode::Shared => None,
         };
+
         let ticket = &mut self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
@@ -180,6 +188,7 @@ impl Shard {
         }));
         ticket.seen_in = self.period;
         self.add_holder(index);
+
         self.push_granted(index, step);
         let handoff = cause == GrantCause::Handoff;
         self.publish(index, KeyEventKind::Granted { waited, handoff }, step);
@@ -282,11 +291,13 @@ impl Shard {
             ticket.claims.len() == 1,
             "a hold with several claims was acknowledged by the re-entry"
         );
+
         // Without a stream, a LEASE hold is kept until its lease ends. It has no grace period in which the client could
         // return.
         let in_grace = |claim: &Claim| claim.kept_until > step.now && claim.kept_until != Time::NEVER;
         let is_replaced = ticket.spec.newest && self.newest_waiter(&ticket.spec.key).is_some();
         let may_return = !is_replaced && !ticket.is_connected() && ticket.claims.iter().any(in_grace);
+
         // The outcome goes back to the key, unless the key has a newer one.
         if let Some(last_ticket) = ticket.hold().outcome_last_ticket
             && self.keys[key].outcome.is_none()
@@ -294,13 +305,16 @@ impl Shard {
             let outcome = ticket.hold().previous_outcome.clone();
             self.set_outcome(key, Some(PendingOutcome { outcome, last_ticket }), step);
         }
+
         if !may_return {
             self.end_lost(index, LostReason::NotAcked, step);
             return;
         }
+
         self.publish(index, KeyEventKind::Withdrawn, step);
         let withdrawn_token = self.remove_hold(index, step).token;
         self.end_further_members(withdrawn_token, step);
+
         let wait = &mut self.tickets[index].wait;
         wait.withdrawn_token = withdrawn_token;
         wait.withdrawal_count += 1;
@@ -310,6 +324,7 @@ impl Shard {
             self.keys[key].queue.insert_by_order(&mut self.tickets, index);
             self.mark_dirty(index);
         }
+
         self.arm_ticket_timer(index, step.now);
         self.grant_waiters(key, GrantCause::Handoff, step);
     }
@@ -349,6 +364,7 @@ impl Shard {
         let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
         let key = &mut self.keys[ticket.key];
         let mode = ticket.spec.mode;
+
         if mode != Mode::Exclusive {
             key.holders_by_owner.remove(&(ticket.spec.owner.clone(), hold.token));
         }
@@ -358,6 +374,7 @@ impl Shard {
         if !self.revokes.is_empty() {
             self.revokes.remove(&hold.token);
         }
+
         key.occupied.remove(mode);
         key.holders.remove(&mut self.tickets, index);
         self.holds.remove(&mut self.tickets, index);

@@ -33,9 +33,11 @@ impl Ticket {
             .max()
             .unwrap_or_default();
         let lease = last_claim.min(fixed_end);
+
         let ack = hold
             .ack_deadline
             .map_or(Time::NEVER, |deadline| self.withdrawal_at(deadline, lease));
+
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
         let reason = if fixed_end <= at {
@@ -47,6 +49,7 @@ impl Ticket {
         } else {
             LostReason::Disconnected
         };
+
         let at = if hold.unsent_grants > 0 { Time::NEVER } else { at };
         HoldEnd { at, reason, lease }
     }

@@ -50,6 +50,7 @@ impl Shard {
     fn find_rival(&self, key: &str, job: &Job) -> Option<Cause> {
         let sequence = job.sequence?;
         let key = &self.keys[self.find_key(key)?];
+
         for index in [key.queue.newest(), key.holders.head()].into_iter().flatten() {
             let rival = &self.tickets[index];
             if let Some(rival_job) = &rival.job
@@ -144,6 +145,7 @@ impl Shard {
             };
             self.record_skip(skip, step);
         }
+
         self.end_wait_because(
             index,
             RefusedReason::Replaced,

@@ -47,6 +47,7 @@ impl Shard {
         let Some(hold) = self.tickets[index].hold.as_deref_mut() else {
             return;
         };
+
         hold.ack_deadline = hold.ack_deadline.map(|until| until.max(ack_deadline));
         if hold.unsent_grants > 0 {
             hold.unsent_grants -= 1;
@@ -79,6 +80,7 @@ impl Shard {
         if by == RenewedBy::Heartbeat && self.tickets[index].hold().ack_deadline.is_some() {
             return None;
         }
+
         let ticket = &mut self.tickets[index];
         let new_ttl = renew.ttl.filter(|ttl| *ttl != ticket.ttl);
         if let Some(ttl) = new_ttl {
@@ -87,6 +89,7 @@ impl Shard {
                 claim.ttl = ttl;
             }
         }
+
         let ttl = ticket.ttl;
         let hold = ticket.hold.as_mut()?;
         // The end of the lease never moves backwards (T1). The client may rely on this reply, so `promised_end`
@@ -96,6 +99,7 @@ impl Shard {
         hold.is_expiring_sent = false;
         hold.recovered = false;
         let left = hold.lease_end.since(now);
+
         let is_first_ack = hold.ack_deadline.take().is_some();
         let is_first_in_period = ticket.seen_in != self.period;
         ticket.seen_in = self.period;
@@ -107,6 +111,7 @@ impl Shard {
             // Otherwise, a recovery could end the hold before this lease (T4).
             self.sync_step(step);
         }
+
         self.arm_ticket_timer(index, now);
         Some(left)
     }

@@ -53,6 +53,7 @@ impl Shard {
             self.attach(index, claim_index, request, step)?;
             return Ok(Some(self.tickets[index].id));
         }
+
         if let Some(RememberedEnd { record, cause, .. }) = self.find_end(identity) {
             let token = record.token.unwrap_or_default();
             let event = match record.end.clone() {
@@ -62,6 +63,7 @@ impl Shard {
             self.push_final_event(request, event, cause.as_ref(), step);
             return Ok(None);
         }
+
         if let Some(cause) = self.check_job(request, step) {
             let event = refused(RefusedReason::Replaced, Obstacle::of_cause(&cause));
             self.push_final_event(request, event, Some(&cause), step);
@@ -71,6 +73,7 @@ impl Shard {
             self.push_final_event(request, refused(RefusedReason::NotHeld, None), None, step);
             return Ok(None);
         }
+
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             let granted = self.granted_event(index, step.now);
             self.start_lease_on_release(index, step);
@@ -79,6 +82,7 @@ impl Shard {
             }
             return Ok(Some(self.tickets[index].id));
         }
+
         self.check_capacity(&request.spec)?;
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
@@ -87,6 +91,7 @@ impl Shard {
             self.push_final_event(request, event, self.frozen_cause(&request.spec.key).as_ref(), step);
             return Ok(None);
         }
+
         if request.spec.newest {
             self.replace_older(&request.spec, request.options.job.as_ref(), step);
         }
@@ -106,6 +111,7 @@ impl Shard {
             let obstacle = self.find_obstacle(&request.spec.key, request.spec.mode, step.now);
             return Ok(self.waiting_try(request, obstacle));
         }
+
         if self.find_end(identity).is_some() {
             return Ok(Tried::refused(RefusedReason::NotHeld, None, None));
         }
@@ -116,13 +122,16 @@ impl Shard {
                 Some(cause),
             ));
         }
+
         if let Some(index) = self.reenter(request, identity.hash, step)? {
             return Ok(self.granted_try(index, step.now));
         }
+
         self.check_capacity(&request.spec)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
             return Ok(self.waiting_try(request, Some(obstacle)));
         }
+
         let index = self.enqueue(request, identity.hash, step)?;
         assert!(
             self.tickets[index].hold.is_some(),
@@ -171,6 +180,7 @@ impl Shard {
                 message: message.into(),
             });
         }
+
         let key = self.find_key(name).map(|index| &self.keys[index]);
         let occupied = key.map(|key| key.occupied).unwrap_or_default();
         if !self.admits(name, occupied, mode) {
@@ -187,6 +197,7 @@ impl Shard {
             let message = "the members of the pool that fit this request are taken out".into();
             return Some(Obstacle::Operator { by, message });
         }
+
         let key = key?;
         // A client that has been disconnected for too long is skipped, so it does not delay this request.
         let mut queue = <TicketList>::iter_from(&self.tickets, key.queue.after_skipped(&self.tickets));
@@ -221,6 +232,7 @@ impl Shard {
         } else {
             WaitReason::Held
         };
+
         let turns = u32::try_from(position + 1).unwrap_or(u32::MAX);
         Queued {
             position,
@@ -261,11 +273,13 @@ impl Shard {
             // Otherwise, the next recovery could take the client for silent (T4).
             self.sync_step(step);
         }
+
         let ticket = &mut *self.tickets[index];
         let claim = &mut ticket.claims[claim_index];
         if request.attach_number < claim.attach_number {
             return Err(Refusal::Superseded);
         }
+
         let mut is_record_changed = request.attach_number > claim.attach_number || ticket.seen_in != self.period;
         ticket.seen_in = self.period;
         claim.attach_number = request.attach_number;
@@ -280,11 +294,13 @@ impl Shard {
                 hold.ack_deadline = None;
             }
         }
+
         // An older server may have written the record in between, without the job.
         let has_become_job = self.adopt_job(index, request.options.job.as_ref());
         if has_become_job || is_record_changed {
             self.mark_dirty(index);
         }
+
         let options = request.options.clone();
         self.connect(index, claim_index, request.stream, request.events, options, step);
         Ok(())
@@ -307,12 +323,14 @@ impl Shard {
         if let Some(earlier) = claim.stream {
             Self::push_event(step, earlier.id, ticket.id, Event::Superseded);
         }
+
         claim.stream = stream;
         self.keys[key].update_subscribers -= u32::from(claim.wants_updates());
         claim.events = events;
         claim.options = options;
         self.keys[key].update_subscribers += u32::from(claim.wants_updates());
         claim.kept_until = Time::NEVER;
+
         // The ticket keeps the unused part of its `away_wait` for the next disconnect.
         if let Some(until) = ticket.wait.skip_at.take() {
             ticket.wait.away_wait_left = ticket.wait.away_wait_left.min(until.since(step.now));
@@ -321,10 +339,12 @@ impl Shard {
             hold.recovered = false;
         }
         self.arm_ticket_timer(index, step.now);
+
         if self.tickets[index].hold.is_some() {
             self.push_granted(index, step);
             return;
         }
+
         // The disconnect of this client may have been the only reason for not granting the lock. In this case,
         // `grant_waiters` sends the event.
         self.keys[key].queue.stop_skipping(&self.tickets, index);
@@ -360,6 +380,7 @@ impl Shard {
         if self.end_if_due(index, step) {
             return Ok(None);
         }
+
         let ticket = &self.tickets[index];
         if request.spec.same_owner == SameOwner::Refuse {
             let token = ticket.hold().token;
@@ -373,6 +394,7 @@ impl Shard {
                 limit: self.config.claims_max,
             });
         }
+
         // A forgotten claim could still renew with the token, and would not notice that it keeps nothing (S1).
         self.sync_step(step);
         let ticket = &mut self.tickets[index];
@@ -384,6 +406,7 @@ impl Shard {
             // The client receives this grant as the answer to its request, so it needs no acknowledgement (G3).
             hold.ack_deadline = None;
         }
+
         self.index_claims(index, self.tickets[index].claims.len() - 1);
         self.mark_dirty(index);
         self.arm_ticket_timer(index, step.now);
@@ -404,6 +427,7 @@ impl Shard {
             Some((index, _)) if self.end_if_due(index, step) => self.find_request(identity),
             found => found,
         };
+
         if let Some((index, claim_index)) = found {
             let earlier = &self.tickets[index].claims[claim_index].spec;
             if earlier.mode != request.spec.mode || earlier.same_owner != request.spec.same_owner {
@@ -422,17 +446,21 @@ impl Shard {
         if self.keys[key].queue.len() >= u64::from(limit) && !self.keys[key].is_idle() {
             return Err(Refusal::QueueFull { limit });
         }
+
         let number = self.next_number(step);
         let ticket = self.new_ticket(request, hash, number, key, step.now);
         let ticket = self.spare_tickets.boxed(ticket);
         let index = self.add_ticket(ticket);
         self.adopt_job(index, request.options.job.as_ref());
+
         let position = self.keys[key].queue.len();
         self.keys[key].queue.push_back(&mut self.tickets, index);
         self.mark_dirty(index);
+
         self.created_ticket = Some(index);
         self.grant_waiters(key, GrantCause::Other, step);
         self.created_ticket = None;
+
         if self.tickets[index].hold.is_none() {
             self.arm_ticket_timer(index, step.now);
             self.push_queued(index, position, step);

@@ -21,6 +21,7 @@ impl Shard {
             self.end_further_members(hold.token, step);
             return;
         }
+
         let record = DelayRecord {
             token: hold.token,
             key: ticket.spec.key.clone(),

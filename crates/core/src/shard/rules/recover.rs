@@ -79,6 +79,7 @@ impl Shard {
             pause_end: None,
             config,
         };
+
         // The time at which time spans start for a client that was last seen in this period.
         let start_of = |period| now.before(time_between(&records.periods, period));
         // Holders by token, and then waiters by position.
@@ -89,6 +90,7 @@ impl Shard {
         for record in records.tickets {
             shard.recover_ticket(&record, start_of(record.seen_in));
         }
+
         for record in records.outcomes {
             if let Some(key) = shard.find_key(&record.key) {
                 shard.keys[key].outcome = Some(PendingOutcome {
@@ -102,15 +104,18 @@ impl Shard {
             let start = start_of(delay.started_in);
             shard.add_lock_delay(key, delay, start);
         }
+
         records.ends.sort_by_key(|end| end.number);
         for end in records.ends {
             shard.index_end(end, None, now);
         }
+
         // A key may have waiters but no holder. Its first waiter is granted in the next step.
         for (index, key) in &mut shard.keys {
             key.is_in_backlog = true;
             shard.grant_backlog.push_back(index);
         }
+
         shard
     }
 
@@ -138,6 +143,7 @@ impl Shard {
         let Some(claim_index) = self.tickets[index].claims.iter().position(is_free) else {
             return false;
         };
+
         self.connect(
             index,
             claim_index,
@@ -156,6 +162,7 @@ impl Shard {
             record.ticket.0 <= self.mark && record.order <= self.mark,
             "a ticket number exceeds the mark"
         );
+
         let key = self.get_or_create_key(&record.spec.key);
         let hold = record.hold.as_ref();
         // The end of the longest lease that the client may still rely on.
@@ -168,6 +175,7 @@ impl Shard {
             .iter()
             .map(|claim| self.recover_claim(claim, promised, start));
         assert!(!record.claims.is_empty(), "a ticket has no claim");
+
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
         if let Some(asked) = record.spec.wait_timeout
             && record.spec.is_manual()
@@ -177,6 +185,7 @@ impl Shard {
         }
         // After a recovery, the queue waits for disconnected clients until `recovery_grace` is over (Q2).
         wait.skip_at = Some(start.after(self.config.recovery_grace));
+
         let index = self.add_ticket(Box::new(Ticket {
             id: record.ticket,
             order: record.order,
@@ -195,6 +204,7 @@ impl Shard {
             is_dirty: false,
             is_stored: true,
         }));
+
         if let Some(hold) = hold {
             if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, hold.permit_slot) {
                 assert!(slot < capacity, "a permit slot is not below the capacity");
@@ -209,6 +219,7 @@ impl Shard {
             self.keys[key].queue.push_back(&mut self.tickets, index);
             self.update_contended_keys(key);
         }
+
         self.arm_ticket_timer(index, self.now);
     }
 
@@ -223,6 +234,7 @@ impl Shard {
             OnDisconnect::Lease if is_held || options.is_manual => Time::NEVER,
             OnDisconnect::Release | OnDisconnect::Lease => recovery.max(promised),
         };
+
         Claim {
             spec: record.spec.clone(),
             hash: self.identity_of(&record.spec).hash,
@@ -245,6 +257,7 @@ impl Shard {
         let is_manual = ticket.spec.stored_options().is_manual;
         let has_outcome = record.unacked && record.previous_outcome != Outcome::default();
         let ack_time = self.config.ack_timeout.max(self.config.recovery_grace);
+
         Hold {
             token: record.token,
             since: start,

@@ -31,6 +31,7 @@ impl Shard {
         mut send: impl FnMut(Effect, Option<&EffectDetails>),
     ) {
         let length = steps.lengths.pop_front().unwrap_or_default();
+
         // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all
         // events.
         let mut sending_at = None;
@@ -46,6 +47,7 @@ impl Shard {
                 granted.ttl = granted.ttl.min(left);
                 granted.max_hold_left = Some(left);
             }
+
             let details = steps
                 .details
                 .front()
@@ -58,6 +60,7 @@ impl Shard {
             }
             steps.first_effect += 1;
         }
+
         let mut sent_at = None;
         for _ in 0..length.lease_starts {
             let Some(LeaseStart { ticket, mut ttl }) = steps.lease_starts.pop_front() else {
@@ -71,6 +74,7 @@ impl Shard {
             let now = *sent_at.get_or_insert_with(&clock);
             self.start_lease(ticket, ttl, now);
         }
+
         // Frees the memory of a burst, and extras that the caller has not taken.
         let is_large = steps.effects.capacity().max(steps.changes.capacity()) > KEPT_CAPACITY_MAX;
         if steps.lengths.is_empty() && (is_large || !steps.extras.is_empty()) {

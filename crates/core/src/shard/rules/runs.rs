@@ -133,13 +133,16 @@ impl Shard {
             ..Run::new(Arc::clone(&ticket.spec), job, end.clone())
         };
         let run = self.put_run(run, step);
+
         let mut details = EffectDetails::default();
         for _ in 0..FORGOTTEN_AT_ONCE {
             self.forget_excess(&key, &mut details, step);
         }
+
         if run.is_binding() {
             self.dismiss_waiters_after(&run, self.tickets[index].key, step.now);
         }
+
         // `mark_gap` may have replaced the record.
         let stored = self.runs_of(&key).last().filter(|latest| latest.token == run.token);
         details.run = Some(stored.cloned().unwrap_or(run));
@@ -168,12 +171,14 @@ impl Shard {
                 details.forgotten_ids.push(Arc::clone(run));
             }
         }
+
         if let Some(runs) = self.runs.remove_excess_key(key) {
             if let Some(binding) = runs.iter().find(|run| run.is_binding()) {
                 details.forgotten_keys.push(Arc::clone(&binding.spec.key));
             }
             forgotten.extend(runs);
         }
+
         self.write_records_of_extras(forgotten.iter().map(|run| Extra::Delete(run.number)), step);
     }
 

@@ -21,6 +21,7 @@ impl Shard {
         self.extend_after_stall(now);
         self.end_due_freezes(step);
         self.end_due_pause(now);
+
         for _ in 0..self.config.batch_max {
             let Some(TimerEntry { at, timer }) = self.timers.first() else {
                 break;
@@ -35,12 +36,14 @@ impl Shard {
                 Timer::Key(key) => self.handle_key_timer(key, step),
             }
         }
+
         for _ in 0..self.config.batch_max {
             if self.ends.first_key_value().is_none_or(|(_, end)| end.forget_at > now) {
                 break;
             }
             self.forget_oldest_end(step);
         }
+
         if let Some(key) = self.grant_backlog.pop_front() {
             self.keys[key].is_in_backlog = false;
             self.grant_or_remove_key(key, GrantCause::Handoff, step);
@@ -60,6 +63,7 @@ impl Shard {
         if now.since(first.at) <= self.config.stall_threshold || first.at <= self.stall_handled_until {
             return;
         }
+
         self.stall_handled_until = now;
         for position in 0..self.timers.entries.len() {
             let entry = self.timers.entries[position];
@@ -78,6 +82,7 @@ impl Shard {
         let extended_end = now.after(ticket.ttl / 2);
         let is_over = ticket.hold.is_some() && ticket.hold_end(now).lease <= now;
         let Some(hold) = &mut ticket.hold else { return };
+
         if is_over {
             hold.lease_end = hold.lease_end.max(extended_end);
             for claim in &mut ticket.claims {
@@ -86,6 +91,7 @@ impl Shard {
                 }
             }
         }
+
         if let Some(until) = &mut hold.ack_deadline {
             *until = (*until).max(now.after(self.config.ack_timeout));
         }
@@ -98,6 +104,7 @@ impl Shard {
         if (wait.is_dismissed || wait.timeout_at <= now) && self.skip_if_obsolete(index, step) {
             return;
         }
+
         let ticket = &self.tickets[index];
         let key = ticket.key;
         let is_gone = |claim: &Claim| claim.stream.is_none() && claim.kept_until <= now;
@@ -123,10 +130,12 @@ impl Shard {
         if self.tickets[index].hold().unsent_grants > 0 || self.end_if_due(index, step) {
             return;
         }
+
         // A claim may have ended while other claims keep the hold.
         while let Some(claim_index) = self.find_ended_claim(index, now) {
             self.end_lost_claim(index, claim_index, step);
         }
+
         let ticket = &mut self.tickets[index];
         if ticket.expiring_at(now) <= now {
             let left = ticket.lease_left(now);
@@ -135,6 +144,7 @@ impl Shard {
             }
             self.push_to_subscribers(index, || Event::Expiring { left }, |events| events.expiring, step);
         }
+
         self.arm_ticket_timer(index, now);
     }
 
@@ -231,6 +241,7 @@ impl Shard {
             let skip_at = ticket.wait.skip_at.filter(|until| *until > now).unwrap_or(Time::NEVER);
             return ticket.wait.timeout_at.min(disconnect).min(skip_at);
         };
+
         if hold.unsent_grants > 0 {
             return Time::NEVER;
         }

@@ -24,6 +24,7 @@ impl Shard {
     pub fn pause_after_loss(&mut self, bound: Duration, until: Time) {
         self.lost_lease_max = Some(bound);
         self.pause_end = Some(until);
+
         let in_doubt = Vec::from_iter(self.tickets_in_doubt());
         for index in in_doubt {
             // The client may have acknowledged its grant, and would not do that again.
@@ -31,6 +32,7 @@ impl Shard {
                 hold.ack_deadline = None;
             }
         }
+
         for (_, key) in &mut self.keys {
             // A forgotten holder may have come in between.
             if let Some(pending) = &mut key.outcome {
@@ -167,6 +169,7 @@ fn is_transient_spec(spec: &LockSpec, grace_max: Duration) -> bool {
         metadata: _,
         client: _,
     } = spec;
+
     let has_long_grace = matches!(on_disconnect, OnDisconnect::Grace(grace) if *grace > grace_max);
     !has_long_grace && lock_delay.is_zero() && min_hold.is_zero() && !newest
 }

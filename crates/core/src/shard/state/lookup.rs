@@ -104,6 +104,7 @@ impl Shard {
         let sorted = self.sorted_keys.range::<str, _>((start, Bound::Unbounded));
         let sorted = sorted.map(|(_, &key)| &self.keys[key]).take_while(is_wanted);
         let mut page: Vec<&Key> = sorted.take(limit).collect();
+
         // If the page is full, only the unsorted keys before its last one can still belong to it.
         let last = if page.len() == limit {
             page.last().copied()
@@ -112,6 +113,7 @@ impl Shard {
         };
         let unsorted = self.unsorted_keys.iter().flatten().map(|&key| &self.keys[key]);
         page.extend(unsorted.filter(|key| last.is_none_or(|last| key.name < last.name) && is_wanted(key)));
+
         page.sort_by_key(|key| &key.name);
         page.truncate(limit);
         page

@@ -53,6 +53,7 @@ impl PoolState {
             releases,
             ..Self::default()
         };
+
         for member in &pool.members {
             state.size += u32::from(!member.is_removed);
             match (member.is_removed, is_taken(member.slot)) {

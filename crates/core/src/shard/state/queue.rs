@@ -78,6 +78,7 @@ impl Queue {
             *self = Self::default();
             return;
         }
+
         if self.newest.get() == Some(index) {
             self.newest = Link::default();
         }
@@ -90,6 +91,7 @@ impl Queue {
             let position = orders.partition_point(|other| *other < place);
             orders.remove(position);
         }
+
         self.list.remove(tickets, index);
     }
 
@@ -150,12 +152,14 @@ impl Queue {
             .filter(|(_, ticket)| ticket.spec.newest)
             .map(|(index, _)| index);
         assert!(newest.eq(self.newest()), "only one request with `newest` may wait (Q6)");
+
         let first = self.after_skipped(tickets);
         let mut skipped = self.iter(tickets).take_while(|(index, _)| Some(*index) != first);
         assert!(
             skipped.all(|(_, ticket)| ticket.is_skipped(now)),
             "a waiter is skipped too early"
         );
+
         let Some(Indexes { orders, returned }) = self.indexes.as_deref() else {
             return;
         };

@@ -161,6 +161,7 @@ impl Budgets {
             },
             amount,
         };
+
         update(self.of_keys(is_binding(runs)), &usage(latest, 1));
         let mut old_ids = old_id_positions(runs, limits);
         if let Some(oldest) = old_ids.next() {

@@ -48,6 +48,7 @@ impl SkipMemory {
         } else {
             return None;
         };
+
         let skips = self.by_key.get_mut(&losing_key)?;
         let number = skips.remove(0).number;
         if skips.is_empty() {

@@ -111,10 +111,12 @@ impl<const LINKS: usize> TicketList<LINKS> {
         };
         let next = forward_link.get();
         *forward_link = link;
+
         match next {
             Some(next) => tickets[next].links[LINKS].prev = link,
             None => self.tail = link,
         }
+
         tickets[index].links[LINKS] = Links {
             prev: Link::to(before),
             next: Link::to(next),
