@@ -63,9 +63,11 @@ impl Control {
                     return corrected.is_none().then(|| "NoSuccess".to_owned());
                 }
             }
+
             shard.set_freezes(&freezes, now, step);
             None
         });
+
         harness.advance(Duration::ZERO, |_, later, _| sent.extend(later));
         (refusal, sent)
     }

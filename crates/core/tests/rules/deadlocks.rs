@@ -102,12 +102,14 @@ fn check(operations: &[(u8, u8, u8)], ordered: bool) {
         harness: ShardHarness::new(Config::default()),
         all: BTreeMap::new(),
     };
+
     for &(owner, key, mode) in operations {
         let (name, key): (Arc<str>, Arc<str>) = (format!("o{owner}").into(), format!("k{key}").into());
         let owner = owners.all.entry(name.clone()).or_default();
         if owner.waiting.is_some() {
             continue;
         }
+
         let is_next = owner.held.iter().all(|(held, _)| *held < key);
         let mode = match mode {
             0 => {
@@ -125,6 +127,7 @@ fn check(operations: &[(u8, u8, u8)], ordered: bool) {
         if ordered && !is_next {
             continue;
         }
+
         if let Some(cycle) = owners.request(&name, &key, mode) {
             assert!(!ordered, "{cycle:?} is not a deadlock");
             let stuck = owners.stuck();
@@ -135,6 +138,7 @@ fn check(operations: &[(u8, u8, u8)], ordered: bool) {
             return;
         }
     }
+
     assert_eq!(owners.stuck(), Vec::<Arc<str>>::new(), "a deadlock was not reported");
 }
 

@@ -226,6 +226,7 @@ impl ShardHarness {
         self.now = self.now.after(Duration::from_nanos(1));
         self.records.periods.push(ActivePeriod(self.active_time()));
         self.shard = Shard::recover(self.config.clone(), self.records.clone(), self.now);
+
         let (mut extras, active) = (ShardExtras::default(), self.active_time());
         extras.tickets.extend(self.extras.clone());
         extras.records.extend(self.extra_records.values().cloned());
@@ -238,6 +239,7 @@ impl ShardHarness {
             let spent = active - self.delay_starts[&delay.token];
             extras.spent_by_delays.push((delay.key.clone(), delay.token, spent));
         }
+
         self.shard.set_run_limits(self.run_limits);
         self.shard.restore_extras(extras, self.unix_time());
         self.shard.check_invariants();
@@ -254,12 +256,14 @@ impl ShardHarness {
             });
         }
         self.advance(Duration::from_secs(3600 * 48), |_, _, _| {});
+
         assert_eq!(
             self.shard.totals(),
             ticketlock_core::shard::Totals::default(),
             "the shard is not empty"
         );
         assert_eq!(self.shard.next_deadline(), None, "the shard still has a timer");
+
         let Records {
             tickets,
             ends,
@@ -284,6 +288,7 @@ impl ShardHarness {
         let mut deleted = DeletedTickets::new();
         assert!(step.changes.len() < 4_000, "the step has too many changes");
         let (changes, extras) = step.take_changes(step.changes.len());
+
         let mut of_tickets = BTreeMap::new();
         for (index, extra) in extras {
             match extra {
@@ -296,6 +301,7 @@ impl ShardHarness {
                 ),
             }
         }
+
         for (index, change) in changes.into_iter().enumerate() {
             match &change {
                 Change::DeleteTicket(ticket, _) => {
@@ -322,12 +328,14 @@ impl ShardHarness {
             }
             self.store_change(change);
         }
+
         assert!(of_tickets.is_empty(), "extras belong to a change that cannot have any");
         deleted
     }
 
     fn commit_and_release(&mut self, mut step: Step) -> Vec<SentEvent> {
         let deleted = self.commit(&mut step);
+
         let (mut sent, mut effects) = (Vec::new(), Vec::new());
         let send = |effect, details: Option<&EffectDetails>| {
             if let (Effect::Push { stream, .. }, Some(EffectDetails { is_done: true, .. })) = (&effect, details) {
@@ -342,6 +350,7 @@ impl ShardHarness {
             effects.push(effect);
         };
         self.shard.release_with_details(&mut step, || self.now, send);
+
         for effect in effects {
             let Effect::Push { stream, ticket, event } = effect else {
                 continue;
@@ -380,6 +389,7 @@ impl ShardHarness {
             }
             sent.push((stream.0, event));
         }
+
         self.shard.check_invariants();
         self.check_extra_records();
         let totals = self.shard.totals();
@@ -391,6 +401,7 @@ impl ShardHarness {
         for record in &self.records.tickets {
             assert!(record.ticket.0 <= self.records.mark, "a ticket number exceeds the mark");
         }
+
         sent
     }
 
@@ -430,6 +441,7 @@ impl ShardHarness {
         {
             return;
         }
+
         let highest = self
             .grants
             .iter()
@@ -441,6 +453,7 @@ impl ShardHarness {
             "the token {token} is not greater than the earlier {highest:?}"
         );
         assert!(token.0 <= self.records.mark, "a token exceeds the mark");
+
         self.grants.push(Grant {
             key: key.clone(),
             owner: owner.clone(),

@@ -32,6 +32,7 @@ proptest! {
             limits.runs_per_key_max = 2;
             limits.ids_per_key_max = 1;
         });
+
         for (number, operation) in (1..).zip(&operations) {
             operation.run(&mut harness, number);
             for key in harness.shard.list("", None, 10, 10, harness.now) {
@@ -39,6 +40,7 @@ proptest! {
                 prop_assert_eq!(key.pending_outcome.is_some(), has_record, "the pending outcome and its record");
             }
         }
+
         harness.drain();
     }
 

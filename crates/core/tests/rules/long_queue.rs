@@ -35,9 +35,11 @@ fn positions_are_exact_after_a_restart() {
     for &number in &expected {
         join(&mut harness, number, Mode::Exclusive);
     }
+
     harness.restart();
     // The queue skips all waiters now.
     harness.advance(Config::default().recovery_grace * 2, |_, _, _| {});
+
     for number in (0..u32::from(WAITERS)).map(|it| (it * 37 % u32::from(WAITERS)) as u8 + 1) {
         let position = expected.iter().position(|it| *it == number).unwrap();
         assert_eq!(join(&mut harness, number, Mode::Exclusive), Some(position as u64));
@@ -54,5 +56,6 @@ fn positions_are_exact_after_a_restart() {
             join(&mut harness, number + WAITERS, Mode::Exclusive);
         }
     }
+
     harness.drain();
 }

@@ -110,6 +110,7 @@ impl Comparison {
                 self.compare_events(sent);
             }
         }
+
         // The operation may have set timers that are already due.
         let mut events = Vec::new();
         self.harness
@@ -117,6 +118,7 @@ impl Comparison {
         self.model.handle_due_timers(self.harness.now);
         self.match_tokens();
         self.compare_events(events);
+
         self.compare_views();
         for key in ["a", "b"] {
             self.compare_members(key);
@@ -184,6 +186,7 @@ impl Comparison {
                 Refusal::Superseded => "superseded",
             })
         };
+
         match reply {
             Reply::Lock(Ok(ticket)) => ModelReply::Attached(ticket.is_some()),
             Reply::TryLock(Ok(TryReply::Granted(granted))) => ModelReply::Granted {
@@ -266,6 +269,7 @@ impl Comparison {
                 (ticket.hold.as_ref().unwrap().grant, ticket.claims.len())
             });
             assert_eq!(holders, expected.collect::<Vec<_>>(), "the holders of {key}");
+
             let waiters = view
                 .waiters
                 .iter()
@@ -279,12 +283,14 @@ impl Comparison {
                 expected.collect::<Vec<_>>(),
                 "the queue of {key}"
             );
+
             let outcome = self.model.outcomes.get(key).map(|(status, _)| *status);
             assert_eq!(
                 view.pending_outcome.map(|outcome| outcome.status),
                 outcome,
                 "the pending outcome of {key}"
             );
+
             let is_delayed = self.model.lock_delays.iter().any(|delay| *delay.key == *key);
             assert_eq!(view.lock_delay_left.is_some(), is_delayed, "the lock delay of {key}");
             let is_free = self.harness.availability(key) == Availability::Free;

@@ -180,6 +180,7 @@ fn lock_request(events: bool) -> impl Strategy<Value = RandomRequest> {
     let same_owner =
         prop_oneof![3 => Just(SameOwner::Wait), 1 => Just(SameOwner::Reenter), 1 => Just(SameOwner::Refuse)];
     let stream_kind = prop_oneof![Just(StreamKind::Plain), Just(StreamKind::Session)];
+
     let identity = (
         0..KEYS.len(),
         0..OWNERS.len(),
@@ -196,6 +197,7 @@ fn lock_request(events: bool) -> impl Strategy<Value = RandomRequest> {
         prop_oneof![4 => Just(0_u16), 1 => 100..3_000_u16],
         true_in_ten(2),
     );
+
     (identity, mode, on_disconnect, same_owner, times).prop_map(
         move |(identity, mode, on_disconnect, same_owner, times)| {
             let (key, owner, request_id, attach_number, attach_only, stream_kind) = identity;
@@ -240,6 +242,7 @@ impl RandomRequest {
             0 => Duration::ZERO,
             millis => Duration::from_millis(u64::from(millis)) + Duration::from_nanos(number * 8 + nth),
         };
+
         let spec = LockSpec {
             request_id: self.request_id.map(request_id),
             mode: self.mode,
@@ -255,6 +258,7 @@ impl RandomRequest {
             newest: self.newest,
             ..LockSpec::exclusive(KEYS[self.key], OWNERS[self.owner])
         };
+
         LockRequest {
             attach_number: self.attach_number,
             attach_only: self.attach_only,
@@ -288,6 +292,7 @@ impl Operation {
     /// Applies the operation. `number` must be different for each operation.
     pub fn run(&self, harness: &mut ShardHarness, number: u64) -> OperationResult {
         harness.now = harness.now.after(Duration::from_nanos(1_000 + number));
+
         let command = match self {
             Self::AdvanceTime { millis } => {
                 let mut deadlines = Vec::new();
@@ -318,10 +323,12 @@ impl Operation {
         let Some(command) = command else {
             return OperationResult::NoTarget;
         };
+
         let mut command = WithOptions::from(command);
         if let Self::Lock(request) | Self::TryLock(request) = self {
             command.options.job = request.job(matches!(self, Self::Lock(_)));
         }
+
         // The shard first handles the timers that are due. The model does the same.
         let (reply, sent) = harness.apply(command.clone());
         OperationResult::Command(Box::new(command), reply, sent)
@@ -422,9 +429,11 @@ fn try_if_free(harness: &mut ShardHarness, key: &str) -> OperationResult {
             capacity: POOL_CAPACITY,
         };
     }
+
     let availability = harness.availability(key);
     let command = Command::TryLock(Box::new(LockRequest::new(spec, Duration::from_millis(300))));
     let (reply, sent) = harness.apply(command.clone());
+
     // Disconnected clients are no obstacle, but they can fill the queue.
     if !matches!(reply, Reply::TryLock(Err(Refusal::QueueFull { .. }))) {
         let is_granted = matches!(reply, Reply::TryLock(Ok(TryReply::Granted(_))));

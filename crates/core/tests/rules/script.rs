@@ -67,6 +67,7 @@ fn shard_behaves_as_in_the_scripts() {
             ));
         }
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -145,6 +146,7 @@ impl ExampleRunner {
         let key: Arc<str> = Arc::from(options.text("key", "k"));
         let owner: Arc<str> = Arc::from(options.text("owner", "x"));
         let caller: Arc<str> = Arc::from(if name == "anyone" { "" } else { name });
+
         let command = match command_name {
             "lock" => self.lock(name, &options),
             "try" => {
@@ -200,6 +202,7 @@ impl ExampleRunner {
             }
             _ => return self.run_test_command(command_name, name, &key),
         };
+
         let (reply, sent) = self.harness.apply(with_options(command, &options));
         let mut lines: Vec<String> = reply_text(reply).into_iter().collect();
         lines.extend(self.event_lines(sent));
@@ -337,6 +340,7 @@ impl ExampleRunner {
                 if holder.recovered { " recovered" } else { "" }
             ));
         }
+
         for waiter in view.waiters {
             let away = if waiter.connected { "" } else { " away" };
             lines.push(format!(
@@ -344,6 +348,7 @@ impl ExampleRunner {
                 waiter.spec.owner, waiter.position
             ));
         }
+
         lines.extend(view.lock_delay_left.map(|left| format!("delay left={left:?}")));
         lines.extend(
             view.pending_outcome

@@ -54,6 +54,7 @@ pub fn control(command: &str, argument: &str, key: Arc<str>, options: &Arguments
         ("back", name) => PoolChange::PutBack(name.into()),
         _ => PoolChange::Remove,
     };
+
     match command {
         "freeze" => Control::Freeze(scope, duration(argument)),
         "thaw" => Control::Thaw(scope),
@@ -121,6 +122,7 @@ pub fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {
         _ => SameOwner::Wait,
     };
     let events = options.has("events");
+
     let spec = LockSpec {
         request_id: options.number("id").map(|id| request_id(id as u8)),
         mode,
@@ -136,6 +138,7 @@ pub fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {
             options.text("owner", name.trim_end_matches(char::is_numeric)),
         )
     };
+
     LockRequest {
         attach_number: options.number("attach").unwrap_or_default(),
         attach_only: options.has("only"),

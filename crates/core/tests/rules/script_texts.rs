@@ -50,6 +50,7 @@ pub fn run_text(run: &Run) -> String {
     let status = format!("{:?}", run.end.outcome.status);
     let end = run.end.reason.as_ref().map_or(status, |reason| format!("{reason:?}"));
     let mut text = format!("{} {end} lasted={:?}", run.spec.owner, run.end.lasted);
+
     if run.is_stopped {
         text += " stopped";
     }
@@ -109,6 +110,7 @@ pub fn event_text(event: Event) -> String {
                     text.push_str(&part);
                 }
             };
+
             add(
                 granted.lowest_valid != granted.token,
                 format!("lowest={}", granted.lowest_valid),

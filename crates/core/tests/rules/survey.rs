@@ -28,10 +28,12 @@ proptest! {
             harness.advance(Duration::from_millis(1), |_, _, _| {});
             lock(&mut harness, key, &number.to_string());
         }
+
         let (shard, now) = (&harness.shard, harness.now);
         let names = BTreeSet::from_iter(keys.iter().map(String::as_str).chain(["aa"]).filter(|key| key.starts_with(&prefix)));
         let views: Vec<_> = names.iter().map(|key| shard.get(key, 1, None, now)).collect();
         let survey = shard.survey(&prefix, LIMIT, keys_max, now);
+
         prop_assert_eq!(survey.manual.len(), usize::from(names.contains("aa")));
         prop_assert!(survey.holds.iter().chain(&survey.waits).all(|(_, key)| names.contains(&**key)));
         prop_assert!(names.len() > keys_max || prefix.is_empty() || survey.are_lists_exact && survey.are_totals_exact);

@@ -25,6 +25,7 @@ impl Model {
         if request.attach_only {
             return self.refuse_stream(request, RefusedReason::NotHeld);
         }
+
         match self.reenter(request) {
             Ok(None) => {}
             Ok(Some(index)) => {
@@ -34,18 +35,21 @@ impl Model {
             }
             Err(why) => return ModelReply::Denied(why),
         }
+
         if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
         if request.spec.wait_timeout == Some(Duration::ZERO) && self.would_wait(&request.spec.key, request.spec.mode) {
             return self.refuse_stream(request, RefusedReason::WouldWait);
         }
+
         if let Some(index) = self.newest_waiter(&request.spec.key).filter(|_| request.spec.newest) {
             self.replace_waiter(index, &request.spec.owner);
         }
         if self.queue(&request.spec.key).len() >= self.waiters_max {
             return ModelReply::Denied("full");
         }
+
         let number = self.enqueue(request);
         if let Some(index) = self
             .queue(&request.spec.key)
@@ -71,6 +75,7 @@ impl Model {
                 None => ModelReply::Refused(RefusedReason::WouldWait),
             };
         }
+
         if self
             .find_end(&request.spec.key, &request.spec.owner, request.spec.request_id)
             .is_some()
@@ -80,6 +85,7 @@ impl Model {
         if self.skip_new_job(request).is_some() {
             return ModelReply::Refused(RefusedReason::Replaced);
         }
+
         let own = match self.reenter(request) {
             Ok(own) => own,
             Err(why) => return ModelReply::Denied(why),
@@ -89,6 +95,7 @@ impl Model {
                 grant: self.tickets[index].hold.as_ref().unwrap().grant,
             };
         }
+
         if self.capacity_differs(&request.spec.key, request.spec.mode) {
             return ModelReply::Denied("capacity");
         }
@@ -98,6 +105,7 @@ impl Model {
         if self.queue(&request.spec.key).len() >= self.waiters_max {
             return ModelReply::Denied("full");
         }
+
         self.enqueue(request);
         ModelReply::Granted {
             grant: self.grants.len() - 1,
@@ -162,6 +170,7 @@ impl Model {
         if !self.is_same_request(index, request) {
             return ModelReply::Denied("reused");
         }
+
         let now = self.now;
         let ticket = &mut self.tickets[index];
         let claim = ticket
@@ -172,6 +181,7 @@ impl Model {
         if request.attach_number < claim.attach_number {
             return ModelReply::Denied("superseded");
         }
+
         claim.attach_number = request.attach_number;
         claim.kept_until = None;
         ticket.restarted_at = None;
@@ -180,6 +190,7 @@ impl Model {
         }
         let leased = claim.on_disconnect == OnDisconnect::Lease;
         let before = std::mem::replace(&mut claim.stream, request.stream);
+
         if let Some(hold) = &mut ticket.hold {
             if !leased {
                 hold.lease_end = hold.lease_end.max(now.after(ticket.ttl));
@@ -191,6 +202,7 @@ impl Model {
                 hold.ack_deadline = hold.ack_deadline.map(|ack| ack.max(now.after(ACK_TIMEOUT)));
             }
         }
+
         let (number, key) = (ticket.number, ticket.key.clone());
         self.push_event(before, ModelEvent::Superseded);
         if self.tickets[index].hold.is_none() {
@@ -200,6 +212,7 @@ impl Model {
             let event = self.granted_event(&ticket);
             self.push_to_claims(&ticket, &event);
         }
+
         if let Some(index) = self
             .queue(&key)
             .into_iter()
@@ -232,6 +245,7 @@ impl Model {
         else {
             return Ok(None);
         };
+
         if request.spec.same_owner == SameOwner::Refuse {
             return Err("by self");
         }
@@ -243,6 +257,7 @@ impl Model {
         if ticket.claims.len() >= self.claims_max {
             return Err("claims");
         }
+
         ticket.ttl = ticket.ttl.max(request.ttl);
         ticket.claims.push(new_claim(request));
         ticket.restarted_at = None;
@@ -282,6 +297,7 @@ impl Model {
             hold: None,
             restarted_at: None,
         });
+
         self.grant_waiters(&request.spec.key, Some(number));
         number
     }
@@ -301,6 +317,7 @@ impl Model {
             self.end_wait(index, RefusedReason::Cancelled);
             return ModelReply::AlreadyReleased(Some(LostReason::NotAcked));
         }
+
         let index = match grant {
             Some(grant) => match self.find_hold(&unlock.key, grant) {
                 Some(index) if self.tickets[index].lost_reason(self.now).is_some() => {
@@ -325,6 +342,7 @@ impl Model {
                 None => return self.ended_request_reply(unlock),
             },
         };
+
         let claims = &self.tickets[index].claims;
         let claim_index = match unlock.request_id {
             Some(id) => match claims.iter().position(|claim| claim.id == Some(id)) {
@@ -334,6 +352,7 @@ impl Model {
             None if claims.len() > 1 => return ModelReply::Denied("id required"),
             None => 0,
         };
+
         if claims.len() > 1 {
             let claim = self.remove_claim(index, claim_index, unlock.outcome.status);
             self.push_event(claim.stream, ModelEvent::Unlocked);
@@ -341,6 +360,7 @@ impl Model {
                 claims: self.tickets[index].claims.len(),
             };
         }
+
         let ticket = self.tickets.remove(index);
         self.push_to_claims(&ticket, &ModelEvent::Unlocked);
         let status = match ticket.hold.as_ref().unwrap().job_outcome {
@@ -350,6 +370,7 @@ impl Model {
         if status == OutcomeStatus::Success {
             self.record_success(&ticket);
         }
+
         self.start_lock_delay(&ticket, self.now);
         self.set_outcome(&ticket.key, status);
         self.grant_waiters(&ticket.key, None);
@@ -383,11 +404,13 @@ impl Model {
         if self.end_if_due(index).is_some() {
             return ModelReply::Renewed(None);
         }
+
         let now = self.now;
         let ticket = &mut self.tickets[index];
         if !acknowledges && ticket.hold.as_ref().unwrap().ack_deadline.is_some() {
             return ModelReply::Renewed(None);
         }
+
         ticket.restarted_at = None;
         if let Some(ttl) = renew.ttl {
             ticket.longest_lease = ticket.longest_lease.max(ticket.ttl);
@@ -396,6 +419,7 @@ impl Model {
                 claim.ttl = ttl;
             }
         }
+
         let hold = ticket.hold.as_mut().unwrap();
         hold.lease_end = hold.lease_end.max(now.after(ticket.ttl));
         hold.lease_end = hold.max_hold_end.map_or(hold.lease_end, |max| hold.lease_end.min(max));
@@ -428,11 +452,13 @@ impl Model {
         let Some(index) = self.tickets.iter().position(|ticket| ticket.claims.iter().any(carried)) else {
             return ModelReply::Done;
         };
+
         let now = self.now;
         let ticket = &mut self.tickets[index];
         let claim_index = ticket.claims.iter().position(carried).unwrap();
         let claim = &mut ticket.claims[claim_index];
         let session = claim.stream.take().unwrap().kind == StreamKind::Session;
+
         // The time until which the client may rely on its lease (T2).
         let promised_end = ticket.hold.as_ref().map_or(now, |hold| match hold.ack_deadline {
             Some(ack) => ack,
@@ -449,6 +475,7 @@ impl Model {
             }
             _ => now,
         });
+
         if claim.kept_until.is_some_and(|end| end <= now) {
             match ticket.hold {
                 Some(_) => self.end_lost_claim(index, claim_index),

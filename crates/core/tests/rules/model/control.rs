@@ -25,6 +25,7 @@ impl Model {
                 let Some(&index) = self.queue(key).get(*position) else {
                     return Some("NoTicket");
                 };
+
                 let mut ticket = self.tickets.remove(index);
                 let number = ticket.number;
                 self.next_number += 1;
@@ -40,6 +41,7 @@ impl Model {
                 }
             }
         }
+
         self.grant_all_keys();
         None
     }

@@ -12,6 +12,7 @@ impl Model {
         if reason == LostReason::NotAcked && self.may_return(index) {
             return self.withdraw_grant(index);
         }
+
         let ticket = self.tickets.remove(index);
         let hold = ticket.hold.as_ref().unwrap();
         let event = ModelEvent::Lost {
@@ -19,10 +20,12 @@ impl Model {
             reason: reason.clone(),
         };
         self.push_to_claims(&ticket, &event);
+
         let mut grant = Some(hold.grant);
         for claim in &ticket.claims {
             self.remember(&ticket, claim.id, grant.take(), Err(reason.clone()));
         }
+
         if reason == LostReason::NotAcked {
             self.restore_outcome(&ticket);
             self.delete_outcome_if_queue_is_empty(&ticket.key);

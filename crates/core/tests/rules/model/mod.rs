@@ -309,6 +309,7 @@ impl Model {
                 .iter()
                 .any(|delay| delay.key == *key && delay.mode == Mode::Exclusive)
         };
+
         self.update_members();
         while !is_exclusive(self) {
             let mut queue = self.queue(key);
@@ -317,6 +318,7 @@ impl Model {
                 |index: usize| self.tickets[index].is_connected() || created_ticket == Some(self.tickets[index].number);
             let disconnected = queue.iter().take_while(|index| !is_connected(**index)).count();
             let (disconnected, rest) = queue.split_at(disconnected);
+
             let waited_for = disconnected.iter().find(|index| !self.is_skipped(**index));
             if let Some(index) = waited_for {
                 if self.tickets[*index].skip_at.is_none() {
@@ -336,12 +338,14 @@ impl Model {
                 }
                 return;
             }
+
             let Some(&next) = rest
                 .first()
                 .filter(|index| self.admits(key, self.tickets[**index].mode) && !self.is_done_waiter(**index))
             else {
                 return;
             };
+
             let disconnected: Vec<usize> = disconnected.iter().map(|index| self.tickets[*index].number).collect();
             self.grant(next, created_ticket == Some(self.tickets[next].number));
             for number in disconnected {
@@ -373,6 +377,7 @@ impl Model {
         let key = ticket.key.clone();
         let has_session = |claim: &ModelClaim| claim.stream.is_some_and(|stream| stream.kind == StreamKind::Session);
         let is_on_session = ticket.claims.iter().any(has_session);
+
         let outcome = self
             .outcomes
             .get(&key)
@@ -381,9 +386,11 @@ impl Model {
         if outcome.is_some() {
             self.outcomes.remove(&key);
         }
+
         let grant = self.grants.len();
         let slots = self.choose_slots(&key, self.tickets[index].mode);
         self.grants.push(key);
+
         let ticket = &mut self.tickets[index];
         ticket.longest_lease = ticket.ttl;
         (ticket.restarted_at, ticket.times_since) = (None, now);
@@ -400,6 +407,7 @@ impl Model {
             job_outcome: None,
         });
         self.update_members();
+
         let ticket = self.tickets[index].clone();
         let event = self.granted_event(&ticket);
         self.push_to_claims(&ticket, &event);
@@ -423,6 +431,7 @@ impl Model {
     pub fn handle_due_timers(&mut self, now: Time) {
         self.now = now;
         self.ends.retain(|end| end.until > now);
+
         let mut waited_for = Vec::new();
         while let Some(index) = self.find_due_ticket(&waited_for) {
             if let Some(reason) = self.tickets[index].lost_reason(now) {
@@ -441,6 +450,7 @@ impl Model {
                 self.grant_waiters(&key, None);
             }
         }
+
         let before = self.lock_delays.len() + self.freezes.len();
         self.lock_delays.retain(|delay| delay.until > now);
         self.freezes.retain(|_, end| *end > now);

@@ -91,11 +91,13 @@ impl Model {
                 }
                 pool.members.clear();
             }
+
             let pool = self.pools.entry(Arc::clone(key)).or_default();
             pool.is_numbered = is_numbered;
             pool.set_members(names, &taken);
             return Ok(());
         }
+
         let pool = self.pools.get_mut(key).ok_or("NoPool")?;
         let is_member = |name: &Arc<str>| pool.present().any(|member| member.name == *name);
         match change {

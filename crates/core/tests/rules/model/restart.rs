@@ -13,6 +13,7 @@ impl Model {
         for end in &mut self.ends {
             end.until = now.after(super::REQUEST_MEMORY);
         }
+
         for ticket in &mut self.tickets {
             // Leases start again, except for clients that have been silent since an earlier restart.
             let now = *ticket.restarted_at.get_or_insert(now);
@@ -25,6 +26,7 @@ impl Model {
             ticket.skip_count = 0;
             ticket.withdrawal_count = 0;
             ticket.withdrawn_grant = None;
+
             let mut promised = Time(0);
             if let Some(hold) = &mut ticket.hold {
                 hold.waited = Duration::ZERO;
@@ -37,6 +39,7 @@ impl Model {
                 let has_outcome = hold.ack_deadline.is_some() && hold.previous_outcome != Default::default();
                 hold.outcome_limit = hold.outcome_limit.filter(|_| has_outcome);
             }
+
             for claim in &mut ticket.claims {
                 claim.stream = None;
                 claim.kept_until = match claim.on_disconnect {
@@ -46,6 +49,7 @@ impl Model {
                 };
             }
         }
+
         self.grant_all_keys();
     }
 }
