@@ -145,6 +145,7 @@ impl Limits {
             ("key_bytes_max", "request_bytes_max"),
             ("request_bytes_max", "reply_bytes_max"),
         ];
+
         let mut problems = Vec::new();
         for (less, more) in pairs {
             if let (Some(low), Some(high)) = (self.get(less), self.get(more))

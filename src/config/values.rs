@@ -88,6 +88,7 @@ pub fn parse_store(url: &str) -> Result<StoreUrl, String> {
     } else {
         url.trim()
     };
+
     match url.split_once(':').unwrap_or((url, "")) {
         ("memory", "") => Ok(StoreUrl::Memory),
         ("file", "") => Err("the directory is missing: expected file:DIR".to_owned()),

@@ -67,12 +67,14 @@ impl MemoryStore {
         if epoch != stored.epoch {
             return Err(StoreError::Fenced);
         }
+
         if extras.is_empty() {
             for change in changes.drain(..) {
                 stored.records.apply(change, None, unix_seconds);
             }
             return Ok(());
         }
+
         let (of_tickets, records) = split_extras(extras);
         let mut of_tickets = of_tickets.into_iter().peekable();
         for (index, change) in changes.drain(..).enumerate() {

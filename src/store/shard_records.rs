@@ -213,6 +213,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         if let Some(counter) = self.counter_of(&record) {
             *counter += 1;
         }
+
         // Order: a commit applies its extras after its changes, so the ticket of a run has ended. It can stay longer
         // than the run.
         if let Extra::PutRun(run) = &record
@@ -221,6 +222,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         {
             ended.is_stopped = true;
         }
+
         let inserted_number = record.inserted_number();
         let earlier = match (inserted_number, record) {
             (Some(number), record) => self.extras.insert(number, Tagged { record, tag }),
@@ -232,6 +234,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         {
             *counter -= 1;
         }
+
         match inserted_number {
             Some(number) => Applied::put(RecordKey::Extra(number), earlier),
             None => Applied::deleted(earlier),
@@ -279,6 +282,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                     };
                 };
                 shrink_if_sparse(&mut self.tickets);
+
                 if self.past.len() >= PAST_TICKETS_MAX {
                     self.past.pop_front();
                 }
@@ -294,6 +298,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                     cause,
                     is_stopped: false,
                 });
+
                 Applied {
                     written: None,
                     earlier: Some(tag),

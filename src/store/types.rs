@@ -223,6 +223,7 @@ const RECORD_OVERHEAD: usize = 128;
 pub fn change_bytes(change: &Change) -> usize {
     /// The size of all numbers of a claim.
     const CLAIM_BYTES: usize = 32;
+
     let text = match change {
         Change::Mark(_) | Change::DeleteEnd(_) | Change::DeleteDelay(_) => 0,
         Change::DeleteTicket(_, end) => end_bytes(end),
@@ -249,6 +250,7 @@ pub fn change_bytes(change: &Change) -> usize {
 pub(crate) fn extra_bytes(extra: &Extra) -> usize {
     /// The size of the numbers and lengths of a member.
     const MEMBER_OVERHEAD: usize = 24;
+
     let text = match extra {
         Extra::Ticket(extras) => {
             let mut bytes = extras.job.as_deref().map_or(0, job_bytes);

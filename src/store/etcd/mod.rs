@@ -54,12 +54,14 @@ pub async fn open(
     let driver = EtcdDriver::new(url)?;
     let durability = driver.check_cluster().await?;
     let partition = Some(database(url)?.partition_for_server(ids).await?);
+
     driver
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
         .await?;
     let client = driver.client()?;
     let reserved = client.try_members(|| driver.reserve.create(&client)).await;
     reserved.map_err(|error| driver_error(&error))?;
+
     // The connections belong to the runtime in which they are first used, and the journal has its own.
     *driver.client.lock() = None;
     JournalStore::start_partition(partition, driver, ("etcd", durability), address, shards, clock, ids).await
@@ -127,6 +129,7 @@ impl EtcdDriver {
             ASSIGNMENT_MARK => format!("{}partitions/", url.prefix),
             name => format!("{}partition/{name}/", url.prefix),
         };
+
         Ok(Self {
             reserve: Reserve::new(&url.config, &prefix, url.compacts),
             config: url.config,
@@ -166,6 +169,7 @@ impl EtcdDriver {
                  and an operator has to free its space if it is full"
             ),
         }
+
         let members = client.try_members(|| async { if_permitted(client.member_count().await) });
         Ok(match members.await.map_err(|error| driver_error(&error))? {
             None => "survives a restart of etcd, whose number of nodes is unknown",
@@ -240,6 +244,7 @@ impl EtcdDriver {
             };
             Operation::Put(request).into()
         };
+
         let mut value = entry;
         if entry.len() > PART_BYTES_MAX {
             for (number, part) in entry.chunks(PART_BYTES_MAX).enumerate() {
@@ -253,6 +258,7 @@ impl EtcdDriver {
             }
             value = &[];
         }
+
         let header = entry.get(..HEADER_BYTES_MAX).unwrap_or(entry);
         Ok(vec![
             put(self.key(KeyKind::Entry, id), value),
@@ -269,6 +275,7 @@ impl EtcdDriver {
         let mut next = [&start, &b"/"[..]].concat();
         // `0` is the character after `/`.
         let end = [&start, &b"0"[..]].concat();
+
         let mut entry = Vec::new();
         loop {
             let parts = self.range(next, end.clone(), READ_COUNT).await?;
@@ -315,6 +322,7 @@ impl EtcdDriver {
         if !self.compacts || (revisions < COMPACTED_REVISIONS && bytes < bytes_max) {
             return;
         }
+
         self.compacted.store(current, Ordering::Relaxed);
         self.bytes.store(0, Ordering::Relaxed);
         // The writer must not wait for this.
@@ -338,6 +346,7 @@ impl EtcdDriver {
             success: self.put_entry(id, entry).await?,
             failure: Vec::new(),
         };
+
         let client = self.client()?;
         let error = match client.txn(request).await {
             Ok(response) if response.succeeded => {
@@ -347,6 +356,7 @@ impl EtcdDriver {
             Ok(_) => DriverError::Taken,
             Err(error) => driver_error(&error),
         };
+
         // The entry may exist because this is a repeated attempt. A full cluster refuses it without checking the
         // conditions.
         let may_exist = matches!(error, DriverError::Taken | DriverError::Full);
@@ -428,6 +438,7 @@ impl JournalDriver for EtcdDriver {
             success: vec![delete(KeyKind::Entry), delete(KeyKind::Part)],
             failure: Vec::new(),
         };
+
         // The writer must not wait for this.
         Handle::current().spawn(async move {
             if let Err(error) = client.txn(request).await {

@@ -37,6 +37,7 @@ impl Journals for Prefixes {
         let start = format!("{}partition/", root.prefix);
         // `0` is the character after `/`.
         let end = format!("{}partition0", root.prefix);
+
         let mut candidates = Vec::new();
         let mut next = start.clone();
         // Reads the first key of each partition, and skips its other keys.
@@ -50,6 +51,7 @@ impl Journals for Prefixes {
         }
         candidates.push(DEFAULT_PARTITION.to_owned());
         candidates.push(ASSIGNMENT_MARK.to_owned());
+
         let mut existing = Vec::new();
         for name in candidates {
             let newest = self.driver(&name)?.read_newest().await?;

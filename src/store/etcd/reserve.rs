@@ -111,6 +111,7 @@ impl Reserve {
             if !reserve.frees_space {
                 return Ok(());
             }
+
             tracing::warn!("etcd has reached its quota, so it is compacted and defragmented");
             let delete = DeleteRangeRequest {
                 key: reserve.keys.clone().into(),
@@ -140,6 +141,7 @@ impl Reserve {
                     client.free_space().await?;
                 }
             }
+
             reserve.write(&client).await?;
             reserve.state.exists.store(true, Ordering::Relaxed);
             Ok(())
@@ -155,6 +157,7 @@ impl Reserve {
         if reserve.state.is_changing.swap(true, Ordering::Relaxed) {
             return;
         }
+
         Handle::current().spawn(async move {
             let changed = async {
                 let client = match reserve.state.client.get() {

@@ -30,6 +30,7 @@ impl ClusterUrl {
         let address = address.trim_end_matches('/');
         let (user, endpoints) = address.rsplit_once('@').unwrap_or(("", address));
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
+
         let mut password = password.to_owned();
         let mut prefix = "ticketlock/".to_owned();
         let mut compacts = true;
@@ -63,6 +64,7 @@ impl ClusterUrl {
                 }
             }
         }
+
         let config = Config {
             endpoints: endpoints
                 .split(',')

@@ -36,11 +36,13 @@ impl Background {
         if unsynced_lease_max.is_none() && stored_mark.is_none() {
             return Self::default();
         }
+
         let witness = Witness::open(database).inspect_err(|error| {
             tracing::warn!(%error, "cannot use /dev/shm, so the server pauses after each crash, as if the power had failed");
         });
         let witness = witness.ok();
         let is_complete = witness.as_ref().is_some_and(|witness| witness.confirms(newest));
+
         let mut background = Self {
             unsynced_lease_max,
             lost_lease_max: stored_mark.filter(|_| !is_complete),

@@ -27,6 +27,7 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
         }
         return Ok(());
     }
+
     if dir.join(DATABASE).exists() {
         tracing::warn!(
             "{} of version 0.1 is not used, because the directory also has a newer store. Unless it was converted, its locks are \
@@ -35,6 +36,7 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
         );
         return Ok(());
     }
+
     let problem = format!(
         "it contains a store of version 0.1. Convert it with `ticketlock-migrate {}`: see docs/updates.md",
         dir.display()
@@ -91,6 +93,7 @@ impl Conversion {
             );
             return Err(io_error(&dir, io::Error::other(problem)));
         }
+
         // The space that version 0.1 has reserved.
         let _ = std::fs::remove_file(dir.join("ballast"));
         let io_failed = |error| io_error(&dir, error);

@@ -60,12 +60,14 @@ impl FileDriver {
             }
             create(&directory, &first_entry()).map_err(failed)?;
         }
+
         let connection = open_connection(&path).map_err(|error| driver_error(&error))?;
         let newest = newest_entry(&connection)?.id.number;
         if newest < progress {
             let problem = format!("the last entry in {DATABASE} is number {newest}, but number {progress} was written");
             return Err(DriverError::Damaged(problem));
         }
+
         let driver = Self {
             connection: Mutex::new(connection),
             // Order: SQLite has created the log for the query above. It keeps that file until the connection is closed.
@@ -79,6 +81,7 @@ impl FileDriver {
             log_bytes: AtomicU64::new(0),
             background: Mutex::default(),
         };
+
         // `append` only sets the progress after a successful sync, so the disk may lack a later entry.
         if newest > progress {
             driver.make_log_durable().inspect_err(|_| driver.keep_log(true))?;
@@ -149,6 +152,7 @@ impl FileDriver {
     /// Adds an entry. It is also synced without `needs_sync` if the log has reached its size.
     fn add_entry(&self, id: EntryId, entry: &[u8], needs_sync: bool) -> Result<(), DriverError> {
         self.write(|| self.insert(id.number, entry))?;
+
         let added = entry.len() as u64 + PAGE_BYTES;
         let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
         let log_bytes_max = match self.unsynced_lease_max() {
@@ -164,6 +168,7 @@ impl FileDriver {
                 _ => {}
             }
         }
+
         self.background.lock().record(id).map_err(failed)?;
         if is_log_large { self.checkpoint() } else { Ok(()) }
     }
@@ -313,6 +318,7 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
         }
     }
     directory.sync()?;
+
     // SQLite gives its other files the same permissions.
     private_file().open(&path)?;
     let fill = || -> rusqlite::Result<()> {
@@ -326,6 +332,7 @@ fn create(directory: &Directory, first_entry: &[u8]) -> io::Result<()> {
         Ok(())
     };
     fill().map_err(io::Error::other)?;
+
     std::fs::rename(&path, directory.path().join(DATABASE))?;
     directory.sync()
 }

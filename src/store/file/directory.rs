@@ -40,6 +40,7 @@ impl Directory {
         let failed = |error: io::Error| io_error(path, error);
         create_directory(path).map_err(failed)?;
         check_owner(path).map_err(failed)?;
+
         let open = |file: &str| private_file().truncate(false).open(path.join(file)).map_err(failed);
         let mut lock = open("lock")?;
         if let Err(error) = rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -54,6 +55,7 @@ impl Directory {
                 pid: pid.trim().trim_start_matches("process ").to_owned(),
             });
         }
+
         // It always has the same length, because a full disk may have no space for a longer one.
         let pid = format!("{:<10}\n", std::process::id());
         lock.write_all_at(pid.as_bytes(), 0).map_err(failed)?;
@@ -120,6 +122,7 @@ impl Directory {
         if self.free_bytes()? < 2 * RESERVE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let file = private_file().truncate(false).open(&path)?;
         let reserved = match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES) {
             Ok(()) => Ok(()),
@@ -127,6 +130,7 @@ impl Directory {
             Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(&file),
             Err(error) => Err(error.into()),
         };
+
         if reserved.is_err() {
             let _ = std::fs::remove_file(&path);
         }
@@ -144,6 +148,7 @@ impl Directory {
             opened => opened?,
         };
         let receiver = OpenOptions::new().write(true).open(self.path.join(name))?;
+
         let mut left = reserve.metadata()?.len();
         let mut end = receiver.metadata()?.len();
         while left > 0 {
@@ -154,6 +159,7 @@ impl Directory {
                 end += PIECE_BYTES;
             }
         }
+
         std::fs::remove_file(path)?;
         Ok(true)
     }

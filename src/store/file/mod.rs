@@ -57,6 +57,7 @@ pub async fn open_with(
     });
     let driver = driver.and_then(|driver| driver.for_server(unsynced_lease_max));
     let driver = driver.map_err(|error| open_error(dir, error))?;
+
     let durability = match unsynced_lease_max {
         None => "synced to the disk before it is confirmed",
         Some(_) => "written before it is confirmed; short leases are synced in the background",
@@ -70,6 +71,7 @@ pub async fn open_with(
     };
     let store = JournalStore::start(driver, options, clock, ids.clone()).await;
     let store = store.map_err(|error| open_error(dir, error))?;
+
     let recorded = store.identity().shards;
     if recorded != shards {
         return Err(OpenError::Shards {

@@ -27,6 +27,7 @@ impl Witness {
         let name = format!("ticketlock-{user}-{}-{}", identity.dev(), identity.ino());
         let path = Path::new(FOLDER).join(name);
         let file = private_file().truncate(false).open(&path)?;
+
         // All users can create files in this folder.
         let found = file.metadata()?;
         if !found.is_file() || found.uid() != user || found.nlink() != 1 {
@@ -35,6 +36,7 @@ impl Witness {
                 path.display()
             )));
         }
+
         if found.len() == 0 {
             // Later writes need no space then.
             file.write_all_at(&[0; ID_BYTES], 0)?;

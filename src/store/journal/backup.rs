@@ -33,6 +33,7 @@ impl<'a> Backup<'a> {
         let (header, changes) = check_entry(backup)?;
         let mut records = LiveRecords::new(&header);
         records.load_entry(backup)?;
+
         let mut partition = None;
         let mut assignment = None;
         if let Some(origin) = origin_of(backup)? {
@@ -41,6 +42,7 @@ impl<'a> Backup<'a> {
                 assignment = Some(AssignmentVersion::decode(&entry)?);
             }
         }
+
         let of_earlier_owners = assignment.as_ref().map_or(0, |version| version.assignment.last_token);
         let highest = records.highest_mark().max(of_earlier_owners);
         let now = unix_time();

@@ -34,6 +34,7 @@ pub(super) fn after_take_over(mark: u64, written_at: u64, now: u64, ids: &IdSour
     let written = written_at.saturating_mul(SECOND);
     let was_ahead = written_at > 0 && mark > written.saturating_add(SECOND);
     let jump = JUMP + ids.draw() % JUMP;
+
     match now.checked_sub(written) {
         // The clock does not cover the numbers of lost entries, so the counter advances by the time that has passed.
         Some(passed) if was_ahead => {

@@ -105,12 +105,14 @@ impl<J: Journals> Database<J> {
                 "the database has no partitions whose assignment could be lost".to_owned(),
             ));
         }
+
         for (prefix, name) in owners {
             if name != DEFAULT_PARTITION && !names.contains(&name) {
                 return Err(refusal(format!("the database has no journal of a partition {name:?}")));
             }
             assignment.prefixes.insert(prefix, PrefixOwner::new(name, None));
         }
+
         self.create_assignment(AssignmentVersion::first(assignment, ids), &names, ids)
             .await
     }
@@ -127,6 +129,7 @@ impl<J: Journals> Database<J> {
         if names.iter().any(|name| name == ASSIGNMENT_MARK) {
             return Err(exists());
         }
+
         let assignment = &mut first.assignment;
         let mut journals = Vec::new();
         for name in names {
@@ -146,12 +149,15 @@ impl<J: Journals> Database<J> {
             }
             journals.push((name, journal));
         }
+
         let records = Vec::from_iter(journals.iter().map(|(name, journal)| (name.as_str(), &journal.records)));
         adopt_extras(assignment, &records)?;
+
         for (name, journal) in journals {
             let last_token = journal.fence(name, ids).await?;
             assignment.last_token = assignment.last_token.max(last_token);
         }
+
         let is_created = self.0.create(ASSIGNMENT_MARK, &first.encode()).await?;
         if is_created { Ok(()) } else { Err(exists()) }
     }
@@ -172,6 +178,7 @@ impl<J: Journals> Database<J> {
         if names.iter().any(|name| name == or_default(own)) {
             return Err(store_exists());
         }
+
         if !own.is_empty() {
             if let Some(saved) = &backup.assignment {
                 self.restore_assignment(saved, &names, ids).await?;
@@ -180,6 +187,7 @@ impl<J: Journals> Database<J> {
             }
             self.share_tokens(backup).await?;
         }
+
         self.create(&backup.first_entry(ids)).await
     }
 
@@ -226,11 +234,13 @@ impl<J: Journals> Database<J> {
         for addresses in restored.addresses.values_mut() {
             addresses.clear();
         }
+
         if !names.iter().any(|name| name == ASSIGNMENT_MARK) {
             let mut first = AssignmentVersion::first(restored, ids);
             first.restored_from = Some(origin);
             return self.create_assignment(first, names, ids).await;
         }
+
         let own = self.0.partition();
         let partition = self.partition()?;
         let mut present = AssignmentVersion::clone(&*partition.read().await?);
@@ -245,6 +255,7 @@ impl<J: Journals> Database<J> {
             warn_about_moves(&received, &present.assignment);
             return Ok(());
         }
+
         // The restore of a backup without an assignment creates the initial one.
         let is_older = match &present.restored_from {
             Some(earlier) => earlier.journal == origin.journal,
@@ -260,6 +271,7 @@ impl<J: Journals> Database<J> {
             present.restored_from = Some(origin);
             return partition.replace(&present, restored).await;
         }
+
         let mut prefixes = restored.prefixes.keys().chain(present.assignment.prefixes.keys());
         match prefixes.find(|prefix| restored.owns(own, prefix) && !present.assignment.owns(own, prefix)) {
             None => Ok(()),
@@ -313,12 +325,14 @@ impl<J: Journals> Database<J> {
         if owner.moving_to.is_none() {
             return Ok(false);
         }
+
         let Some(journal) = self.load_if_silent(&owner.partition).await? else {
             return Ok(false);
         };
         if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {
             return Ok(false);
         }
+
         let last_token = journal.fence(&owner.partition, ids).await?;
         let mut next = read.assignment.clone();
         next.hand_over(prefix, last_token);
@@ -405,6 +419,7 @@ fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) 
             }
         }
     }
+
     for (name, kind, scope) in deleted {
         let prefix = Arc::clone(&scope.prefix);
         if !kept.contains(&(kind, scope)) {

@@ -118,6 +118,7 @@ async fn append_concurrently(
     let second_id = next(newest, 2);
     let first_entry = encode(zero, first_id, b"changes");
     let second_entry = encode(zero, second_id, b"changes");
+
     let appended = tokio::join!(
         until_known(|| driver.append(first_id, &first_entry, newest)),
         until_known(|| driver.append(second_id, &second_entry, newest))

@@ -60,6 +60,7 @@ pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, en
         times_since,
         extras,
     } = notes;
+
     fields.with_length(|fields| {
         fields.number(1, shard);
         write_change(fields, change);
@@ -69,6 +70,7 @@ pub(super) fn encode_change(shard: u32, change: &Change, notes: &TicketNotes, en
             None => fields,
         }
     });
+
     *entry = fields.0;
     entry.len() - start
 }
@@ -84,6 +86,7 @@ pub(super) fn encode_record(shard: u32, change: &RecordChange, notes: &TicketNot
 fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
     let start = entry.len();
     let mut fields = Fields(std::mem::take(entry));
+
     fields.with_length(|it| {
         it.number(1, shard);
         if Features::of(extra) == Features::Basic {
@@ -105,6 +108,7 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
             _ => unreachable!("{extra:?} has no record of its own"),
         }
     });
+
     *entry = fields.0;
     entry.len() - start
 }
@@ -191,6 +195,7 @@ fn write_ticket<'a>(fields: &'a mut Fields, record: &TicketRecord) -> &'a mut Fi
         hold,
         seen_in,
     } = record;
+
     fields.number(1, *order);
     fields.message(2, |it| write_spec(it, spec));
     fields.number(3, nanos(*ttl));
@@ -380,6 +385,7 @@ fn write_spec<'a>(fields: &'a mut Fields, spec: &LockSpec) -> &'a mut Fields {
         metadata,
         client,
     } = spec;
+
     write_request(fields, key, owner, *request_id);
     write_mode(fields, *mode);
     fields.optional(7, wait_timeout.map(nanos));

@@ -277,6 +277,7 @@ impl EntryHeader {
             );
             return Err(Unreadable::newer(problem));
         }
+
         let id =
             |bytes: Vec<u8>| <[u8; 16]>::try_from(bytes).map_err(|_| Unreadable::new("an id does not have 16 bytes"));
         let shards = ShardCount::new(header.shards);

@@ -123,6 +123,7 @@ impl LiveRecords {
                 times_since: self.start_of_times(shard, &change),
                 extras: extras.map(|(_, extras)| Box::new(extras)),
             };
+
             // An earlier start has to be repeated, because the entry with the earlier version will be deleted.
             let is_start_implied = (notes.since == 0 || u64::from(notes.since) == self.unix_seconds)
                 && notes.times_since.is_none_or(|start| start == self.active_time);
@@ -134,6 +135,7 @@ impl LiveRecords {
             };
             self.apply(shard, RecordChange::Plain(change), notes, bytes);
         }
+
         for record in commit.records {
             let own = take_message(&mut encoded);
             entry.extend_from_slice(own);
@@ -174,6 +176,7 @@ impl LiveRecords {
         let Some(records) = self.shards.get_mut(shard as usize) else {
             return;
         };
+
         let entry = content.number;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let location = Location { entry, bytes, notes };
@@ -187,6 +190,7 @@ impl LiveRecords {
                 records.apply_extra(extra, location)
             }
         };
+
         if let Some(earlier) = earlier {
             self.live_bytes -= u64::from(earlier.bytes);
         }
@@ -213,6 +217,7 @@ impl LiveRecords {
             REWRITE_BYTES_MIN
         };
         let work_max = work_min.max(2 * entry.len() as u64);
+
         let mut work = 0;
         while work < work_max && self.entries.len() > 1 && self.needs_compaction(replaced) {
             let Some(oldest) = self.entries.front_mut() else { return };
@@ -221,6 +226,7 @@ impl LiveRecords {
                 self.entries.pop_front();
                 continue;
             };
+
             let number = oldest.number;
             work += OUTDATED_BYTES;
             // The record is only repeated if no later entry has replaced or deleted it.
@@ -312,6 +318,7 @@ impl LiveRecords {
             let millis = self.active_time.saturating_sub(notes.times_since?);
             Some(Duration::from_millis(millis.saturating_sub(1)))
         };
+
         let mut all = ShardExtras::default();
         for (ticket, notes) in self.notes(shard) {
             if let Some(extras) = notes.extras.as_deref() {
@@ -321,6 +328,7 @@ impl LiveRecords {
                 all.spent_by_tickets.push((ticket, spent));
             }
         }
+
         if let Some(records) = self.shards.get(shard as usize) {
             all.records.extend(records.extras().cloned());
             all.causes_of_ends = records.causes_of_ends();
@@ -410,6 +418,7 @@ mod tests {
         let ttl = Duration::from_secs(30);
         spec.wait_timeout = Some(ttl);
         let spec = Arc::new(spec);
+
         Change::PutTicket(Box::new(TicketRecord {
             ticket: TicketId(ticket),
             order: ticket,
@@ -446,6 +455,7 @@ mod tests {
         };
         let mut live = LiveRecords::new(&header);
         let mut journal = Vec::new();
+
         let mut extras = TicketExtras::default();
         extras.outcome_last_ticket = Some(7);
         let mut run = Run::new(
@@ -457,6 +467,7 @@ mod tests {
         run.unix_seconds = 6;
         run.follows_gap = true;
         let run = Arc::new(run);
+
         for number in 0..=40 {
             header.active_time = Duration::from_secs(2 * number);
             header.id.number = number;
@@ -468,6 +479,7 @@ mod tests {
                 change_extras.push((0, Extra::Ticket(extras.clone())));
                 change_extras.push((0, Extra::PutRun(Arc::clone(&run))));
             }
+
             let mut changes = Vec::new();
             let mut entry = Vec::new();
             live.add(0, EncodedChanges::new(0, vec![change], change_extras), &mut changes);
@@ -477,16 +489,19 @@ mod tests {
             journal.push(entry);
         }
         assert!(live.low() > 1, "the first entries are still needed");
+
         let mut loaded = LiveRecords::new(&header);
         for entry in journal.iter().skip(live.low() as usize) {
             assert!(loaded.load_entry(entry).is_ok());
         }
+
         let mut found = loaded.extras(0);
         found.spent_by_tickets.sort_unstable();
         let spent = [(1, 79_999), (2, 77_999)].map(|(ticket, spent)| (TicketId(ticket), Duration::from_millis(spent)));
         assert_eq!(found.spent_by_tickets, spent);
         assert_eq!(found.tickets, [(TicketId(1), extras)]);
         assert_eq!(found.records, [Extra::PutRun(run)]);
+
         let mut ages = loaded.ages(0);
         ages.sort_unstable();
         assert_eq!(

@@ -95,6 +95,7 @@ impl JournalStore {
         let driver = Arc::new(driver);
         let inbox = Arc::new(Inbox::new());
         let partition = assignment.clone().filter(|partition| !partition.name().is_empty());
+
         let (sender, started) = oneshot::channel();
         let writer_driver = Arc::clone(&driver);
         let writer_inbox = Arc::clone(&inbox);
@@ -109,6 +110,7 @@ impl JournalStore {
             let mut writer =
                 JournalWriter::new(writer_driver, writer_inbox, clock, ids, &writer_options, newest.clone());
             writer.partition = writer_partition;
+
             let started = match assignment {
                 Some(unnamed) if unnamed.name().is_empty() && newest.id.number == 0 => unnamed.check_unused().await,
                 // The writer starts as a standby, and takes over later.
@@ -118,10 +120,12 @@ impl JournalStore {
             if let Err(error) = started {
                 return drop(sender.send(Err(error)));
             }
+
             let _ = sender.send(Ok(newest.store));
             let is_active = !is_shared;
             writer.run(is_active).await;
         };
+
         let writer = if options.has_thread {
             let thread = thread::Builder::new().name("journal".to_owned());
             let thread = thread.spawn(move || block_on(run));
@@ -132,6 +136,7 @@ impl JournalStore {
         };
         let ended = || DriverError::Failed("the writer of the journal has panicked".to_owned());
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
+
         let is_shared = driver.is_shared();
         let unsynced_lease_max = driver.unsynced_lease_max();
         let lost_lease_max = driver.lost_lease_max();
@@ -183,6 +188,7 @@ impl JournalStore {
             has_thread: true,
         };
         let store = Self::start_in(partition.map(Arc::new), driver, options, clock, ids.clone()).await?;
+
         let recorded = store.identity.shards;
         if recorded != shards {
             let recorded = recorded.get();
@@ -190,6 +196,7 @@ impl JournalStore {
                 "the journal was created with {recorded} shards: the number cannot be changed, so start with --shards {recorded}"
             )));
         }
+
         if let Some(partition) = &store.partition
             && !partition.was_lost
         {

@@ -319,6 +319,7 @@ impl AssignmentVersion {
         let partitions = assignment.addresses.into_iter();
         let transfers = assignment.run_transfers.into_iter();
         let transfers = transfers.map(|RunTransfer { to, from, prefix, .. }| WireRunTransfer { to, from, prefix });
+
         let wire = WireAssignment {
             run_transfers: transfers.collect(),
             prefixes: prefixes.collect(),
@@ -329,6 +330,7 @@ impl AssignmentVersion {
             has_definitions: assignment.has_definitions,
             restored_from: self.restored_from.clone(),
         };
+
         let mut entry = Vec::new();
         self.header
             .encode_for(ASSIGNMENT_MARK, &wire.encode_to_vec(), &mut entry);
@@ -338,6 +340,7 @@ impl AssignmentVersion {
     pub(super) fn decode(entry: &[u8]) -> Result<Self, Unreadable> {
         let (header, content) = check_entry(entry)?;
         let wire = WireAssignment::decode(content).map_err(Unreadable::new)?;
+
         let mut assignment = Assignment::default();
         for wire in wire.prefixes {
             let mut owner = PrefixOwner::new(wire.partition, wire.moving_to);
@@ -356,6 +359,7 @@ impl AssignmentVersion {
             transfer.prefix = wire.prefix;
             assignment.run_transfers.insert(transfer);
         }
+
         Ok(Self {
             assignment,
             header,
@@ -379,6 +383,7 @@ mod tests {
             version.header.id.number = number;
             Ok(Arc::new(version))
         };
+
         let (deliver, delivered) = oneshot::channel::<()>();
         let late = make_known(
             &known,
@@ -392,6 +397,7 @@ mod tests {
             drop(deliver);
             result
         };
+
         tokio::try_join!(biased; late, newer)?;
         assert_eq!(known.load().header.id.number, 2);
         Ok(())

@@ -119,6 +119,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
         put_skip,
         put_members,
     } = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
+
     // Order: an extra comes first, because its `kind` is only there for earlier versions.
     let extra = if let Some(run) = put_run {
         Some(run_from_wire(*run)?)
@@ -138,6 +139,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     if let Some(extra) = extra {
         return Ok((shard, RecordChange::Extra(extra), TicketNotes::default()));
     }
+
     let kind = kind.ok_or_else(|| unknown("change", "it"))?;
     let change = change_from_wire(kind, end)?;
     let extras = extras.map(|extras| extras_from_wire(*extras)).transpose()?;
@@ -177,6 +179,7 @@ fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {
         hold,
         seen_in,
     } = wire;
+
     let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
     let spec = Arc::new(spec_from_wire(spec)?);
     if claims.is_empty() {
@@ -190,6 +193,7 @@ fn ticket_from_wire(wire: WireTicket) -> Result<TicketRecord, Unreadable> {
         Some(hold) => Some(Box::new(hold_from_wire(hold)?)),
         None => None,
     };
+
     Ok(TicketRecord {
         ticket: TicketId(number),
         order,
@@ -265,6 +269,7 @@ fn ticket_end_from_wire(wire: WireTicketEnd) -> Result<TicketEnd, Unreadable> {
         message,
         outcome,
     } = wire;
+
     let reason = match reason {
         // The holder has unlocked.
         0 => None,
@@ -369,6 +374,7 @@ fn spec_from_wire(wire: WireSpec) -> Result<LockSpec, Unreadable> {
         newest,
         client,
     } = wire;
+
     let mode = mode_from_wire(mode, permits, capacity)?;
     let on_disconnect = match on_disconnect {
         0 => OnDisconnect::Release,

@@ -47,6 +47,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     }
                     let partition = self.partition.as_ref().map(|partition| partition.name());
                     tracing::info!(?took, previous = newest.address, partition, "this server is active now");
+
                     self.active_since = self.clock.now();
                     self.inbox.set_role(Role::Active);
                     return Ok(());
@@ -70,6 +71,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         } else {
             SILENCE_MAX
         };
+
         // The newest entry, and the time at which this server has first seen it.
         let mut unchanged: Option<(EntryId, Time)> = None;
         let timeout = self.driver.newest_timeout();
@@ -84,6 +86,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             {
                 newest = Err(error);
             }
+
             let now = self.clock.now();
             self.inbox.set_problem(newest.as_ref().err());
             match newest {
@@ -96,6 +99,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     }
                     let active_address = newest.address.as_str().into();
                     self.inbox.set_role(Role::Standby { active_address });
+
                     let since = match unchanged {
                         Some((id, since)) if id == newest.id => since,
                         _ => now,
@@ -113,6 +117,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_role(Role::Standby { active_address });
                 }
             }
+
             self.refuse_commits(now.after(CHECK_INTERVAL)).await?;
         }
     }
@@ -155,7 +160,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             ..before.clone()
         };
         self.append_empty(before.id).await?;
+
         self.live = self.load().await?;
+
         // The clock of the options only has whole seconds. The system clock adds the fraction if both agree.
         let seconds = Duration::from_secs((self.unix_seconds)());
         let exact = unix_time();
@@ -167,6 +174,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let now = number_at(wall_clock);
         self.live
             .raise_marks(|mark| after_take_over(mark, before.unix_seconds, now, &self.ids));
+
         self.epochs = vec![0; self.newest.store.shards.get() as usize];
         let has_reserve = self.driver.reserve_space();
         self.inbox.set_full(!has_reserve);
@@ -186,6 +194,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             load_records(&*driver, &newest).await
         });
+
         let mut appended = Vec::new();
         let mut live = loop {
             tokio::select! {
@@ -198,6 +207,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             let bytes = self.append_empty(after).await?;
             appended.push((self.newest.id.number, bytes));
         };
+
         for (number, bytes) in appended {
             live.start_entry(number, newest.unix_seconds, newest.active_time);
             live.finish_entry(bytes);
@@ -210,6 +220,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let mut entry = Vec::new();
         self.newest
             .encode_for(name_of(self.partition.as_ref()), &[], &mut entry);
+
         loop {
             let mut appended = Err(DriverError::Unknown(format!("no response within {APPEND_TIMEOUT:?}")));
             let deadline = if self.driver.is_shared() {
@@ -219,6 +230,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             };
             let append = async { appended = self.driver.append(self.newest.id, &entry, after).await };
             self.clock.run_until(deadline, append).await;
+
             let problem = match &appended {
                 Err(error @ DriverError::Unknown(_)) => Some(error),
                 _ => None,
@@ -250,6 +262,7 @@ impl AccessComparison {
         if differs == self.differs {
             return;
         }
+
         self.differs = differs;
         let active = without_secrets(active_address);
         if differs {
@@ -291,6 +304,7 @@ pub(super) async fn load_records(
         if entries.is_empty() {
             return Err(DriverError::Damaged(format!("entry {next} is missing")));
         }
+
         for entry in entries {
             let header = live.load_entry(&entry).map_err(|error| error.in_entry(next))?;
             if header.id.number != next {

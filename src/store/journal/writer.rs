@@ -174,10 +174,12 @@ impl<D: JournalDriver> JournalWriter<D> {
                 stop => break stop,
             }
         };
+
         if let Stop::Failed(reason) = stop {
             self.inbox
                 .fail(format!("the store failed: {reason}; nothing is acknowledged any more"));
         }
+
         // Order: releases the driver first, so that the store can be opened again as soon as it is closed.
         let inbox = Arc::clone(&self.inbox);
         drop(self);
@@ -205,6 +207,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_full(false);
                 }
             }
+
             // The entry takes the first requests, until it has reached its size.
             let mut count = 0;
             let mut bytes = 0;
@@ -216,9 +219,11 @@ impl<D: JournalDriver> JournalWriter<D> {
                 bytes += request.bytes();
             }
             let later = requests.split_off(count);
+
             let written = self.write_entry(&mut requests, !is_open).await;
             self.inbox.finish(bytes);
             requests.extend(later);
+
             match written {
                 Err(stop) => {
                     self.inbox.finish(requests.iter().map(WriterRequest::bytes).sum());
@@ -345,6 +350,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 if current != Some(&epoch) {
                     return callback.report(Err(StoreError::Fenced));
                 }
+
                 self.live.add(shard, changes, &mut self.changes);
                 self.needs_sync |= needs_sync;
                 replies.push(PendingReply::Commit(callback));
@@ -355,6 +361,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     let error = StoreError::Unavailable(format!("there is no shard {shard}"));
                     return drop(reply.send(Err(error)));
                 };
+
                 *epoch = number.max(*epoch + 1);
                 records.periods = self.newest.periods.clone();
                 self.inbox.ages.lock().insert(shard, self.live.ages(shard));
@@ -408,6 +415,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         } else {
             Time::NEVER
         };
+
         let mut is_repeated = false;
         loop {
             let mut appended = Err(DriverError::Unknown(
@@ -421,6 +429,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 };
             };
             self.clock.run_until(deadline, append).await;
+
             let is_full = appended == Err(DriverError::Full) || !self.driver.has_reserve();
             if is_full {
                 let was_full = self.inbox.set_full(true);
@@ -428,6 +437,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     tracing::error!("the store is full: no new locks are accepted until there is free space");
                 }
             }
+
             match appended {
                 Ok(()) => break,
                 Err(DriverError::Full) if self.clock.now() < deadline => self.clock.sleep(SPACE_CHECK_INTERVAL).await,
@@ -445,6 +455,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Err(error) => return Err(Stop::Failed(error.to_string())),
             }
         }
+
         self.confirmed_at = self.clock.now();
         self.is_synced = self.needs_sync;
         Ok(is_repeated)

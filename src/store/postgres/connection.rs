@@ -30,6 +30,7 @@ impl DatabaseUrl {
         let mut settings = Settings::parse(url, &["prefix", "partition"]).map_err(invalid_url)?;
         settings.read_environment();
         settings.set_default("application_name", "ticketlock");
+
         let prefix = settings.text("prefix").unwrap_or_default();
         let is_plain = |name: &str| {
             name.bytes()
@@ -40,16 +41,19 @@ impl DatabaseUrl {
                 "prefix may only contain a-z, 0-9 and _, and a dot after a schema",
             ));
         }
+
         let partition = settings.text("partition");
         if let Some(name) = &partition {
             Partition::check_name(name).map_err(invalid_url)?;
         }
+
         let connector = Connector::new(&settings).map_err(invalid_url)?;
         // A URL is parsed for each table, and for each attempt to open the store.
         static WARNED: Once = Once::new();
         if let Some(warning) = settings.warning() {
             WARNED.call_once(|| tracing::warn!("{warning}. If a store exists, keep its host"));
         }
+
         Ok(Self {
             connector,
             prefix,

@@ -55,9 +55,11 @@ pub async fn open(
     let database = database(url)?;
     let driver = PostgresDriver::new(url)?;
     let partition = database.partition_for_server(ids).await?;
+
     let first = first_entry(StoreIdentity::new(shards, ids), &[]);
     let Database(tables) = &database;
     tables.create(tables.partition(), &first).await?;
+
     let observer = PostgresDriver::new(url)?;
     let properties = ("postgres", observer.durability().await?);
     let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
@@ -147,6 +149,7 @@ impl PostgresDriver {
             if existing.get::<_, Option<&str>>(0).is_some() {
                 return Ok(false);
             }
+
             let create = format!(
                 "create table {table} (number bigint primary key, writer bytea not null, data bytea not null); \
                  alter table {table} alter column data set storage external"
@@ -162,6 +165,7 @@ impl PostgresDriver {
         };
         let created: Result<bool, tokio_postgres::Error> = create.await;
         warn_about_second_table(&connection.client, &self.table, "writer", "prefix=SCHEMA. in the URL").await;
+
         let error = match created {
             Ok(is_new) => return Ok(is_new),
             Err(error) => error,
@@ -257,6 +261,7 @@ impl PostgresDriver {
     ) -> Result<Vec<Vec<u8>>, DriverError> {
         let connection = self.reader(CONNECT_TIMEOUT).await?;
         let unknown = |problem| DriverError::Unknown(format!("PostgreSQL at {}: {problem}", connection.host));
+
         let query = format!(
             "select {column}, pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool \
              from {} where number >= $1 order by {order}",
@@ -266,10 +271,12 @@ impl PostgresDriver {
         let rows = tokio::time::timeout(timeout, connection.client.query(&query, &[&from])).await;
         let rows = rows.map_err(|_| unknown("no response in time"))?;
         let rows = rows.map_err(|error| driver_error(&error))?;
+
         // A former primary can keep its connections, and would show old entries forever.
         if rows.iter().any(|row| row.get(1)) {
             return Err(unknown("database does not allow writes"));
         }
+
         *self.reads.lock() = Some(connection);
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
@@ -330,6 +337,7 @@ impl JournalDriver for PostgresDriver {
             Some(open) => open,
             None => self.writer().await?,
         };
+
         let number = i64::try_from(id.number).unwrap_or(i64::MAX);
         let writer = id.writer.as_slice();
         let predecessor = after.writer.as_slice();
@@ -337,6 +345,7 @@ impl JournalDriver for PostgresDriver {
             .client
             .execute(&statement, &[&number, &writer, &entry, &predecessor])
             .await;
+
         match inserted {
             // The database reports a cancelled wait for a replica as a success with a warning.
             Ok(1) if has_warning(&mut connection) => Err(DriverError::Unknown(
@@ -369,6 +378,7 @@ impl JournalDriver for PostgresDriver {
             return;
         };
         *self.reads.lock() = Some(Arc::clone(&connection));
+
         let table = self.table.clone();
         // The writer must not wait for this.
         Handle::current().spawn(async move {

@@ -41,6 +41,7 @@ impl Journals for Tables {
         let prefix = &self.parsed.prefix;
         // The schema includes its dot, and is empty if the prefix has none.
         let (schema, start) = prefix.split_at(prefix.find('.').map_or(0, |dot| dot + 1));
+
         // One statement sees all tables at the same time.
         let query = "select substr(relname, length($2) + 1) from pg_class \
                      where relname ~ ('^' || $2 || '(journal|journal_partitions|partition_.+_journal)$') \
@@ -49,6 +50,7 @@ impl Journals for Tables {
             .client
             .query_typed(query, &[(&schema, Type::TEXT), (&start, Type::TEXT)])
             .await;
+
         let mut names = Vec::new();
         for table in tables.map_err(|error| driver_error(&error))? {
             match table.get(0) {

@@ -32,11 +32,13 @@ fn ticket(claims: u8, text: &Arc<str>, outcome: &Outcome) -> TicketRecord {
             ..LockSpec::exclusive(Arc::clone(text), Arc::clone(text))
         })
     };
+
     let claim = |spec| ClaimRecord {
         spec,
         attach_number: u64::MAX,
         ttl: LONG,
     };
+
     let first = spec(0);
     TicketRecord {
         ticket: TicketId(u64::MAX),
@@ -136,6 +138,7 @@ fn wire_causes() -> [WireCause; 4] {
         cancelled: None,
         frozen: None,
     };
+
     let mut causes = [empty.clone(), empty.clone(), empty.clone(), empty];
     causes[0].done = Some(winner.clone());
     causes[1].replaced = Some(winner);
@@ -368,6 +371,7 @@ fn the_estimated_size_is_an_upper_bound() {
             by: owner(),
             message: owner(),
         });
+
         let changes = [
             Change::Mark(u64::MAX),
             Change::PutTicket(Box::new(ticket(1, &text, &outcome))),
@@ -409,6 +413,7 @@ fn the_estimated_size_is_an_upper_bound() {
             times_since: Some(u64::MAX),
             extras: None,
         };
+
         for (number, change) in changes.iter().enumerate() {
             let (size, estimate) = (
                 encode_change(u32::MAX, change, &notes, &mut Vec::new()),

@@ -48,6 +48,7 @@ pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
         unix_time,
         part_of,
     } = wire;
+
     let mut freeze = Freeze::default();
     freeze.scope = Scope::new(prefix, is_exact);
     freeze.notice = notice.map(notice_from_wire).unwrap_or_default();
@@ -109,10 +110,12 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
         members,
         correction,
     } = wire;
+
     let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
     let spec = spec_from_wire(spec)?;
     let end = ticket_end_from_wire(end.unwrap_or_default())?;
     let job = job_from_wire(job.unwrap_or_default());
+
     let mut run = Run::new(Arc::new(spec), job, end);
     run.number = number;
     run.ticket = TicketId(ticket);
@@ -149,11 +152,13 @@ pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<Extra>, Unreadable
         waited,
         unix_seconds,
     } = wire;
+
     let Some(cause) = cause_from_wire(cause.unwrap_or_default())? else {
         return Ok(None);
     };
     let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
     let spec = spec_from_wire(spec)?;
+
     let mut skip = Skip::new(Arc::new(spec), job_from_wire(job.unwrap_or_default()), cause);
     skip.number = number;
     skip.ticket = TicketId(ticket);
@@ -170,6 +175,7 @@ fn cause_from_wire(wire: WireCause) -> Result<Option<Arc<Cause>>, Unreadable> {
         cancelled,
         frozen,
     } = wire;
+
     let cause = if let Some(winner) = done {
         Cause::Done(winner_from_wire(winner)?)
     } else if let Some(winner) = replaced {
@@ -193,6 +199,7 @@ fn winner_from_wire(wire: WireWinner) -> Result<Winner, Unreadable> {
         unix_seconds,
         correction,
     } = wire;
+
     let mut winner = Winner::default();
     winner.key = key.into();
     winner.owner = owner.into();
@@ -220,6 +227,7 @@ pub(super) fn extras_from_wire(wire: WireExtras) -> Result<TicketExtras, Unreada
         job_outcome,
         cause,
     } = wire;
+
     let mut extras = TicketExtras::default();
     extras.revoke = revoke.map(revoke_from_wire);
     extras.outcome_last_ticket = outcome_last_ticket;
