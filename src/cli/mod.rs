@@ -39,6 +39,7 @@ pub fn main() -> ExitCode {
         return supervisor::main().unwrap_or_else(report_error);
     }
     completions::handle_completion_request();
+
     let (args, settings) = match Settings::read(std::env::args_os().collect()) {
         Ok(read) => read,
         Err(error) => {
@@ -50,6 +51,7 @@ pub fn main() -> ExitCode {
             };
         }
     };
+
     // The server reports warnings and problems itself, together with those of its files.
     if !matches!(args.command, Command::Serve(_)) {
         for warning in &settings.warnings {
@@ -60,6 +62,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(exit::USAGE);
         }
     }
+
     block_on(run_in_partition(args.command, settings)).unwrap_or_else(report_error)
 }
 

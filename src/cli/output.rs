@@ -55,6 +55,7 @@ pub fn shell_word(text: &str) -> String {
     if !text.is_empty() && text.chars().all(is_plain) {
         return text.to_owned();
     }
+
     let mut quoted = String::new();
     for letter in text.chars().map(String::from) {
         if letter == "'" || letter == "\\" {
@@ -118,6 +119,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
+
     let mut text = String::new();
     for row in rows {
         let cells: Vec<String> = row

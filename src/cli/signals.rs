@@ -54,6 +54,7 @@ impl ForwardedSignals {
         for signal in handled.clone().filter(|signal| is_termination(*signal)) {
             signal_hook::flag::register(signal.as_raw(), Arc::clone(&has_unread_termination))?;
         }
+
         let mut signals = SignalsInfo::<WithOrigin>::new(handled.map(Signal::as_raw))?;
         let (sender, received) = mpsc::unbounded_channel();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
@@ -74,6 +75,7 @@ impl ForwardedSignals {
                 }
             }
         })?;
+
         Ok(Self {
             received,
             was_interrupted: false,

@@ -20,11 +20,13 @@ pub async fn as_operator<T>(
         let reasons = ["UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
         matches!(error, Error::Connect(_)) || reasons.contains(&error.reason())
     };
+
     // Order: connect first, so that the command only waits once for a server that is down.
     let without_token = operator_builder(connection).connect().await?;
     if !connection.server.credentials.has_token() {
         return Ok(act(&without_token).await?);
     }
+
     let token_error = match connect(connection).await {
         Ok(with_token) => match act(&with_token).await {
             // The key can belong to a partition that does not know the token.
@@ -33,6 +35,7 @@ pub async fn as_operator<T>(
         },
         Err(error) => error,
     };
+
     match act(&without_token).await {
         Err(error) if had_no_effect(&error) => Err(token_error),
         result => Ok(result?),

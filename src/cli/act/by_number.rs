@@ -69,6 +69,7 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
         }
         _ => Verdict::unknown(),
     };
+
     let verdict = verdict.with_counterpart(&client, &args.key, "renew").await;
     let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "ttl_ms": ttl_ms });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
@@ -94,6 +95,7 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
                 .await?
         }
     };
+
     let verdict = match result {
         UnlockResult::Released { .. } if was_connected => {
             let message = "unlocked. The lock was not detached, so its holder may not have finished, and its work counts as failed";
@@ -120,6 +122,7 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::Cancelled => Verdict::success("CANCELLED", "removed from the queue"),
         _ => Verdict::unknown(),
     };
+
     let verdict = verdict.with_counterpart(&client, &args.key, "unlock").await;
     let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "was_connected": was_connected });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
@@ -144,12 +147,14 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
+
     let result = as_operator(&args.connection, async |client| {
         client
             .force_unlock(&args.key, args.token, &args.reason, client.owner())
             .await
     })
     .await?;
+
     let mut former_owner = None;
     let verdict = match result {
         ForceUnlockResult::Revoked { owner } => {
@@ -167,6 +172,7 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
         }
         _ => Verdict::unknown(),
     };
+
     let object =
         json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "owner": former_owner });
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
@@ -184,6 +190,7 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
             asked.push(owner);
         }
     }
+
     let (message, code) = if asked.is_empty() {
         ("nobody holds the lock".to_owned(), exit::NOT_ACQUIRED)
     } else {

@@ -24,6 +24,7 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
         let problem = "--endpoint lists several servers, but drain stops only one: specify one server";
         return Err(Error::Argument(problem.to_owned()).into());
     }
+
     // A standby must not lead to the active server, which would then be stopped instead.
     let client = operator_builder(&args.connection)
         .accept_standby(true)
@@ -33,6 +34,7 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let requested_at = BootClock.now();
     let drained = client.drain(&args.reason, &by).await?;
     wait_for_exit(&client, &drained, requested_at).await?;
+
     let kept = drained.kept;
     let mut stdout = std::io::stdout().lock();
     match args.output {

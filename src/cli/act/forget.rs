@@ -53,6 +53,7 @@ pub async fn run(args: ForgetArgs) -> anyhow::Result<ExitCode> {
         client.forget(&args.key, &what, &args.reason, client.owner()).await
     })
     .await?;
+
     let (message, code) = match &forgotten.corrected {
         Some(run) => (describe_change(&args, run), 0),
         None => (describe_mismatch(&args, &forgotten.jobs), exit::NOT_ACQUIRED),

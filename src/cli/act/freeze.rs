@@ -154,10 +154,12 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
             .await
     })
     .await?;
+
     for note in freeze_report::notes(&frozen) {
         print_message(&note);
     }
     let others = warn_about_other_partitions(frozen.scope.clone(), "are NOT frozen");
+
     let object = with_field(freeze_report::json(&frozen), "other_partitions", Some(others));
     print_result(
         args.output,
@@ -174,6 +176,7 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         client.thaw(&scope, &args.reason, client.owner()).await
     })
     .await?;
+
     for other in &thawed.remaining {
         print_message(&printable(&format!(
             "{}: still {}",
@@ -182,6 +185,7 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         )));
     }
     let others = warn_about_other_partitions(thawed.scope.clone(), "may still be frozen");
+
     let object = json!({
         "prefix": scope.text(),
         "thawed": thawed.was_frozen,
@@ -226,12 +230,14 @@ fn warn_about_other_partitions(scope: Option<PartitionScope>, state: &str) -> Ve
 pub async fn list(args: FreezesArgs) -> anyhow::Result<ExitCode> {
     let (freezes, scope) = connect_without_owner(&args.server).await?.freezes(&args.prefix).await?;
     print_scope(scope.as_ref());
+
     if args.output == Format::Json {
         for freeze in &freezes {
             print_json(&freeze_json(freeze))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut rows = vec![header(&["KEYS", "UNTIL", "BY", "REASON"])];
     for freeze in &freezes {
         rows.push(vec![

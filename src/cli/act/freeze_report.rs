@@ -66,6 +66,7 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
             listed(&covered.held_keys)
         ));
     }
+
     for wait in &covered.nested_waits {
         let job = StalledJob {
             owner: &wait.owner,

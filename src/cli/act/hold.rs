@@ -73,6 +73,7 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
         client.hold(key, duration, reason, client.owner()).await
     })
     .await?;
+
     if key.ends_with(['/', '*']) {
         print_message(&format!(
             "warning: this only holds the key with exactly this name, and not the keys below it. To stop those, use: ticketlock freeze {} \
@@ -80,6 +81,7 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
             shell_word(key.trim_end_matches('*'))
         ));
     }
+
     let ticket = hold.ticket;
     let until = time_text(hold.until);
     let state = if hold.is_held {
@@ -105,6 +107,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
             .await
     })
     .await?;
+
     let until = until.map(time_text);
     let object = json!({ "key": key, "until": until });
     match until {
@@ -124,6 +127,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         client.release_hold(key, ticket, reason, client.owner()).await
     })
     .await?;
+
     let (message, code) = if released {
         // The response does not say whether the hold had the lock, or still waited for it.
         ("the hold has ended".to_owned(), 0)

@@ -129,6 +129,7 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
                 client.remove_pool(&change.key, change.reason(), client.owner()).await
             })
             .await?;
+
             let (message, code) = if removed {
                 ("the pool is removed", 0)
             } else {
@@ -175,6 +176,7 @@ async fn set_member(
         client.set_member(key, name, is_out, reason, client.owner()).await
     })
     .await?;
+
     let message = match &member {
         None => format!(
             "nothing was changed, because there is no pool with the member {name:?}: see `ticketlock pool show`"
@@ -193,12 +195,14 @@ async fn set_member(
 async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyhow::Result<ExitCode> {
     let (pools, scope) = connect(connection).await?.pools(prefix).await?;
     print_scope(scope.as_ref());
+
     if output == Format::Json {
         for pool in &pools {
             print_json(&pool_json(pool))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut rows = vec![header(&["KEY", "MEMBERS", "FREE", "OUT", "HOLDERS", "WAITING", "NOTE"])];
     for pool in &pools {
         rows.push(vec![
@@ -220,11 +224,13 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
         let object = json!({ "key": key, "members": null });
         return print_result(output, key, NO_POOL, &object, exit::NOT_ACQUIRED);
     };
+
     if output == Format::Json {
         let members = Vec::from_iter(pool.members.iter().map(member_json));
         print_json(&with_field(pool_json(&pool), "members", Some(members)))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut rows = vec![header(&["MEMBER", "STATE", "HOLDER", "HELD", "NOTE"])];
     for member in &pool.members {
         let note = match &member.out {
@@ -248,6 +254,7 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
             printable(&note),
         ]);
     }
+
     write!(
         std::io::stdout().lock(),
         "{}: {}\n{}",

@@ -95,12 +95,14 @@ impl WaiterArgs {
         let Some(name) = &self.waiter else {
             return Ok(Selection::Ticket(self.ticket.unwrap_or_default()));
         };
+
         let info = connect(connection).await?.get(key).await;
         let info = info.context("--waiter: cannot read the queue")?;
         if info.waiters_total > info.waiters.len() as u64 {
             let problem = "--waiter: the queue is too long to search all of it; use --ticket";
             return Err(Error::Argument(problem.to_owned()).into());
         }
+
         let mut matches = Vec::from_iter(info.waiters.iter().filter(|waiter| waiter.owner == *name));
         if matches.is_empty() {
             matches.extend(
@@ -109,6 +111,7 @@ impl WaiterArgs {
                     .filter(|waiter| without_identity(&waiter.owner) == name),
             );
         }
+
         match matches.as_slice() {
             [only] => Ok(Selection::Ticket(only.ticket)),
             [] if info.waiters.is_empty() => Ok(Selection::Missing("no client waits; nothing was changed".to_owned())),
@@ -155,6 +158,7 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
         let object = json!({ "key": key, "ticket": ticket, "promoted": false, "owner": null, "held": false });
         print_result(args.output, key, message, &object, exit::NOT_ACQUIRED)
     };
+
     let ticket = match args.waiter.select(&args.connection, key).await? {
         Selection::Ticket(ticket) => ticket,
         Selection::Missing(message) => return report_failure(None, &message),
@@ -168,6 +172,7 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
     let Some(promoted) = promoted else {
         return report_failure(Some(ticket), &no_such_ticket(ticket));
     };
+
     let owner = &promoted.promotion.owner;
     let state = if promoted.is_held {
         "has the lock now"
@@ -186,6 +191,7 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
         "skipped_total": promoted.skipped_total,
     });
     let code = print_result(args.output, key, &message, &object, 0)?;
+
     report_overtaken(key, &promoted);
     if !promoted.is_held {
         report_stalled_holders(&args.connection, key).await;
@@ -206,6 +212,7 @@ fn report_overtaken(key: &str, promoted: &Promoted) {
     } else {
         names = format!(": {}", name_waiters(&promoted.overtaken, remaining));
     }
+
     if remaining > 0 {
         print_message(&format!(
             "warning: it overtakes {}{names}. Each of them still runs after it, as soon as no freeze applies, so an older deployment \
@@ -237,6 +244,7 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
             return print_result(args.output, key, &message, &object, exit::NOT_ACQUIRED);
         }
     };
+
     if !args.yes && std::io::stdin().is_terminal() {
         let state = read_state(&args.connection, key).await;
         let waiters = state.map(|info| info.waiters).unwrap_or_default();
@@ -246,10 +254,12 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
+
     let owner = as_operator(&args.connection, async |client| {
         client.cancel_ticket(key, ticket, &args.reason, client.owner()).await
     })
     .await?;
+
     let (message, code) = match &owner {
         Some(owner) => (format!("removed ticket {ticket} of {owner}"), 0),
         None => (no_such_ticket(ticket), exit::NOT_ACQUIRED),

@@ -94,6 +94,7 @@ fn with_groups(command: Command) -> Command {
     let all = command.get_subcommands().map(Command::get_name);
     let others: Vec<&str> = all.filter(|name| !grouped.contains(name)).collect();
     let others = others.join(" ");
+
     let style = *command.get_styles().get_header();
     let width = terminal_width().unwrap_or(COLUMNS_DEFAULT).min(COLUMNS_DEFAULT);
     let mut list = String::new();
@@ -108,6 +109,7 @@ fn with_groups(command: Command) -> Command {
         }
         list.push('\n');
     }
+
     let further_help = "`ticketlock COMMAND -h` shows the main options of a command, and `--help` all of them.";
     let options = format!("{style}Options:{style:#}\n{{options}}\n\n{further_help}");
     command.help_template(format!(

@@ -55,6 +55,7 @@ fn limit_option(name: &'static str, description: &'static str, default: LimitVal
             Err(error) => Err(error.to_string()),
         }
     };
+
     let value_name = match default {
         LimitValue::Time(_) => "DURATION",
         LimitValue::Count(_) => "NUMBER",

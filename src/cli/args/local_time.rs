@@ -22,6 +22,7 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(time.into());
     }
+
     let zone = local_zone()?;
     let local = match Time::strptime("%H:%M", text) {
         Ok(time) => zone.to_datetime(timestamp(now())).date().to_datetime(time),

@@ -37,11 +37,13 @@ fn name_counterpart(error: &mut clap::Error, subcommand: &str) {
     let Some(advice) = counterpart(subcommand).filter(|_| has_other_options) else {
         return;
     };
+
     if context_text(error, ContextKind::InvalidArg) == Some("--token") {
         // The parser suggests `--token-file`, which is about another kind of token.
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
     }
+
     let mut tips = vec![advice.into()];
     if let Some(ContextValue::StyledStrs(others)) = error.get(ContextKind::Suggested) {
         tips.extend_from_slice(others);

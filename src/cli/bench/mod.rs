@@ -81,6 +81,7 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
         args.workers = 2;
     }
     args.connections = args.connections.min(args.workers.max(2));
+
     let mut clients = Vec::new();
     for number in 0..args.connections {
         let owner = args.connection.owner.clone().unwrap_or_else(default_owner);
@@ -91,6 +92,7 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
             .await?;
         clients.push(client);
     }
+
     let stopwatch = Stopwatch::start();
     let progress = tokio::spawn(show_progress(stopwatch, args.duration));
     let args = Arc::new(args);
@@ -105,6 +107,7 @@ pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {
         }
     };
     progress.abort();
+
     for client in &clients {
         client.flush().await;
     }
@@ -132,6 +135,7 @@ fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCo
         .map(|value| value.get_name().to_owned());
     let workload = workload.unwrap_or_default();
     let transport = if args.plain { "plain streams" } else { "sessions" };
+
     if args.output == Format::Json {
         let phases = result.phases.iter().map(PhaseResult::to_json);
         let object = json!({
@@ -147,6 +151,7 @@ fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCo
         print_json(&object)?;
         return Ok(exit_code(result));
     }
+
     if std::io::stderr().is_terminal() {
         writeln!(std::io::stderr().lock())?;
     }
@@ -157,10 +162,12 @@ fn print_result(args: &BenchArgs, result: &BenchResult) -> anyhow::Result<ExitCo
         stdout,
         "{workload}: {workers} workers, {connections} connections, {transport}"
     )?;
+
     let titles = ["", "COUNT", "PER SECOND", "P50", "P90", "P99", "P99.9", "MAX"];
     let mut rows = vec![header(&titles)];
     rows.extend(result.phases.iter().map(PhaseResult::table_row));
     write!(stdout, "{}", table(&rows))?;
+
     if result.most_served > 0 {
         writeln!(
             stdout,

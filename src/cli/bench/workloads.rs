@@ -52,6 +52,7 @@ async fn run_lock_unlock(
     let warm_up = args.duration / 10;
     let begin = stopwatch.time() + warm_up;
     let shared: Vec<_> = clients.iter().map(|_| Arc::new(Mutex::new(new_latencies()))).collect();
+
     let mut tasks = JoinSet::new();
     let connections = clients.iter().zip(&shared).cycle();
     for (number, (client, latencies)) in (0..args.workers).zip(connections) {
@@ -66,6 +67,7 @@ async fn run_lock_unlock(
         };
         tasks.spawn(async move { worker.run().await });
     }
+
     let mut least_served = u64::MAX;
     let mut most_served = 0;
     let mut errors = 0;
@@ -75,6 +77,7 @@ async fn run_lock_unlock(
         least_served = least_served.min(counts.operations);
         most_served = most_served.max(counts.operations);
     }
+
     let mut all = new_latencies();
     for part in shared {
         all.add(&*part.lock().unwrap_or_else(PoisonError::into_inner))?;
@@ -104,18 +107,21 @@ impl Worker {
             .rate
             .map(|rate| Duration::from_secs_f64(workers / rate as f64));
         let mut due = pause.map(|pause| self.stopwatch.time() + pause.mul_f64(f64::from(self.number) / workers));
+
         let mut counts = WorkerCounts::default();
         for round in 0_u64.. {
             let now = self.stopwatch.time();
             if now >= self.end {
                 break;
             }
+
             let mut start = now;
             if let (Some(next), Some(pause)) = (&mut due, pause) {
                 sleep(next.saturating_sub(now)).await;
                 start = *next;
                 *next += pause;
             }
+
             let result = match self.args.workload {
                 // The operation ends with the grant. Dropping the guard unlocks in the background, so this worker
                 // immediately enters the queue again.
@@ -123,6 +129,7 @@ impl Worker {
                 Workload::Mixed if round % 10 == 0 => lock_and_unlock(&self.client, &shared_key).await,
                 _ => lock_and_unlock(&self.client, &own_key).await,
             };
+
             let now = self.stopwatch.time();
             if result.is_err() {
                 counts.errors += 1;
@@ -151,6 +158,7 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
         [only] => (only, only),
         [first, second, ..] => (first, second),
     };
+
     let begin = stopwatch.time();
     let mut handoffs = new_latencies();
     let mut holder = first.lock(&key).await?;
@@ -158,6 +166,7 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
         if stopwatch.time() - begin >= args.duration {
             break;
         }
+
         let next = if round % 2 == 0 { second } else { first };
         let queued = Arc::new(Notify::new());
         let queued_notifier = Arc::clone(&queued);
@@ -168,6 +177,7 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
         });
         queued.notified().await;
         sleep(HANDOFF_PAUSE).await;
+
         let unlocked_at = stopwatch.time();
         holder.unlock(Outcome::default()).await?;
         let (guard, granted_at) = granted.await?;
@@ -175,6 +185,7 @@ async fn run_handoff(args: &BenchArgs, clients: &[Client], stopwatch: Stopwatch)
         record_latency(&mut handoffs, granted_at.saturating_sub(unlocked_at));
     }
     holder.unlock(Outcome::default()).await?;
+
     let phases = vec![PhaseResult {
         name: "hand-off",
         duration: stopwatch.time() - begin,
@@ -196,6 +207,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
         anyhow::bail!("no connection")
     };
     let holder = first.lock(&key).await?;
+
     let begin = stopwatch.time();
     let queued = Arc::new(Mutex::new(new_latencies()));
     let all_queued = Arc::new(Notify::new());
@@ -217,6 +229,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
                 all_queued.notify_one();
             }
         });
+
         tasks.spawn(async move {
             let guard = lock.await?;
             let granted_at = stopwatch.time();
@@ -224,6 +237,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
             Ok::<_, Error>(granted_at)
         });
     }
+
     tokio::select! {
         biased;
         () = all_queued.notified() => {}
@@ -234,6 +248,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
         }
     }
     let all_queued_at = stopwatch.time();
+
     let mut grants = new_latencies();
     holder.unlock(Outcome::default()).await?;
     let mut errors = 0;
@@ -244,6 +259,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
         }
     }
     let end = stopwatch.time();
+
     let queued = queued.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let phases = vec![
         PhaseResult {

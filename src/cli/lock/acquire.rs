@@ -45,6 +45,7 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
             .connect()
             .await
     };
+
     let mut result = attempt().await;
     // The errors that were printed, so that each appears only once.
     let mut shown = Vec::new();
@@ -55,11 +56,13 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
         let Some(left) = limit.checked_sub(BootClock.now() - started + RETRY_PAUSE) else {
             break;
         };
+
         let text = printable(&format!("{}: {error}", args.key));
         if args.wait.is_some() && !args.quiet && !shown.contains(&text) {
             print_message(&format!("{text}. Trying again for up to {}", short_duration(left)));
             shown.push(text);
         }
+
         sleep(RETRY_PAUSE).await;
         // If the time runs out during this attempt, the error of the previous one is returned.
         if let Ok(latest) = timeout(left, attempt()).await {
@@ -123,6 +126,7 @@ async fn acquire_with_retries(
         } else if let Some(command) = &mut command {
             command.set_request(request);
         }
+
         match acquire(client, args, lock, wait).await {
             Ok(guard) => match confirm(&guard, wait).await? {
                 None => return Ok(guard),
@@ -250,6 +254,7 @@ async fn acquire(
     for (name, value) in metadata(args) {
         lock = lock.metadata(name, value);
     }
+
     let (mut reporter, lock) = WaitReporter::attach(client, args, lock);
     let guard = tokio::select! {
         biased;
@@ -271,6 +276,7 @@ fn metadata(args: &LockArgs) -> Vec<(String, String)> {
     if !args.detach && !args.hide_command {
         automatic.push(("command", shown_command_line(args)));
     }
+
     for (name, value) in automatic {
         let used_bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
         let fits = used_bytes + name.len() + value.len() <= METADATA_BYTES_MAX;

@@ -44,6 +44,7 @@ fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::
         members,
         token,
     } = lock;
+
     let mut stdout = std::io::stdout().lock();
     match format {
         Format::Table => {

@@ -47,18 +47,21 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
         let problem = "--on-disconnect: with --detach, only `lease` is possible, because no connection stays open. Leave the option out";
         return Err(Error::Argument(problem.to_owned()).into());
     }
+
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
     let client = connect(&args, &connections, started).await?;
     if has_default_endpoint {
         warn_about_default_endpoint(&args);
     }
+
     let mut signals = ForwardedSignals::listen()?;
     let mut command = if args.detach {
         None
     } else {
         Some(SupervisedCommand::prepare()?)
     };
+
     let wait_end = tokio::select! {
         biased;
         result = wait_for_lock(&client, &args, command.as_mut(), started) => match result {
@@ -67,6 +70,7 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
         },
         signal = signals.next_termination() => WaitEnd::Interrupted(signal),
     };
+
     let code = match wait_end {
         WaitEnd::Acquired(guard) => {
             let Some(command) = &mut command else {
@@ -77,6 +81,7 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
         WaitEnd::Failed(refusal) => refusal::report(&client, &args, refusal).await,
         WaitEnd::Interrupted(signal) => Ok(signals::exit_code(signal)),
     };
+
     // If no server responds, the supervisor tries again, so that this process keeps the limit of `--wait`.
     let flush_timeout = if code.is_err() && command.is_some() {
         Duration::ZERO
@@ -135,6 +140,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
     let note: String = previous.note.chars().take(NOTE_CHARACTERS_MAX).collect();
     let mut held_keys = outer_keys();
     held_keys.push(guard.key().to_owned());
+
     let mut variables = vec![
         ("TICKETLOCK_KEY", guard.key().to_owned()),
         ("TICKETLOCK_KEYS", held_keys.join("\t")),
@@ -152,6 +158,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
         variables.push(("TICKETLOCK_MEMBER", member.to_owned()));
         variables.push(("TICKETLOCK_MEMBERS", guard.members().join(",")));
     }
+
     variables
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
@@ -173,6 +180,7 @@ async fn run_command(
     while signals.has_unread_termination() {
         command.forward_signal(signals.next().await);
     }
+
     let was_killed = code.is_none();
     if was_killed {
         print_message(&format!(
@@ -182,6 +190,7 @@ async fn run_command(
         command.abandon().await;
     }
     let code = code.unwrap_or(signals::exit_code(Signal::KILL));
+
     if lost_reason.is_some()
         && let Some(delay) = args.lock_delay
         && guard.is_held()
@@ -194,6 +203,7 @@ async fn run_command(
             () = sleep(delay) => {}
         }
     }
+
     let ending = Ending {
         code,
         stop: command.stop(),
@@ -213,6 +223,7 @@ async fn run_command(
             true
         }
     };
+
     if ending.is_unfinished_job(args) {
         let problem =
             "the command has exited with 0 after it was told to stop, so this is no success, and the job can run again";
@@ -258,11 +269,13 @@ async fn wait_for_command(
     let mut has_new_connection = false;
     let mut events = guard.events();
     let mut lost = std::pin::pin!(guard.lost());
+
     let time_limit = match args.max_hold {
         Some(max_hold) if needs_lock => max_hold,
         _ => Duration::MAX,
     };
     let mut time_is_up = std::pin::pin!(sleep(time_limit));
+
     let started = BootClock.now();
     let mut lost_reason = None;
     loop {
@@ -277,6 +290,7 @@ async fn wait_for_command(
                 command.replace_connection(&connection);
             }
         }
+
         tokio::select! {
             biased;
             event = command.next_event() => match event {

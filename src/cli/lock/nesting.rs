@@ -31,6 +31,7 @@ pub fn enclosing_keys(client: &Client, args: &LockArgs) -> Option<Vec<String>> {
             .is_none_or(|owner| *owner == default_owner());
         return (has_default_owner && !args.detach).then_some(keys);
     }
+
     if !may_be_from_server_of(client) {
         return None;
     }

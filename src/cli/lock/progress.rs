@@ -81,6 +81,7 @@ impl<'a> WaitReporter<'a> {
             .on_suspended(move || {
                 sender.send_replace(Progress::Suspended);
             });
+
         let reporter = Self {
             client,
             key: &args.key,
@@ -108,6 +109,7 @@ impl<'a> WaitReporter<'a> {
             if has_report && !self.quiet {
                 self.show(&current).await;
             }
+
             let updates_line = self.updates_line;
             let has_changed = |new: &Progress| new.differs_notably(&current) || (updates_line && *new != current);
             let pause = if updates_line || !has_report {
@@ -125,6 +127,7 @@ impl<'a> WaitReporter<'a> {
         }
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
         let newly_frozen = self.note_freeze(progress);
+
         if self.updates_line {
             if let Some(ticket) = newly_frozen {
                 replace_line("");
@@ -134,6 +137,7 @@ impl<'a> WaitReporter<'a> {
             sleep(REDRAW_EVERY).await;
             return;
         }
+
         if !self.is_wait_usual || newly_frozen.is_some() || text.contains(WAITS_FOR_ITSELF) {
             print_message(&text);
         }
@@ -182,6 +186,7 @@ impl<'a> WaitReporter<'a> {
             Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
             Progress::Queued(queued, details) => (queued, details),
         };
+
         let (holders, LockDetails { availability, .. }) = current_state(self.client, self.key).await;
         let mut text = match &details.freeze {
             Some(freeze) => describe_freeze(freeze),
@@ -197,10 +202,12 @@ impl<'a> WaitReporter<'a> {
         {
             text += &format!("; {obstacle}");
         }
+
         let waits_for_itself = outer_keys().iter().any(|held| held == self.key) || holders.iter().any(is_caller);
         if waits_for_itself {
             text += WAITS_FOR_ITSELF;
         }
+
         match queued.position {
             0 => text += "; you are next",
             ahead => text += &format!("; {ahead} ahead of you"),
@@ -212,6 +219,7 @@ impl<'a> WaitReporter<'a> {
             let whole_seconds = Duration::from_secs(eta.as_secs());
             text += &format!(", about {}", short_duration(whole_seconds));
         }
+
         if let Some(promotion) = &details.promotion {
             let who = if promotion.ticket == queued.ticket {
                 "you"
@@ -297,6 +305,7 @@ pub fn describe_holders(holders: &[Holder]) -> String {
     let Some((first, others)) = holders.split_first() else {
         return String::new();
     };
+
     let metadata = |name: &str| first.metadata.get(name).map(|value| printable(value));
     let mut text = match first.owner.as_str() {
         "" => "held by another client".to_owned(),
@@ -315,6 +324,7 @@ pub fn describe_holders(holders: &[Holder]) -> String {
     {
         text += &format!(", until {until}: {reason}");
     }
+
     if !others.is_empty() {
         text += &format!(", and {} more", others.len());
     }

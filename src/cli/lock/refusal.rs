@@ -26,6 +26,7 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
         print_message(&format!("{key}: {error}"));
         return Ok(exit::NOT_ACQUIRED);
     };
+
     let is_shown = match reason {
         RefusedReason::AlreadyDone => args.verbose || (args.detach && !args.quiet),
         RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced => !args.quiet,
@@ -46,6 +47,7 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
              still the newest, or add --sequence",
         );
     }
+
     Ok(exit_code(args, *reason))
 }
 

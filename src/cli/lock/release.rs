@@ -52,6 +52,7 @@ pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args:
     } else {
         guard.unlock(outcome).await
     };
+
     match result {
         Ok(Unlocked::AlreadyLost(lost)) if !ending.was_killed => {
             print_message(&format!("{key}: the lock was lost: {lost}"));

@@ -31,6 +31,7 @@ pub fn without_values(words: &[&str]) -> String {
         if follows_hint || !looks_like_name {
             is_in_command_name = false;
         }
+
         // The script in `sh -c SCRIPT` is a command line itself.
         let is_script = is_shell && index == 2 && previous.starts_with('-') && previous.ends_with('c');
         let text = if is_script {
@@ -43,12 +44,14 @@ pub fn without_values(words: &[&str]) -> String {
         } else {
             option_name(word, previous).unwrap_or_else(|| HIDDEN.to_owned())
         };
+
         let repeats_hidden = text == HIDDEN && shown.last().is_some_and(|last| last == HIDDEN);
         if !repeats_hidden {
             shown.push(text);
         }
         previous = word;
     }
+
     shown.join(" ")
 }
 
@@ -93,6 +96,7 @@ fn option_name(word: &str, previous: &str) -> Option<String> {
             _ => None,
         };
     }
+
     let (letter, value) = word.strip_prefix('-')?.split_at_checked(1)?;
     if value.is_empty() {
         return Some(word.to_owned());
@@ -141,6 +145,7 @@ mod tests {
                 format!("bash -c {expected}")
             );
         }
+
         assert_eq!(super::without_values(&["mysql -p tiger"]), "***");
     }
 }

@@ -54,12 +54,14 @@ impl SupervisedCommand {
         // If the supervisor is killed, the command becomes a child of this process.
         processes::adopt_orphans();
         signals::handle_child_signals()?;
+
         let (socket, theirs) = UnixStream::pair()?;
         let supervisor = Command::new(path_of_this_program()?)
             .arg(ipc::SUPERVISOR_ARGUMENT)
             .stdin(OwnedFd::from(theirs))
             .spawn()
             .context("cannot start the supervisor of the command")?;
+
         let reader = socket.try_clone()?;
         let (sender, messages) = mpsc::unbounded_channel();
         std::thread::Builder::new().name("messages".to_owned()).spawn(move || {
@@ -69,6 +71,7 @@ impl SupervisedCommand {
                 }
             }
         })?;
+
         Ok(Self {
             supervisor,
             socket,
@@ -148,6 +151,7 @@ impl SupervisedCommand {
             Some(sender) if Some(sender) == self.pid || processes::is_descendant(sender) => SignalSource::Command,
             Some(_) => SignalSource::Other,
         };
+
         if signals::is_termination(received.signal) && source != SignalSource::Command {
             let stop = if received.signal == Signal::TERM {
                 Stop::Terminated
@@ -156,6 +160,7 @@ impl SupervisedCommand {
             };
             self.stops.push((stop, received.sender));
         }
+
         self.send(&Message::Signal(received.signal.as_raw(), source), &[]);
     }
 

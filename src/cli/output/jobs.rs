@@ -25,6 +25,7 @@ pub fn describe_record(key: &str, record: &JobRecord) -> Vec<String> {
         let ids = counted(record.ids_total.into(), "id");
         lines.push(format!("remembered as done: {ids} of --once"));
     }
+
     if let Some(skip) = &record.latest_skip {
         let at_least = if record.skips_total >= SKIPS_MAX {
             "at least "
@@ -100,6 +101,7 @@ impl<'a> StalledJob<'a> {
         let mut jobs = Vec::new();
         // The keys from the first one to that of the current step.
         let mut path: Vec<&str> = Vec::new();
+
         for step in &explanation.steps {
             path.truncate(step.depth);
             if let (Some(owner), Some(ticket), Some(held_key)) = (&step.owner, step.ticket, path.last())
@@ -120,6 +122,7 @@ impl<'a> StalledJob<'a> {
             }
             path.push(&step.lock.key);
         }
+
         jobs
     }
 

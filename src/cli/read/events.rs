@@ -13,6 +13,7 @@ pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
     if let Some(cause) = words::unusual_cause(event, details) {
         fields.push(pair("cause", cause));
     }
+
     let Some(end) = &event.end else { return fields };
     if let EventEnd::Released(outcome) = end
         && !outcome.note.is_empty()
@@ -68,6 +69,7 @@ pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
         Some(EventEnd::Released(outcome)) => Some(outcome_json(outcome)),
         _ => None,
     };
+
     json!({
         "key": event.key,
         "owner": event.owner,

@@ -51,6 +51,7 @@ impl Report {
 pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
     let active = find_active(&args).await?;
     let reports = ask_all(&args.connection.server, &active).await;
+
     match args.output {
         Format::Json => print_json(&health_json(&active, &reports))?,
         Format::Table => {
@@ -66,6 +67,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     Ok(if active.is_serving {
         ExitCode::SUCCESS
     } else {

@@ -25,6 +25,7 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
     if let Some(since) = args.since {
         remove_older(&mut history, since);
     }
+
     match &history.scope {
         Some(scope) if args.key.is_some() => print_message(&format!(
             "this is the history in the partition {}; from before a move, it only has the recorded runs",
@@ -32,6 +33,7 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
         )),
         scope => print_scope(scope.as_ref()),
     }
+
     if args.output == Format::Json {
         let partition = history.scope.as_ref().map(|scope| scope.partition.as_str());
         for past in &history.events {
@@ -56,6 +58,7 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
             print_record(&client, key).await?;
         }
     }
+
     print_gaps(&client, &history, &args).await;
     Ok(ExitCode::SUCCESS)
 }
@@ -110,6 +113,7 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
             "there are older entries: raise --limit, or select fewer with a key, --prefix, --runs or --failed",
         );
     }
+
     if history.may_lack_runs {
         print_message(
             "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
@@ -120,6 +124,7 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
             "older entries may be gone: except for recorded runs, the server only keeps the last few thousand of all keys",
         );
     }
+
     if let Some(key) = &args.key
         && key.ends_with(['/', '*'])
         && history.events.is_empty()
@@ -195,6 +200,7 @@ fn row(past: &PastEvent) -> DetailedRow {
     if let Some(token) = event.fencing_token {
         details.push(format!("token={token}"));
     }
+
     let cells = vec![
         words::of_event(event, &past.details).to_owned(),
         time_text(past.time),

@@ -26,6 +26,7 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     let client = connect_without_owner(&args.server).await?;
     let (mut locks, scope) = client.list_with_scope(&args.prefix).await?;
     print_scope(scope.as_ref());
+
     if let Some(owner) = &args.owner {
         locks.retain(|info| info.holders.iter().any(|holder| holder.owner == *owner));
     }
@@ -34,6 +35,7 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         Sort::Held => locks.sort_by_key(|info| Reverse(info.holders.iter().map(|holder| holder.held).max())),
         Sort::Waiting => locks.sort_by_key(|info| Reverse(info.waiters_total)),
     }
+
     if args.output == Format::Json {
         for info in &locks {
             let partition = scope.as_ref().map(|scope| scope.partition.as_str());
@@ -41,6 +43,7 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let titles = [
         "KEY",
         "MODE",
@@ -86,6 +89,7 @@ fn ls_rows(info: &LockInfo) -> Vec<Vec<String>> {
         let key = shown_key(&info.key);
         return vec![vec![key, mode, dash(), dash(), dash(), left, waiting, dash()]];
     }
+
     let mut rows = Vec::new();
     for holder in &info.holders {
         let command = match holder.metadata.get("command") {
@@ -111,11 +115,13 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     let (info, details) = client.get_with_details(&args.key).await?;
     let revokes = pending_revokes(&client, &info).await;
     let mut stdout = std::io::stdout();
+
     if args.output == Format::Json {
         let revokes: Option<Vec<Value>> = revokes.map(|revokes| revokes.iter().map(revoke_json).collect());
         print_json(&with_field(detailed_info_json(&info, &details), "revokes", revokes))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     if let Some(state) = headline(&info, &details) {
         writeln!(stdout, "{}: {state}", shown_key(&args.key))?;
     } else if shown_key(&args.key) != args.key {
@@ -136,6 +142,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
             commands::force_unlock(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
     }
+
     write!(stdout, "{}", table_with_details(show_rows(&info, &details)))?;
     for promotion in &details.promotions {
         writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
@@ -146,6 +153,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     for revoke in revokes.iter().flatten() {
         writeln!(stdout, "{}", describe_revoke(&info, revoke))?;
     }
+
     let unlisted_holders = info.holders_total.saturating_sub(u64::try_from(info.holders.len())?);
     if unlisted_holders > 0 {
         writeln!(stdout, "and {unlisted_holders} more hold")?;
@@ -154,6 +162,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     if unlisted_waiters > 0 {
         writeln!(stdout, "and {unlisted_waiters} more wait")?;
     }
+
     for other in similar_keys(&args.key) {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
             writeln!(
@@ -247,6 +256,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
             "CONNECTED",
         ]));
     }
+
     for holder in &info.holders {
         let cells = vec![
             words::HOLDING.to_owned(),
@@ -267,6 +277,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         details.extend(client_pairs(&holder.address, &holder.metadata));
         rows.push(DetailedRow { cells, details });
     }
+
     for waiter in &info.waiters {
         let cells = vec![
             format!("{} {}", words::WAITING, waiter.position + 1),

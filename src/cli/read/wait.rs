@@ -29,6 +29,7 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
             sleep(RETRY_PAUSE).await;
         }
     };
+
     match timeout(args.wait.unwrap_or(Duration::MAX), wait).await {
         Ok(result) => {
             result?;
@@ -65,6 +66,7 @@ async fn watch_until_free(client: &Client, key: &str) -> Result<bool, Error> {
             WatchChange::Changed(event) => event.key == key,
             _ => false,
         };
+
         if may_be_free {
             loop {
                 let (info, details) = client.get_with_details(key).await?;

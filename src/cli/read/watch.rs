@@ -31,6 +31,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
             Err(error) if error.downcast_ref::<Error>().is_some_and(is_moving) => continue,
             Err(error) => return Err(error),
         }
+
         if is_connected {
             print_message("the connection to the server is lost, reconnecting");
             is_connected = false;
@@ -50,6 +51,7 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
             scope = watch.scope().cloned();
             print_scope(scope.as_ref());
         }
+
         let (event, details) = match next {
             Ok(Some(event)) => event?,
             Ok(None) => return Ok(()),
@@ -63,6 +65,7 @@ async fn print_events(client: &Client, args: &WatchArgs, is_connected: &mut bool
                 print_json(&json!({ "time": now(), "event": "resync", "shard": null }))?;
             }
         }
+
         let partition = scope.as_ref().map(|scope| scope.partition.as_str());
         match args.output {
             Format::Json => print_json(&with_field(json_line(&event, &details), "partition", partition))?,

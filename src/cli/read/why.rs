@@ -25,6 +25,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
             "these are the waits in the partition {name}; a holder may also wait for keys of other partitions"
         ));
     }
+
     if args.output == Format::Json {
         let mut steps = Vec::new();
         for step in &explanation.steps {
@@ -42,10 +43,12 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         )?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut stdout = std::io::stdout().lock();
     for step in &explanation.steps {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
     }
+
     if !explanation.cycle.is_empty() {
         writeln!(stdout, "{}", describe_cycle(&explanation))?;
     }
@@ -80,10 +83,12 @@ fn describe(step: &WaitStep) -> String {
         text += &format!("{} waits for ", printable(owner));
     }
     text += &format!("{}: ", shown_key(&lock.key));
+
     if let Some(freeze) = &step.details.freeze {
         text += &format!("{}; ", describe_freeze(freeze));
     }
     text += &describe_state(step);
+
     if lock.waiters_total > 0 {
         let names = lock.waiters.iter().map(|waiter| printable(&waiter.owner)).collect();
         text += &format!("; waiting: {}", names_and_more(names, lock.waiters_total));
@@ -95,6 +100,7 @@ fn describe(step: &WaitStep) -> String {
         let members = counted(permits.into(), "member");
         text += &format!("; the first waiter needs {members}, and `ticketlock pool show` says which are in use or out");
     }
+
     if step.is_guessed {
         text += " (a guess: only the name of the owner links this wait to the holder above)";
     }
@@ -115,6 +121,7 @@ fn describe_state(step: &WaitStep) -> String {
         };
         return state.to_owned();
     };
+
     let mut text = describe_holders(&lock.holders);
     if !holder.connected {
         text += &format!(

@@ -27,6 +27,7 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let written = || format!("cannot write {path}");
     let exists = args.file.try_exists().with_context(written)?;
     anyhow::ensure!(!exists, "{path} already exists; nothing was changed");
+
     let client = operator_builder(&args.connection).connect().await?;
     let mut chunks = client.backup().await?;
     // The file has a random name, is only readable for this user, and is removed after an error.
@@ -39,6 +40,7 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     }
     file.as_file().sync_all().with_context(written)?;
     file.persist_noclobber(&args.file).with_context(written)?;
+
     let mut stdout = std::io::stdout().lock();
     match args.output {
         Format::Table => writeln!(stdout, "{path}: {bytes} bytes")?,
@@ -58,6 +60,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     );
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
     backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));
+
     let store = match &args.store {
         StoreUrl::File(dir) => {
             file::create(dir, &backup.first_entry(&IdSource::system()))?;
@@ -80,6 +83,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         }
         StoreUrl::Memory => anyhow::bail!("the memory store cannot be restored"),
     };
+
     if backup.clock_lead > CLOCK_LEAD_MAX && args.tokens_above.is_none() {
         print_message(&format!(
             "warning: the clock of the backup is {} ahead of this machine's, so the tokens that were issued after it are unknown. If a \
@@ -87,6 +91,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             short_duration(backup.clock_lead)
         ));
     }
+
     let shards = backup.shards();
     let tokens_above = backup.tokens_above;
     match args.output {
@@ -112,18 +117,21 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
     if database.0.partition().is_empty() {
         return Ok(());
     }
+
     if backup.partition.is_none() {
         print_message(
             "warning: this backup is from an earlier version, and contains neither its partition nor the assignment of keys. Check both \
              with `ticketlock partitions`, and keep clients away until you have moved the prefixes to their partitions",
         );
     }
+
     // The restore is complete, even if the database does not respond any more.
     let restored = database.0.names().await;
     let latest = database.partition()?.read().await;
     let (Ok(restored), Ok(latest)) = (restored, latest) else {
         return Ok(());
     };
+
     let mut missing = BTreeSet::new();
     for owner in latest.assignment.prefixes.values() {
         if !restored.contains(&owner.partition) {
@@ -152,6 +160,7 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
         StoreUrl::Etcd(url) => etcd::inspect(url).await?,
         StoreUrl::Memory => anyhow::bail!("the memory store cannot be inspected: use `ticketlock ls`"),
     };
+
     let mut holders = Vec::new();
     let mut waiters = Vec::new();
     for record in shards.iter().flat_map(|records| &records.tickets) {
@@ -167,12 +176,14 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
             waiters.push(ticket);
         }
     }
+
     let ends: usize = shards.iter().map(|records| records.ends.len()).sum();
     let outcomes: usize = shards.iter().map(|records| records.outcomes.len()).sum();
     let highest_number = shards.iter().map(|records| records.mark).max();
     let entries = newest.id.number;
     let shards = newest.store.shards.get();
     let id: String = newest.store.store_id.iter().map(|byte| format!("{byte:02x}")).collect();
+
     let mut stdout = std::io::stdout().lock();
     if args.output == Format::Json {
         let all = json!({
@@ -182,6 +193,7 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
         print_json(&all)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     writeln!(stdout, "intact: store {id}, {shards} shards")?;
     writeln!(stdout, "{} holders, {} waiters", holders.len(), waiters.len())?;
     for holder in &holders {

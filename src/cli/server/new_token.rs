@@ -36,12 +36,14 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
     OsRandom.fill(&mut random);
     let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let token = format!("tl1_{digits}");
+
     let mut entry = toml::Table::new();
     entry.insert("identity".to_owned(), args.identity.clone().into());
     entry.insert("sha256".to_owned(), hash(&token).into());
     if let Some(expires) = &args.expires {
         entry.insert("expires".to_owned(), expires.clone().into());
     }
+
     let name = args.access.display();
     let failed = || format!("cannot change {name}");
     let mut file = OpenOptions::new()
@@ -52,6 +54,7 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
         .with_context(failed)?;
     let earlier = String::from_utf8(ticketlock_input::read(&args.access).with_context(failed)?);
     let earlier = earlier.ok().context("save it as UTF-8").with_context(failed)?;
+
     let separator = if earlier.is_empty() || earlier.ends_with('\n') {
         ""
     } else {
@@ -63,6 +66,7 @@ pub fn run(args: &NewTokenArgs) -> anyhow::Result<ExitCode> {
         file.set_len(earlier.len() as u64).with_context(failed)?;
         return Err(Error::Argument(problem).into());
     }
+
     print_line(&token)?;
     Ok(ExitCode::SUCCESS)
 }

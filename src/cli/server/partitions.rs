@@ -121,6 +121,7 @@ async fn list_in(database: &Database<impl Journals>, args: &PartitionsArgs) -> a
         let owners = owners.iter().cloned().collect();
         database.recreate_assignment(owners, &IdSource::system()).await?;
     }
+
     let assignment = read(&database.partition()?).await?;
     if args.database.output == Format::Json {
         let mut prefixes = Vec::new();
@@ -130,10 +131,12 @@ async fn list_in(database: &Database<impl Journals>, args: &PartitionsArgs) -> a
         print_json(&json!({ "prefixes": prefixes, "endpoints": assignment.addresses }))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut names: Vec<_> = assignment.prefixes.values().map(|owner| &owner.partition).collect();
     names.extend(assignment.addresses.keys());
     names.sort_unstable();
     names.dedup();
+
     let mut stdout = std::io::stdout().lock();
     for name in names {
         let addresses = match assignment.addresses.get(name) {
@@ -159,6 +162,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
     let before = read(&partition).await?;
     let prefix = &args.prefix;
     let target = &args.partition;
+
     let started = partition
         .change(|assignment| assignment.start_move(prefix, target))
         .await
@@ -167,6 +171,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
         let problem = describe(refusal, args, &before);
         return Err(Error::Argument(printable(&problem)).into());
     }
+
     // These two use the assignment that was read last.
     let known_owner = || {
         partition
@@ -179,6 +184,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
         Some(owner) if owner.moving_to.as_ref() == Some(target) => Some(owner.partition),
         _ => None,
     };
+
     let source = moving_from();
     if let Some(source) = &source {
         if prefix.is_empty() {
@@ -190,6 +196,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
             "waiting until the locks of {prefix:?} in the partition {source} have ended"
         ));
     }
+
     let moved = async {
         while moving_from().is_some() {
             sleep(READ_INTERVAL).await;
@@ -206,6 +213,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
     };
     let waiting = timeout(args.wait.unwrap_or(Duration::MAX), completing);
     let (completed, ()) = tokio::join!(waiting, check_target(database, args, source.as_deref()));
+
     if completed.is_err() {
         let keys = blockers(database, &partition, prefix).await.unwrap_or_default();
         print_message(&format!("the move is not complete yet, and goes on{keys}"));
@@ -216,6 +224,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
         is_moved,
         "somebody has cancelled or changed the move: see `ticketlock partitions`"
     );
+
     sleep(SPREAD_TIME).await;
     match args.database.output {
         Format::Table => print_line(&format!("{prefix:?} belongs to the partition {target}"))?,
@@ -256,6 +265,7 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
             }
             _ => {}
         }
+
         sleep(SPREAD_TIME).await;
         if !has_explained && let Some(keys) = blockers(database, partition, prefix).await {
             print_message(&format!(
@@ -276,6 +286,7 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
         Ok(Ok(keys)) if !keys.is_empty() => keys,
         _ => return None,
     };
+
     let mut names: Vec<_> = keys.iter().take(KEYS_NAMED_MAX).map(|key| format!("{key:?}")).collect();
     if keys.len() > KEYS_NAMED_MAX {
         names.push(format!("and {} more", keys.len() - KEYS_NAMED_MAX));
@@ -285,6 +296,7 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
          the move, move the prefix to {owner}",
         names.join(", ")
     ));
+
     if let Ok(Ok(freezes)) = timeout(KEYS_TIMEOUT, database.freezes_of(&assignment, prefix, &keys)).await {
         let endpoints = assignment.addresses.get(owner).map(|addresses| addresses.join(","));
         for freeze in freezes.iter().take(KEYS_NAMED_MAX) {
@@ -318,6 +330,7 @@ fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> S
         Some((prefix, owner)) => (prefix, owner.partition.as_str()),
         None => ("", ""),
     };
+
     match refusal {
         MoveRefusal::UnknownTarget => format!(
             "there is no partition {:?}, only {}; start a server with this name as partition= in --store first",

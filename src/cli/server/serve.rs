@@ -56,15 +56,18 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         check(&args, settings.problems.clone()).await?;
         return Ok(ExitCode::SUCCESS);
     }
+
     // Order: check before the log starts. Otherwise, the warnings about files would appear twice, because the server
     // reads them again.
     let checked = check(&args, settings.problems.clone()).await;
     let log = start_log()?;
     let (mut config, listen) = checked?;
     config.limits = limits(&args);
+
     // Order: a terminal can be closed as soon as its signal is handled.
     let has_terminal = std::io::stderr().is_terminal();
     let mut signals = ServerSignals::listen(EXIT_TIMEOUT)?;
+
     let grpc = bind("--listen", &listen).await?;
     let http = match &args.http {
         HttpAddress::Off => None,
@@ -74,6 +77,7 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
             listeners.pop()
         }
     };
+
     let ids = IdSource::system();
     let address = args
         .advertise
@@ -86,12 +90,14 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
         opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
         () = until_stopped(&mut signals, has_terminal), if args.wait_for_store.is_some() => return Ok(ExitCode::SUCCESS),
     };
+
     let addresses = ready_line(&grpc, http.as_ref())?;
     let server = Server::start_with(store, config, options(&args), ids).await?;
     log_store(&args.store, is_new, &server);
     let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
     tracing::info!(url = page, "web page");
     print_ready(&addresses);
+
     let reloader = server.reloader();
     let log_filter = log.filter_handle();
     let serving = server.run(grpc, http, async move {
@@ -150,6 +156,7 @@ async fn wait_for_store<T>(open: impl AsyncFn() -> anyhow::Result<T>, limit: Dur
             Ok(opened) => return Ok(opened),
             Err(error) => error,
         };
+
         match error.downcast_ref::<DriverError>() {
             Some(DriverError::Unknown(_)) if clock.now() >= end => return Err(error),
             Some(DriverError::Unknown(problem)) if *problem == logged => {}
@@ -189,6 +196,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
+
     match reloaded.await {
         Ok(changed) => {
             let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
@@ -229,10 +237,12 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     {
         problems.push(format!("--http: {error:#}"));
     }
+
     for problem in args.limits.0.contradictions() {
         // The names of options have hyphens, but those of the limits have underscores.
         problems.push(problem.replace('_', "-"));
     }
+
     let tls = match (&args.tls_cert, &args.tls_key) {
         (Some(certificate), Some(key)) => Some(TlsFiles {
             certificate: certificate.clone(),
@@ -262,6 +272,7 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
              --tls-key, or --insecure if you trust this network"
         ));
     }
+
     if let Some(path) = &args.access
         && let Err(error) = Access::load(path)
     {
@@ -283,9 +294,11 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     {
         problems.push(format!("--audit-log {}: {error}", path.display()));
     }
+
     if !problems.is_empty() {
         return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
     }
+
     let config = ServerConfig {
         shutdown_timeout: SHUTDOWN_TIMEOUT,
         trust_owners: args.trust_owners,

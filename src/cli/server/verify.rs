@@ -89,6 +89,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let recorder = Arc::new(Recorder::new(Arc::new(BootClock)));
     let clients = connect_clients(&args, &recorder).await?;
     let mut ended = end_after(args.duration)?;
+
     // Workers hold a read lock during each request, so that a check can wait until none is in progress.
     let requests_lock = Arc::new(RwLock::new(()));
     let holding = tokio::spawn(hold_locks(
@@ -97,6 +98,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         Arc::clone(&requests_lock),
         ended.clone(),
     ));
+
     let workload = Arc::new(Workload {
         key_prefix: args.prefix.clone(),
         keys_per_mode: args.keys,
@@ -132,6 +134,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             }
         });
     }
+
     let mut operating = None;
     if args.as_operator
         && let Some(first) = clients.first()
@@ -139,6 +142,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         let operator = act_as_operator(first.client().clone(), workload, ended.clone());
         operating = Some(tokio::spawn(operator));
     }
+
     let mut total = CheckReport::default();
     while timeout(CHECK_EVERY, ended.wait_for(|ended| *ended)).await.is_err() {
         let _no_requests = requests_lock.write().await;
@@ -147,6 +151,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         total.add(print_violations(recorder.check_and_reset(is_complete)));
         total.add(print_violations(jobs.take_report()));
     }
+
     while let Some(done) = workers.join_next().await {
         done?;
     }
@@ -154,9 +159,11 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     if let Some(operating) = operating {
         total.add(operating.await??);
     }
+
     let is_complete = true;
     total.add(print_violations(recorder.check_and_reset(is_complete)));
     total.add(print_violations(jobs.take_report()));
+
     for client in &clients {
         client.client().flush().await;
     }
@@ -175,6 +182,7 @@ async fn act_as_operator(
     let prefix = &workload.key_prefix;
     let mut total = CheckReport::default();
     let mut last_error = None;
+
     loop {
         if let Err(error) = controls.step(&client, prefix, workload.ttl, &random).await {
             last_error = Some(error);
@@ -185,11 +193,13 @@ async fn act_as_operator(
             break;
         }
     }
+
     if total.grants == 0
         && let Some(error) = last_error
     {
         return Err(anyhow::Error::from(error).context("--as-operator has checked nothing"));
     }
+
     if let Err(error) = Controls::remove_pools(&client, prefix).await {
         print_progress(&format!("pools may be left below {prefix}control/: {error}"));
     }
@@ -222,6 +232,7 @@ async fn hold_locks(
             _ = ended.wait_for(|ended| *ended) => Some(Error::Closed),
             probed = probe => probed.err(),
         };
+
         let has_ended = matches!(error, Some(Error::Closed));
         let is_moved = |error: &Error| is_moving(error) || error.reason() == "WRONG_PARTITION";
         if has_ended || error.as_ref().is_some_and(is_moved) {
@@ -238,6 +249,7 @@ async fn hold_locks(
         if has_ended {
             break;
         }
+
         if let Some(error) = error
             && let Some(Redirect { endpoints, .. }) = Redirects::default().follow(&error)
         {
@@ -314,6 +326,7 @@ fn print_result(args: &VerifyArgs, total: &CheckReport, seed: u64, elapsed: Dura
         total.grants > 0,
         "no lock was granted during the test, so nothing was checked"
     );
+
     let mut stdout = std::io::stdout().lock();
     let violations = total.violations.len();
     if args.output == Format::Json {
@@ -334,6 +347,7 @@ fn print_result(args: &VerifyArgs, total: &CheckReport, seed: u64, elapsed: Dura
             total.grants, total.events, total.interruptions
         )?;
     }
+
     Ok(if violations == 0 {
         ExitCode::SUCCESS
     } else {

@@ -41,6 +41,7 @@ pub fn apply(command: &mut Command, given: &ArgMatches, problems: &mut Vec<Strin
         let Some(value) = std::env::var_os(variable) else {
             return option;
         };
+
         let variable = variable.display().to_string();
         let name = option.get_long().unwrap_or_default();
         let ignored = without_variable(option.clone());
@@ -54,6 +55,7 @@ pub fn apply(command: &mut Command, given: &ArgMatches, problems: &mut Vec<Strin
             problems.push(format!("{variable}: {EMPTY}"));
             return ignored;
         }
+
         match accept(&option, &value) {
             Ok(accepted) => {
                 sources.insert(name.to_owned(), variable);
@@ -107,6 +109,7 @@ fn intended_variable<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if !is_ours || known.contains(&name) {
         return None;
     }
+
     // A usual guess counts as one typing error.
     let guessed = guessed_variable(&upper);
     let distance_to = |variable: &str| {
@@ -117,6 +120,7 @@ fn intended_variable<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
         }
     };
     let (distance, closest) = known.iter().map(|&variable| (distance_to(variable), variable)).min()?;
+
     // Short names are close to each other by chance, such as CERT and the PORT that Kubernetes sets.
     let distance_max = if closest.len() > "TICKETLOCK_STORE".len() { 2 } else { 1 };
     if distance <= distance_max { Some(closest) } else { None }

@@ -27,6 +27,7 @@ pub fn apply(
         problems.push(format!("{name}: {error}"));
         String::new()
     });
+
     let place = |start: usize| format!("{name}, line {}", line_at(&text, start));
     let (table, errors) = DeTable::parse_recoverable(&text);
     for error in errors.iter().take(PROBLEMS_MAX) {
@@ -40,6 +41,7 @@ pub fn apply(
         // Report nothing of its content, because a file that is not TOML can be a key or a password.
         return sources;
     }
+
     let mut entries: Vec<_> = table.into_inner().into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
@@ -48,6 +50,7 @@ pub fn apply(
         if problems.len() >= PROBLEMS_MAX {
             break;
         }
+
         let shown_option = if is_name(&option) { &option } else { "***" };
         let source = format!("{}: {shown_option}", place(key.span().start));
         let result = match text_of(value.get_ref()) {

@@ -79,6 +79,7 @@ impl Settings {
             warnings: environment::find_misspelt(&known),
             ..Self::default()
         };
+
         // Only the parser knows which words belong to the command of `ticketlock lock`. The second pass reports errors.
         let lenient = change_all(command.clone(), without_variable).ignore_errors(true);
         let first_pass = lenient.try_get_matches_from(&arguments).unwrap_or_default();
@@ -105,6 +106,7 @@ impl Settings {
                 subcommand
             });
         }
+
         let matches = match settings.parse(&mut command, arguments) {
             Ok(matches) => matches,
             Err(error) => return Err(with_tip(hide_secrets(error), first_pass.subcommand_name())),
@@ -116,6 +118,7 @@ impl Settings {
                 settings.add_value(option, matches);
             }
         }
+
         // Keep only the settings, in the order of their declaration.
         let position = |option: &Arg| known.iter().position(|setting| setting.get_id() == option.get_id());
         settings.values.retain(|entry| position(&entry.option).is_some());
@@ -159,11 +162,13 @@ impl Settings {
             });
             return;
         };
+
         let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
         let value = values.join(",");
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             self.sources.insert(name.to_owned(), format!("--{name}"));
         }
+
         let source = self.sources.get(name).map_or(name, String::as_str);
         if (has_type(option, "DURATION") || has_type(option, "POLICY")) && has_months(&value) {
             self.warnings.push(format!("{source}: {value:?}: {MONTHS}"));
@@ -173,6 +178,7 @@ impl Settings {
                 "{source}: the space or line end is a part of the last parameter"
             ));
         }
+
         self.values.push(OptionValue {
             option: option.clone(),
             value: Some(value),
@@ -193,6 +199,7 @@ impl Settings {
                 let _ = writeln!(text, "# {name} is not set");
                 continue;
             };
+
             let is_literal = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
             let value = if is_literal {
                 value

@@ -119,6 +119,7 @@ pub fn remove_invalid(arguments: &mut Vec<OsString>, error: &clap::Error) -> Opt
         // The value is missing.
         return None;
     }
+
     // `usage` is a text such as `--ttl <DURATION>`.
     let option = usage.split([' ', '=', '[']).next()?;
     if !option.starts_with("--") {
@@ -129,11 +130,13 @@ pub fn remove_invalid(arguments: &mut Vec<OsString>, error: &clap::Error) -> Opt
         .iter()
         .take_while(|word| *word != "--")
         .position(|word| word == option || word.to_string_lossy().starts_with(&with_equals_sign))?;
+
     let removed = arguments.remove(position);
     let is_value_in_next_word = removed == option;
     if is_value_in_next_word && position < arguments.len() {
         arguments.remove(position);
     }
+
     let is_secret = option == "--store";
     Some(format!("{option}: {}", problem_of(error, is_secret)))
 }

@@ -104,6 +104,7 @@ pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
     let mut length = [0; size_of::<usize>()];
     let mut parts = [IoSliceMut::new(&mut length)];
     let received = retry_on_intr(|| recvmsg(socket, &mut parts, &mut ancillary, RecvFlags::empty())).ok()?;
+
     let mut files = Vec::new();
     for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(received) = message {
@@ -115,6 +116,7 @@ pub fn receive(mut socket: &UnixStream) -> Option<(Message, Vec<OwnedFd>)> {
     for file in &files {
         fcntl_setfd(file, FdFlags::CLOEXEC).ok()?;
     }
+
     // `recvmsg` may have returned only the first bytes of the length.
     socket.read_exact(length.get_mut(received.bytes..)?).ok()?;
     let mut json = vec![0; usize::from_ne_bytes(length)];

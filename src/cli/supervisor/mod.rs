@@ -82,12 +82,14 @@ pub fn main() -> anyhow::Result<ExitCode> {
     let caught = catch_signals()?;
     signals::handle_child_signals()?;
     processes::adopt_orphans();
+
     // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has
     // inherited it.
     let group = processes::group_of(getpid()).unwrap_or_default();
     if group != 0 {
         setpgid(None, None)?;
     }
+
     // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the
     // command.
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -99,6 +101,7 @@ pub fn main() -> anyhow::Result<ExitCode> {
             _ => {}
         }
     }
+
     // Whoever reads the output must not have to wait for a server.
     if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
         rustix::stdio::dup2_stdout(&null)?;
@@ -118,6 +121,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         // The group does not exist any more, so `ticketlock lock` is dead.
         return Ok(());
     }
+
     let mut files = files.into_iter();
     let command = match start_command(&job, files.next()) {
         Ok(command) => command,
@@ -128,6 +132,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     };
     let _ = ipc::send(socket, &Message::Started(command.as_raw_nonzero().get()), &[]);
     let witness = Witness::start().ok();
+
     // Order: after both were started, because they would inherit the session and the OOM score.
     setsid()?;
     // Until now, this process has also received the signals for the group. They do not show that all processes have
@@ -136,6 +141,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         flag.store(false, Ordering::SeqCst);
     }
     processes::avoid_oom_killer();
+
     let (sender, events) = channel();
     start_message_thread(socket.try_clone()?, &sender)?;
     let mut supervisor = Supervisor {
@@ -157,6 +163,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         exit_code: None,
     };
     start_child_thread(sender)?;
+
     let code = supervisor.run();
     supervisor.finish(code);
     Ok(())
@@ -227,6 +234,7 @@ fn start_signal_thread(
                 Some(flag) => flag.swap(false, Ordering::SeqCst),
                 None => false,
             };
+
             let receivers = match (has_reached_group, has_reached_us) {
                 _ if source == SignalSource::Terminal => Receivers::Group,
                 (true, true) => Receivers::All,
@@ -319,10 +327,12 @@ impl Supervisor<'_> {
                 let _ = ipc::send(self.socket, &Message::Expiring, &[]);
                 self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
             }
+
             if self.unresolved_signals == 0 && self.ask_at.is_some_and(|time| time <= now) {
                 self.ask_at = None;
                 self.ask_to_end();
             }
+
             let is_killing = self.kill_at.is_some_and(|time| time <= now);
             let has_to_wait = self.kill_at.is_some() || self.job.waits_for_descendants;
             let is_finished = if is_killing {
@@ -333,6 +343,7 @@ impl Supervisor<'_> {
             if is_finished && let Some(code) = self.exit_code {
                 return code;
             }
+
             // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is
             // an event.
             let deadlines = [self.kill_at.or(expiring_at), self.ask_at];
@@ -494,6 +505,7 @@ impl Supervisor<'_> {
     fn forward_signal(&mut self, signal: Signal, source: SignalSource, receivers: Receivers) {
         let is_forwarded = source != SignalSource::Command && self.exit_code.is_none();
         let command_group = processes::group_of(self.command);
+
         let mut asked = HashMap::new();
         for process in self.processes() {
             let is_target = is_forwarded && Some(process.group) == command_group;
@@ -509,6 +521,7 @@ impl Supervisor<'_> {
                 asked.insert(process.pid, BootClock.now());
             }
         }
+
         if signals::is_termination(signal) {
             self.asked.extend(asked);
         }

@@ -77,6 +77,7 @@ pub fn descendants() -> Vec<Process> {
             return found;
         }
     }
+
     search_descendants()
 }
 

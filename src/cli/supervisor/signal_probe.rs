@@ -62,6 +62,7 @@ impl Witness {
                 }
             }
         })?;
+
         // The script is not an argument, so that it does not fill the output of `ps`.
         let child = Command::new("/bin/sh")
             .args(["-c", r#"eval "$SCRIPT""#, "signal-witness"])
@@ -72,6 +73,7 @@ impl Witness {
             .stdout(OwnedFd::from(theirs))
             .stderr(Stdio::null())
             .spawn()?;
+
         Ok(Self {
             pid: Pid::from_child(&child),
             socket,
