@@ -193,25 +193,28 @@ impl DistributedLock {
     /// and its state is unknown until that succeeds or the lease ends.
     pub async fn unlock(&self) -> Result<(), LockError> {
         let shared = &*self.shared;
-        let (number, lease) = {
+        // Invariant: an unlock begins and ends in one use of the mutex, so other calls never find it being executed.
+        let (lease, epoch) = {
             let mut machine = shared.machine();
             let now = shared.locks.now();
             let number = machine
                 .begin(Operation::Unlock, now)
                 .map_err(|refusal| shared.refusal_error(refusal))?;
-            (number, machine.begin_release())
+            let lease = machine.begin_release();
+            // Order: count the operation as unresolved before the release starts, which may finish at any moment.
+            let outcome = match &lease {
+                Some(lease) => OperationOutcome::Unknown {
+                    latest_end: lease.latest_end,
+                },
+                None => OperationOutcome::Unchanged,
+            };
+            machine.end(number, outcome);
+            (lease, machine.epoch())
         };
         shared.operation_changed.notify_waiters();
+
         let Some(lease) = lease else {
-            shared.machine().end(number, OperationOutcome::Unchanged);
             return shared.wait_until_resolved().await;
-        };
-        // Order: count the operation as unresolved before the release starts, because the release may finish at any moment.
-        let epoch = {
-            let mut machine = shared.machine();
-            let latest_end = lease.latest_end;
-            machine.end(number, OperationOutcome::Unknown { latest_end });
-            machine.epoch()
         };
         let object = Arc::clone(&self.shared);
         let released = shared

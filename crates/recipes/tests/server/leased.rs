@@ -141,6 +141,27 @@ async fn a_lock_object_executes_one_operation_at_a_time() {
     drop(mine.create_lock("r").expect("a closed lock object can be replaced"));
 }
 
+/// Goal: a call is never refused as busy because another thread calls `unlock` at the same moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unlock_does_not_make_a_lock_object_busy() {
+    let server = TestServer::new().await;
+    let locks = locks(&server, "me").await;
+    let lock = locks.create_lock("r").expect("a new lock object");
+
+    // Without a lease, neither call sends a request, so the two threads meet often.
+    let other = lock.clone();
+    let unlocking = tokio::spawn(async move {
+        for _ in 0..20_000 {
+            other.unlock().await.expect("an unlock without a lock succeeds");
+        }
+    });
+    while !unlocking.is_finished() {
+        let refused = lock.update_lease(LONG).await;
+        assert!(matches!(refused, Err(LockError::NotHeld { .. })), "{refused:?}");
+    }
+    unlocking.await.expect("no panic");
+}
+
 /// The holder can extend its lease. If the lease ends, the listener is called, and the server has released the lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_can_be_extended_or_expires() {
