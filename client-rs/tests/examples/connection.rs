@@ -1,10 +1,11 @@
 //! The number of connections that a client opens.
 
+use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, Guard};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use test_support::examples::{ExampleServer, complete_in_time};
+use test_support::examples::ExampleServer;
 
 /// Reads the value of a gauge from `/metrics`.
 async fn read_gauge(server: &ExampleServer, name: &str) -> u64 {
@@ -17,6 +18,11 @@ async fn read_gauge(server: &ExampleServer, name: &str) -> u64 {
     stream.read_to_string(&mut text).await.expect("the response is UTF-8");
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.expect(name).parse().expect("the value is a number")
+}
+
+async fn wait_for_gauge(server: &ExampleServer, name: &str, value: u64) {
+    let has_value = async || read_gauge(server, name).await == value;
+    wait_until_async(&format!("{name} is {value}"), has_value).await;
 }
 
 /// The locks of the session, the locks of other owners with their own streams, watches and unary calls share one
@@ -42,7 +48,8 @@ async fn all_streams_of_a_client_share_one_connection() {
     }
     let _watch = client.watch("session/").await.expect("the watch starts");
     assert_eq!(client.list("plain/").await.expect("the server responds").len(), 78);
-    assert_eq!(read_gauge(&server, "ticketlock_live_streams{rpc=\"Lock\"}").await, 78);
+    // The stream of a refused request ends after its response.
+    wait_for_gauge(&server, "ticketlock_live_streams{rpc=\"Lock\"}", 78).await;
     assert_eq!(read_gauge(&server, "ticketlock_live_streams{rpc=\"Session\"}").await, 1);
     assert_eq!(
         read_gauge(&server, "ticketlock_live_streams{rpc=\"WatchLocks\"}").await,
@@ -53,8 +60,7 @@ async fn all_streams_of_a_client_share_one_connection() {
     let second = Client::connect(&server.endpoint).await.expect("the server responds");
     assert_eq!(read_gauge(&server, "ticketlock_connections").await, 2);
     drop(second);
-    let closed = async { while read_gauge(&server, "ticketlock_connections").await != 1 {} };
-    complete_in_time("the end of the second connection", closed).await;
+    wait_for_gauge(&server, "ticketlock_connections", 1).await;
 
     // Behind a proxy that allows 100 streams, more locks on this connection would leave none for renewals.
     guards.push(

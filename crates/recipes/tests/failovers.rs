@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::ports::free_port;
+use test_support::wait::wait_until_async;
 use ticketlock_recipes::locker::{LockOptions, Locker, LockerConfig};
 use ticketlock_recipes::{Stores, format};
 use tokio::net::{TcpListener, TcpStream};
@@ -135,13 +136,9 @@ async fn mysql_fails_over() {
         new.query_drop(follow).await.expect("a replica");
         let (address, port) = moving_address(primary.port).await;
         let fail_over = async {
-            let (count, started) = ("select count(*) from distributed_locks", Instant::now());
-            while new.query_first(count).await.ok() != Some(Some(20)) {
-                assert!(
-                    started.elapsed() < Duration::from_secs(60),
-                    "the locks are not replicated"
-                );
-            }
+            let count = "select count(*) from distributed_locks";
+            let is_replicated = async || new.query_first(count).await.ok() == Some(Some(20));
+            wait_until_async("the locks are replicated", is_replicated).await;
             new.query_drop("stop replica").await.expect("promoted");
             match fault {
                 Fault::Crash => primary.kill(),

@@ -7,7 +7,9 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use test_support::server::{listen, start_file_server};
+use test_support::ports::free_port;
+use test_support::server::start_file_server;
+use test_support::wait::wait_until_async;
 use ticketlock_content::{ClientConfig, Digest, Node};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
@@ -148,7 +150,7 @@ async fn killed_hosts_leave_no_damage() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let (shared, store) = (folder.path().join("shared"), folder.path().join("store"));
     std::fs::create_dir(&shared).expect("created");
-    let address = listen().await.1;
+    let address = format!("127.0.0.1:{}", free_port());
     let server = format!("server {address} {}", store.display());
     let host = |number: u64| format!("host http://{address} host-{number} {}", shared.display());
     let (lines, output) = mpsc::unbounded_channel();
@@ -186,13 +188,10 @@ async fn killed_hosts_leave_no_damage() {
     for number in 0..HOSTS {
         observer.remove_node(&format!("host-{number}")).await.expect("removed");
     }
-    let left = || ["blobs", "partial"].map(|name| entries(&shared.join(name)));
-    let cleaning = async {
-        // The locks of killed hosts remain for a while.
-        while left().iter().any(|names| !names.is_empty()) {
-            observer.clean_up().await.expect("cleaned up");
-        }
+    // The locks of killed hosts remain for a while.
+    let is_clean = async || {
+        observer.clean_up().await.expect("cleaned up");
+        entries(&shared.join("blobs")).is_empty() && entries(&shared.join("partial")).is_empty()
     };
-    let cleaned = timeout(TEST_TIMEOUT, cleaning).await;
-    assert!(cleaned.is_ok(), "these files remain: {:?}", left());
+    wait_until_async("a cleanup has removed all files", is_clean).await;
 }

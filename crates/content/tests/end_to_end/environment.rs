@@ -9,6 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::server::{memory_store, start_server_over};
+use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock_content::client::Client;
 use ticketlock_content::{ClientConfig, Digest, Node, NodeBuilder, Writer};
@@ -70,18 +71,14 @@ impl TestEnvironment {
     /// Waits until the queue of the key has exactly `count` waiters. The server may still be loading the key after a failed commit.
     pub async fn wait_for_waiters(&self, key: &str, count: u64) {
         let client = self.client().await;
-        let waiting = async {
-            while let Err(error) = client.get(key).await {
+        let has_waiters = async || match client.get(key).await {
+            Ok(lock) => lock.waiters_total == count,
+            Err(error) => {
                 assert_eq!(error.reason(), "STORE_UNAVAILABLE", "{error}");
-            }
-            let mut events = client.watch(key).await.expect("a watch");
-            while client.get(key).await.expect("answered").waiters_total != count {
-                events.next().await.expect("the watch does not fail").expect("an event");
+                false
             }
         };
-        tokio::time::timeout(TEST_TIMEOUT, waiting)
-            .await
-            .expect("the expected number of waiters before the timeout");
+        wait_until_async(&format!("{key} has {count} waiters"), has_waiters).await;
     }
 
     /// Returns the server's metrics about clients: calls, acquisitions, unlocks and open connections.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use test_support::server::start_file_server;
+use test_support::wait::wait_until_async;
 use ticketlock_content::{ClientConfig, Node, cluster_lock};
 
 use crate::environment::content;
@@ -19,9 +20,7 @@ async fn a_download_survives_a_restart() {
     let mut writer = node.pull("r").open().await.expect("opened");
     let witness = cluster_lock(config, "witness").await.expect("free");
     server.stop().ended().await;
-    while witness.is_held() {
-        tokio::task::yield_now().await;
-    }
+    wait_until_async("the client has noticed the stop", async || !witness.is_held()).await;
     writer.write(b"content").expect("the lease has not ended");
     let early = tokio::time::timeout(Duration::from_millis(300), writer.commit()).await;
     assert!(early.is_err() && content(&node, "r").is_none(), "{early:?}");

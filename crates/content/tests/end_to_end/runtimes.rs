@@ -4,6 +4,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
+use test_support::wait::wait_until_async;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::environment::{TEST_TIMEOUT, TestEnvironment, content, key, pull, write};
@@ -31,7 +32,6 @@ fn node_works_in_several_runtimes() {
 /// Goal: a lock is renewed even if a download blocks all threads of the application's runtime.
 #[test]
 fn blocked_threads_do_not_prevent_renewals() {
-    const RENEWALS: usize = 3;
     let (server, application) = (runtime(2), runtime(1));
     let env = server.block_on(TestEnvironment::new());
     let mut config = env.config("node-a");
@@ -46,21 +46,15 @@ fn blocked_threads_do_not_prevent_renewals() {
         download.recv()
     });
     is_blocked.recv().expect("the task runs");
-    let renewals = async {
-        let client = env.client().await;
-        let (mut renewals, mut previous) = (0, Duration::MAX);
-        while renewals < RENEWALS {
-            let lock = client.get(&key("r")).await.expect("answered");
-            let left = lock.holders.first().expect("the lock must not be lost").lease_left;
-            renewals += usize::from(left > previous);
-            previous = left;
-        }
-    };
-    server.block_on(async {
-        tokio::time::timeout(TEST_TIMEOUT, renewals)
-            .await
-            .expect("renewed in time")
-    });
+    let client = server.block_on(env.client());
+    let (mut renewals, mut previous) = (0, Duration::MAX);
+    server.block_on(wait_until_async("the lock is renewed three times", async || {
+        let lock = client.get(&key("r")).await.expect("answered");
+        let left = lock.holders.first().expect("the lock must not be lost").lease_left;
+        renewals += usize::from(left > previous);
+        previous = left;
+        renewals == 3
+    }));
     drop(unblock);
     application.block_on(write(&mut writer, b"content"));
 }

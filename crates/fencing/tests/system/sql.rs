@@ -3,6 +3,7 @@
 use mysql_async::prelude::Queryable as _;
 use rusqlite::{OptionalExtension as _, params_from_iter};
 use test_support::databases::{Database as Server, DatabaseKind};
+use test_support::wait::wait_until_async;
 use ticketlock_fencing::sql::{Dialect, SqlFence};
 use ticketlock_fencing::{Error, Fence};
 
@@ -358,14 +359,14 @@ async fn check_claim_blocks_until_commit(server: &Server) {
         // Do not query the table of lock waits: InnoDB only updates it if nobody has read it for 0.1 s.
         let waiting = "SHOW GLOBAL STATUS WHERE variable_name = 'Innodb_row_lock_current_waits' AND value > 0";
         let mut status = connect(&server.socket(), true).await;
-        while status
-            .query::<(String, u64), _>(waiting)
-            .await
-            .expect(waiting)
-            .is_empty()
-        {
-            tokio::task::yield_now().await;
-        }
+        let is_waiting = async || {
+            !status
+                .query::<(String, u64), _>(waiting)
+                .await
+                .expect(waiting)
+                .is_empty()
+        };
+        wait_until_async("the later transaction waits for the row", is_waiting).await;
         first
             .execute("UPDATE account SET balance = 77 WHERE name = 'bob'", vec![])
             .await;

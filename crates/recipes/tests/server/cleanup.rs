@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use test_support::server::{serve, wait_for_lock};
+use test_support::wait::wait_until_async;
 use ticketlock_client::Client;
 use ticketlock_recipes::leased::{AutoRenewalListener, LockClient, LockError, LockState, RetrySchedule};
 use ticketlock_recipes::provider::{LockProvider, ProviderLockOptions, StoreLockProvider};
@@ -17,21 +18,8 @@ const LONG: Duration = Duration::from_secs(600);
 
 /// Waits until the server has no holders and no waiters.
 async fn until_empty(observer: &Client) {
-    let polling = async {
-        loop {
-            let left = observer.list("").await.expect("a response");
-            if left.is_empty() {
-                return;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    let in_time = tokio::time::timeout(Duration::from_secs(20), polling).await;
-    assert!(
-        in_time.is_ok(),
-        "these locks were not released: {:?}",
-        observer.list("").await
-    );
+    let is_empty = async || observer.list("").await.expect("a response").is_empty();
+    wait_until_async("all locks are released", is_empty).await;
 }
 
 /// If a lock is granted while another thread calls `unlock`, it is either held by the lock object or released.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{serve, wait_for_lock};
+use test_support::wait::wait_until_async;
 use ticketlock_client::Client;
 use ticketlock_recipes::leased::{
     AutoRenewalListener, DistributedLock, ExpireListener, LockClient, LockError, LockState, RetrySchedule,
@@ -25,17 +26,7 @@ async fn locks(server: &TestServer, owner: &str) -> LockClient {
 
 /// Waits until the lock object has this state. It polls, because changes that depend on time have no event.
 async fn wait_for_state(lock: &DistributedLock, state: LockState) {
-    let polling = async {
-        while lock.state() != state {
-            tokio::task::yield_now().await;
-        }
-    };
-    let in_time = tokio::time::timeout(Duration::from_secs(20), polling).await;
-    assert!(
-        in_time.is_ok(),
-        "the state must become {state:?}, but is {:?}",
-        lock.state()
-    );
+    wait_until_async(&format!("the state is {state:?}"), async || lock.state() == state).await;
 }
 
 /// Uses the values of the example in the documentation: a lease of 30,000 ms and a wait of 5,000 ms.
@@ -321,7 +312,8 @@ async fn auto_renewal_locks_are_granted_in_queue_order() {
     let clock = locks(&server, "clock").await;
     let clock = clock.create_lock("clock").expect("a new lock object");
     for _ in 0..2 {
-        assert!(clock.try_lock(SHORT, Duration::ZERO).await.expect("a response"));
+        // A stalled server ends the previous lease later than the lock object expects.
+        assert!(clock.try_lock(SHORT, LONG).await.expect("a response"));
         wait_for_state(&clock, LockState::NotLocked).await;
     }
     let mut token = 0;

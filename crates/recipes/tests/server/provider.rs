@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use test_support::server::wait_for_lock;
+use test_support::wait::wait_until_async;
 use ticketlock_recipes::provider::{
     LockConfig, LockManager, LockProvider, LockProviderFactory, ProviderError, ProviderLockOptions, StoreLockProvider,
     WorkflowLockProvider,
@@ -105,14 +106,7 @@ async fn a_closed_provider_refuses_all_calls() {
     };
     assert!(!has_no_connections(), "the provider must have a connection");
     provider.close().await.expect("closed");
-    let closing = async {
-        while !has_no_connections() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), closing)
-        .await
-        .expect("the connection must be closed");
+    wait_until_async("the connection is closed", async || has_no_connections()).await;
     let refused = [
         provider.lock(options("k", "a")).await,
         provider.unlock("k", "a").await,

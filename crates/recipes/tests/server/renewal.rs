@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use test_support::wait::wait_until_async;
 use ticketlock::service::Service;
 use ticketlock::telemetry::Telemetry;
 use ticketlock_client::Client;
@@ -90,16 +91,15 @@ fn a_separate_runtime_renews_locks_of_a_blocked_application() {
         work.recv()
     });
     is_blocked.recv().expect("the task runs");
-    background.block_on(async {
-        let (mut renewals, mut previous) = (0, Duration::MAX);
-        while renewals < 3 {
-            let locks = observer.list("").await.expect("a response");
-            let holder = locks.first().and_then(|lock| lock.holders.first());
-            let left = holder.expect("the lock must not be lost").lease_left;
-            renewals += usize::from(left > previous);
-            previous = left;
-        }
-    });
+    let (mut renewals, mut previous) = (0, Duration::MAX);
+    background.block_on(wait_until_async("the lock is renewed three times", async || {
+        let locks = observer.list("").await.expect("a response");
+        let holder = locks.first().and_then(|lock| lock.holders.first());
+        let left = holder.expect("the lock must not be lost").lease_left;
+        renewals += usize::from(left > previous);
+        previous = left;
+        renewals == 3
+    }));
     drop(unblock);
     assert!(locker.fencing_token("r").is_some());
     application.block_on(locker.unlock("r")).expect("held");
