@@ -54,6 +54,10 @@ async fn a_lock_is_renewed_at_a_third_of_its_lease_until_its_unlock() {
     // At least two full leases have passed. The pause between renewals is between a quarter and a half of a lease. This includes
     // jitter and delays on a slow machine.
     assert!((4..=12).contains(&renewed), "{renewed} renewals in {leases} leases");
+
+    // Unlock just after a renewal. One that is still on its way would be counted after the unlock.
+    let is_renewed = async || renewals(&telemetry, &service) > renewed + leases;
+    wait_until_async("the lock is renewed once more", is_renewed).await;
     locker.unlock("renewed").await.expect("held");
     let before = renewals(&telemetry, &service);
     locker
