@@ -9,6 +9,7 @@
 # Continuous integration (.ci/run) runs `cargo test --workspace`, lint, and these:
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
+#   test-random      runs all random cases of the rules and the Rust client, of which `cargo test` runs a tenth.
 #   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 #   test-pipelines   runs the GitHub Action and the template for GitLab in emulators and in models of the runners. Needs micromamba.
 #   test-crates      compares the public items of the crates with those of the latest release. Needs the whole history.
@@ -49,7 +50,7 @@ RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems t
   torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
-  release release-checks $(RELEASE_CHECKS) samples bench bench-clients
+  test-random release release-checks $(RELEASE_CHECKS) samples bench bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -69,6 +70,12 @@ test-integration: test-programs
 test-long: test-programs
 	scripts/run_tests.py --long
 	@echo "make test-long: passed"
+
+test-random: export TICKETLOCK_ALL_CASES = 1
+test-random:
+	$(CARGO_TEST) --test rules
+	$(CARGO_TEST) --lib session::model::
+	@echo "make test-random: passed"
 
 test-databases: test-programs
 	scripts/test-databases.sh

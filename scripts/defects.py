@@ -260,7 +260,7 @@ def run_tests(tests):
     # Compiles first, because the time limit is only for tests that hang.
     build([*command, "--no-run"])
     # With many threads and without shrinking, a failure does not wait for the long random tests.
-    variables = os.environ | {"RUST_TEST_THREADS": "16", "PROPTEST_MAX_SHRINK_ITERS": "0"}
+    variables = os.environ | {"RUST_TEST_THREADS": "16", "PROPTEST_MAX_SHRINK_ITERS": "0", "TICKETLOCK_ALL_CASES": "1"}
     options = {"cwd": ROOT, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
     with subprocess.Popen(["timeout", HANG_SECONDS, *command], start_new_session=True, **options) as tests:
         failed = next((line.split()[1] for line in tests.stdout if line.endswith(" ... FAILED\n")), None)

@@ -362,7 +362,11 @@ impl Simulation {
 
 #[test]
 fn a_client_counts_a_lock_as_held_only_while_the_server_does() {
-    let cases = std::env::var("MODEL_CASES").map_or(2_000, |text| text.parse().expect("a number"));
+    let cases = match std::env::var("MODEL_CASES") {
+        Ok(text) => text.parse().expect("a number"),
+        Err(_) if std::env::var_os("TICKETLOCK_ALL_CASES").is_some() => 2_000,
+        Err(_) => 200,
+    };
     for seed in 0..cases {
         let mut simulation = Simulation::new(seed);
         simulation.run();

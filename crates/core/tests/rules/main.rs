@@ -30,15 +30,17 @@ mod unsynced;
 
 use proptest::test_runner::{Config, RngSeed};
 
-/// Returns a configuration for `cases` random cases. They are the same in each run, unless `PROPTEST_RNG_SEED` or
-/// `PROPTEST_CASES` is set. For a failure, proptest prints the shortest sequence of operations that causes it.
+/// Returns a configuration for `cases` random cases if `TICKETLOCK_ALL_CASES` is set, and otherwise for a tenth of
+/// them. They are the same in each run, unless `PROPTEST_RNG_SEED` or `PROPTEST_CASES` is set. For a failure, proptest
+/// prints the shortest sequence of operations that causes it.
 fn proptest_config(cases: u32) -> Config {
     let environment = Config::default();
     let config = Config {
         failure_persistence: None,
         cases: match std::env::var_os("PROPTEST_CASES") {
             Some(_) => environment.cases,
-            None => cases,
+            None if std::env::var_os("TICKETLOCK_ALL_CASES").is_some() => cases,
+            None => cases / 10,
         },
         rng_seed: match environment.rng_seed {
             RngSeed::Random => RngSeed::Fixed(8476),
