@@ -2,75 +2,12 @@
 //! `UPDATE_GENERATED` is set. Without the feature, it does nothing, so that users of the package do not have to build the code
 //! generator.
 
+#[cfg(feature = "generate")]
+mod generate;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     #[cfg(feature = "generate")]
-    generate::run()?;
+    generate::run(".".as_ref())?;
     Ok(())
-}
-
-#[cfg(feature = "generate")]
-mod generate {
-    use std::error::Error;
-    use std::path::PathBuf;
-    use std::{env, fs};
-
-    use protox::prost::Message as _;
-
-    pub fn run() -> Result<(), Box<dyn Error>> {
-        for input in ["ticketlock", "generated"] {
-            println!("cargo:rerun-if-changed={input}");
-        }
-        println!("cargo:rerun-if-env-changed=UPDATE_GENERATED");
-        let out = PathBuf::from(env::var("OUT_DIR")?);
-        let files = [
-            "ticketlock/v1/service.proto",
-            "ticketlock/v1/admin.proto",
-            "ticketlock/v1/operator.proto",
-        ];
-        // The descriptors include the imported files, because reflection must resolve google.protobuf.Duration.
-        let descriptors = protox::compile(files, ["."])?;
-        fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-        tonic_prost_build::configure()
-            .build_transport(false)
-            .codec_path("crate::codec::Codec")
-            // Few events have these fields, and they would make all of them larger.
-            .boxed("wait_details")
-            .boxed("Refused.freeze")
-            .boxed("LockInfo.freeze")
-            .boxed("Refused.winner")
-            .boxed("LockInfo.jobs")
-            .boxed("LockRequest.enclosing")
-            .compile_fds(descriptors)?;
-        let code = out.join("ticketlock.v1.rs");
-        fs::write(&code, with_default_methods(&fs::read_to_string(&code)?)?)?;
-        for name in ["descriptors.bin", "ticketlock.v1.rs"] {
-            let (new, committed) = (fs::read(out.join(name))?, PathBuf::from("generated").join(name));
-            if env::var_os("UPDATE_GENERATED").is_some() {
-                fs::write(committed, new)?;
-            } else if fs::read(&committed).ok() != Some(new) {
-                return Err(format!("proto/{} is out of date: run `make generate`", committed.display()).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// The methods that were added to a released service. Existing implementations of its trait do not have them.
-    const ADDED_METHODS: [&str; 1] = ["forget"];
-
-    /// Gives the added methods a body. The generator's own option for that would change the types of all streams.
-    fn with_default_methods(code: &str) -> Result<String, Box<dyn Error>> {
-        let mut code = code.to_owned();
-        for method in ADDED_METHODS {
-            // The method of the client begins with `pub`.
-            let start = code.find(&format!("  async fn {method}("));
-            let end = start.and_then(|start| code.get(start..)?.find(';').map(|length| start + length));
-            let end = end.ok_or_else(|| format!("no service has the method {method}"))?;
-            let body = format!(
-                " {{\n            drop(request);\n            Err(tonic::Status::unimplemented(\"{method} is not implemented\"))\n        }}"
-            );
-            code.replace_range(end..=end, &body);
-        }
-        Ok(code)
-    }
 }
