@@ -45,7 +45,14 @@ pub fn main() -> ExitCode {
         Err(error) => {
             // The parser also returns the texts of --help and --version as errors, but prints them to standard output.
             let code = if error.use_stderr() { exit::USAGE } else { 0 };
-            return match error.print() {
+            // `Error::print` would use colours if another package of the build enables them in clap.
+            let text = error.to_string();
+            let printed = if error.use_stderr() {
+                std::io::stderr().write_all(text.as_bytes())
+            } else {
+                std::io::stdout().write_all(text.as_bytes())
+            };
+            return match printed {
                 Ok(()) => ExitCode::from(code),
                 Err(_) => ExitCode::FAILURE,
             };
