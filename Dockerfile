@@ -6,7 +6,7 @@ WORKDIR /build
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/build/target \
-    cargo build --profile dist --locked --features jemalloc --bin ticketlock \
+    cargo build --profile dist --locked --features jemalloc -p ticketlock \
     && install -D target/dist/ticketlock /image/usr/local/bin/ticketlock \
     && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE
 # Copies the dynamic loader and the shared libraries of the program to the same paths in the image.

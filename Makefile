@@ -56,7 +56,7 @@ help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
 
 run:
-	cargo run --release --locked -- serve
+	cargo run --release --locked -p ticketlock -- serve
 
 test: test-programs
 	$(CARGO_TEST)
@@ -150,7 +150,7 @@ sim:
 	cargo run --release --locked -p ticketlock-sim -- $(SEEDS)
 
 soak:
-	cargo build --release --locked --features jemalloc --bin ticketlock
+	cargo build --release --locked --features jemalloc -p ticketlock
 	scripts/soak.py --ticketlock $${CARGO_TARGET_DIR:-target}/release/ticketlock
 	cargo test --release --locked --test long recovery::
 	TICKETLOCK_SOAK=400 cargo test --release --locked --test long kept_by_heartbeats -- --nocapture
@@ -172,7 +172,7 @@ journeys: test-programs
 
 abuse:
 	scripts/prepare.sh test
-	cargo build --release --locked --features jemalloc --bin ticketlock
+	cargo build --release --locked --features jemalloc -p ticketlock
 	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py
 	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py --with-tokens heartbeats holds resets lost_locks unread_requests
 
@@ -217,7 +217,7 @@ bench:
 bench-clients:
 	scripts/prepare.sh test
 	scripts/prepare.sh bench
-	cargo build --profile dist --locked --features jemalloc --bin ticketlock
+	cargo build --profile dist --locked --features jemalloc -p ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
 	tools/benches/clients/go/build.sh $(TARGET)/benches/go
 	tools/benches/clients/java/build.sh $(TARGET)/benches/java

@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-cargo build --profile dist --locked --features jemalloc --bin ticketlock
+cargo build --profile dist --locked --features jemalloc -p ticketlock
 cargo build --profile dist --locked -p ticketlock-benches
 export TICKETLOCK_BIN=$target/dist/ticketlock
 export TICKETLOCK_SERVERS=$target/tools/servers TICKETLOCK_NEWEST_SERVERS=$target/tools/conda

@@ -4,6 +4,7 @@
 //! The rules search for words in the text of the files and ignore comments. `rules_detect_violations` tests the rules themselves.
 
 mod copies;
+mod features;
 mod manual;
 mod modules;
 mod reference_counts;
