@@ -1,7 +1,7 @@
 //! Goal: `ExplainWait` and `GetOverview` only call a cycle certain if it is a deadlock.
 
-use test_support::PATIENCE;
 use test_support::calls::request;
+use test_support::wait::wait_until_async;
 use ticketlock_proto::v1;
 
 use crate::control::{freeze, pool};
@@ -51,16 +51,12 @@ async fn only_enclosing_locks_make_a_cycle_certain() {
 
     // The overview only shows waits that have lasted for some seconds.
     let mut operator = site.operator().await;
-    let both_shown = async {
-        loop {
-            let overview = operator.get_overview(v1::GetOverviewRequest::default()).await;
-            let cycles = overview.expect("answered").into_inner().deadlocks;
-            if cycles.len() >= 2 {
-                return cycles;
-            }
-        }
+    let both_cycles = async || {
+        let overview = operator.get_overview(v1::GetOverviewRequest::default()).await;
+        let cycles = overview.expect("answered").into_inner().deadlocks;
+        (cycles.len() >= 2).then_some(cycles)
     };
-    for cycle in tokio::time::timeout(PATIENCE, both_shown).await.expect("in time") {
+    for cycle in wait_until_async("the overview shows both cycles", both_cycles).await {
         let prefix = if cycle.is_guessed { "library/" } else { "nested/" };
         assert!(cycle.keys.iter().all(|key| key.starts_with(prefix)), "{cycle:?}");
     }

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http_body::Frame;
-use test_support::PATIENCE;
 use test_support::calls::{LockClient, event, expect_error, granted, lock, message, queued, request, unlock};
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::server::{config, start_server, start_server_over};
+use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::ErrorReason;
 use ticketlock::store::{MemoryStore, StoreError};
@@ -269,23 +269,13 @@ async fn probe(locks: &mut LockClient, key: &str) -> Result<(), Status> {
     locks.try_lock(attempt).await.map(drop)
 }
 
-/// Waits until the shard of a key responds again.
-async fn until_open(locks: &mut LockClient, key: &str) {
-    let open = async {
-        while locks
-            .get_lock(v1::GetLockRequest {
-                key: key.into(),
-                ..Default::default()
-            })
-            .await
-            .is_err()
-        {
-            tokio::task::yield_now().await;
-        }
+/// As [`probe`], by a `GetLock` call, which changes nothing.
+async fn read(locks: &mut LockClient, key: &str) -> Result<(), Status> {
+    let request = v1::GetLockRequest {
+        key: key.into(),
+        ..Default::default()
     };
-    tokio::time::timeout(PATIENCE, open)
-        .await
-        .expect("the shard opens again");
+    locks.get_lock(request).await.map(drop)
 }
 
 /// Goal: each failure of the store has its own reason: unavailable, full, corrupt. The server
@@ -301,7 +291,7 @@ async fn each_store_failure_has_its_own_reason() {
     ] {
         faults.fail_commits(1, fault);
         expect_error(probe(&mut locks, "k").await, expected);
-        until_open(&mut locks, "k").await;
+        wait_until_async("the shard responds", async || read(&mut locks, "k").await.is_ok()).await;
     }
     probe(&mut locks, "k").await.expect("serves again");
     faults.set_full(true);
@@ -311,15 +301,11 @@ async fn each_store_failure_has_its_own_reason() {
     faults.fail_commits(1, Fault::Unavailable);
     let key = "unlucky";
     expect_error(probe(&mut locks, key).await, ErrorReason::StoreUnavailable);
-    let corrupt = async {
-        loop {
-            match probe(&mut locks, key).await {
-                Err(status) if status.code() == Code::DataLoss => break status,
-                _ => tokio::task::yield_now().await,
-            }
-        }
+    let data_loss = async || {
+        let error = probe(&mut locks, key).await.err();
+        error.filter(|status| status.code() == Code::DataLoss)
     };
-    let status = tokio::time::timeout(PATIENCE, corrupt).await.expect("told");
+    let status = wait_until_async("the corruption is reported", data_loss).await;
     expect_error::<()>(Err(status), ErrorReason::Corrupt);
 }
 
@@ -337,28 +323,14 @@ async fn a_busy_shard_rejects_commands() {
         })
         .collect();
     faults.until_commit_held(shard).await;
-    let rejected = async {
-        loop {
-            match locks
-                .get_lock(v1::GetLockRequest {
-                    key: "k".into(),
-                    ..Default::default()
-                })
-                .await
-            {
-                Err(status) => break status,
-                Ok(_) => tokio::task::yield_now().await,
-            }
-        }
-    };
-    let status = tokio::time::timeout(PATIENCE, rejected).await.expect("shed");
+    let status = wait_until_async("a read is rejected", async || read(&mut locks, "k").await.err()).await;
     expect_error::<()>(Err(status), ErrorReason::ShardBusy);
     faults.release_all_commits();
     for task in pending {
         // The result does not matter: either of them may have been rejected.
         let _ = task.await.expect("no panic");
     }
-    until_open(&mut locks, "k").await;
+    wait_until_async("the shard responds", async || read(&mut locks, "k").await.is_ok()).await;
 }
 
 /// Goal: a server that is about to stop notifies its holders, rejects new requests, and still accepts unlocks.

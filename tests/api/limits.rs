@@ -8,6 +8,7 @@ use std::time::Duration;
 use test_support::built::binary;
 use test_support::calls::{granted, lock, proto_duration, queued, request, unlock};
 use test_support::server::{TestServer, config, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use tonic::{Request, Status};
@@ -185,13 +186,12 @@ async fn the_default_grace_period_can_be_changed() {
         key: "k".into(),
         ..Default::default()
     };
-    let remaining = loop {
+    let shorter_queue = async || {
         let state = locks.get_lock(query.clone()).await.expect("a response").into_inner();
         let waiters = state.lock.expect("a held lock").waiters;
-        if waiters.len() < 2 {
-            break waiters;
-        }
+        (waiters.len() < 2).then_some(waiters)
     };
+    let remaining = wait_until_async("a grace period has ended", shorter_queue).await;
     assert!(remaining.iter().all(|waiter| waiter.owner == "long"), "{remaining:?}");
 }
 

@@ -1,8 +1,8 @@
 //! Tests of `GetLock`, `ListLocks` and `WatchLocks` over real sockets.
 
-use test_support::PATIENCE;
 use test_support::calls::{LockClient, event, expect_error, hold, lock, proto_duration, queued, request, unlock};
 use test_support::server::start_server;
+use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
@@ -134,14 +134,7 @@ async fn get_lock_reports_the_holder_and_completed_work() {
             .is_some_and(|lock| lock.waiters.iter().all(|it| !it.connected));
         (away, (answer.held, answer.held_by_caller, answer.completed))
     };
-    let gone = async {
-        while !status(&mut locks, "b").await.0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, gone)
-        .await
-        .expect("the waiter is disconnected");
+    wait_until_async("the waiter is disconnected", async || status(&mut locks, "b").await.0).await;
     assert_eq!(status(&mut locks, "a").await.1, (true, true, false));
     assert_eq!(status(&mut locks, "b").await.1, (true, false, false));
     let success = v1::Outcome {

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use test_support::calls::{self, expect_error, granted, hold, lock, request};
 use test_support::server::{config, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::config::AdminAccess;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
@@ -45,9 +46,8 @@ async fn clients_cannot_act_as_operators() {
     let info = server.locks().await.get_server_info(v1::GetServerInfoRequest {}).await;
     let socket = info.expect("answered").into_inner().admin_socket;
     fs::remove_file(&socket).expect("it exists");
-    while tokio::net::UnixStream::connect(&socket).await.is_err() {
-        tokio::task::yield_now().await;
-    }
+    let accepts = async || tokio::net::UnixStream::connect(&socket).await.is_ok();
+    wait_until_async("the socket is restored", accepts).await;
     assert_eq!(fs::metadata(&socket).expect("it exists").mode() & 0o777, 0o600);
     drop((stream, client));
     server.stop().ended().await;

@@ -1,8 +1,8 @@
 //! Tests of gRPC reflection and health checks, which tools such as grpcurl use.
 
 use prost::Message as _;
-use test_support::PATIENCE;
 use test_support::server::{TestServer, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -110,14 +110,10 @@ async fn health_serves() {
     let mut client = tonic_health::pb::health_client::HealthClient::new(server.channel().await);
     for name in ["", "ticketlock.v1.LockService", "ticketlock.v1.AdminService"] {
         let request = tonic_health::pb::HealthCheckRequest { service: name.into() };
-        let serving = async {
-            loop {
-                match client.check(request.clone()).await {
-                    Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => break,
-                    _ => tokio::task::yield_now().await,
-                }
-            }
+        let is_serving = async || {
+            let answer = client.check(request.clone()).await;
+            answer.is_ok_and(|answer| answer.get_ref().status() == ServingStatus::Serving)
         };
-        tokio::time::timeout(PATIENCE, serving).await.expect(name);
+        wait_until_async(&format!("the service {name:?} is healthy"), is_serving).await;
     }
 }

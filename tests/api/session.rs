@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use test_support::calls::{LockClient, hold, proto_duration, request, unlock};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
+use test_support::wait::wait_until_async;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -147,14 +148,13 @@ async fn heartbeats_renew_leases() {
     session.next_grant(1).await;
     session.next_grant(2).await;
     // The lock with LEASE serves as a timer: when it ends, the other one would have ended, too, without heartbeats.
-    let mut lost = None;
-    while lost.is_none() {
+    let renew_until_event = async || {
         session.send_heartbeat();
         let done = session.next_heartbeat_done().await;
         assert!(done.not_renewed.is_empty(), "{done:?}");
-        lost = session.events.pop_front();
-    }
-    let lost = lost.expect("just seen");
+        session.events.pop_front()
+    };
+    let lost = wait_until_async("the lock with LEASE has ended", renew_until_event).await;
     assert!(matches!((lost.id, lost.event), (2, Some(Event::Lost(lost))) if lost.reason() == v1::LostReason::Expired));
     session.send_heartbeat();
     assert_eq!(session.next_heartbeat_done().await.not_renewed, Vec::<u64>::new());

@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use test_support::PATIENCE;
 use test_support::built::binary;
-use test_support::server::{TestServer, config, start_server};
+use test_support::server::{TestServer, config, start_server, wait_for_lock};
+use test_support::wait::wait_until_async;
 use ticketlock::config::TlsFiles;
 use ticketlock_client::{Client, ClientTls, Error, Outcome};
 
@@ -122,7 +123,7 @@ async fn a_killed_client_releases_its_lock() {
         .spawn()
         .expect("started");
     let client = connect(&server, authority.client_tls()).await.expect("connected");
-    while client.holders("k").await.expect("answered").is_empty() {}
+    wait_for_lock(&client, "k", |lock| !lock.holders.is_empty()).await;
     job.kill().expect("killed");
     job.wait().expect("ended");
     let guard = client.lock("k").wait(PATIENCE).await;
@@ -142,14 +143,8 @@ async fn certificates_are_replaced() {
     }
     fs::write(authority.file("server.key"), "invalid").expect("written");
     let next = Authority::create(dir.path());
-    let accepts_next = async {
-        while connect(&server, next.client_tls()).await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, accepts_next)
-        .await
-        .expect("the new certificate");
+    let accepts_next = async || connect(&server, next.client_tls()).await.is_ok();
+    wait_until_async("the server has the new certificate", accepts_next).await;
     assert!(guards.iter().all(ticketlock_client::Guard::is_held));
     let holders: u64 = server.service.totals().iter().map(|totals| totals.holders).sum();
     assert_eq!(holders, 10_000);

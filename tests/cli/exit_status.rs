@@ -7,9 +7,9 @@ use std::io::Write as _;
 use rustix::process::Signal;
 use serde_json::Value;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, Proxy};
+use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
 use crate::jobs::{check, show};
@@ -35,7 +35,9 @@ fn start_proxy(runtime: &Runtime, server: &ServerProcess) -> (Proxy, String) {
 }
 
 fn wait_for_history(server: &ServerProcess, text: &str) {
-    wait_for(text, || check(server, "history k", 0).contains(text));
+    wait_until(&format!("the history has {text:?}"), || {
+        check(server, "history k", 0).contains(text)
+    });
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn a_job_that_was_ended_in_time_is_a_failure() {
     job.expect("ended");
     job.signal("wrapper", Signal::CONT);
     assert_eq!(status(job), Some(76));
-    wait_for("the failure", || {
+    wait_until("the history has the failure", || {
         check(&server, "history k --failed -o json", 0).contains("fencing_token")
     });
 }
@@ -150,7 +152,7 @@ fn a_restored_store_has_not_recorded_the_success() {
     proxy.link.send_replace(Link::NoRequests);
     let sent_before = proxy.request_bytes();
     finish(&mut job);
-    wait_for("the unlock", || proxy.request_bytes() > sent_before);
+    wait_until("the unlock is sent", || proxy.request_bytes() > sent_before);
     let _server = server.kill_and_restart(&format!("file:{path}/second"));
     proxy.cut();
     proxy.link.send_replace(Link::Open);

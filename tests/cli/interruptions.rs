@@ -1,10 +1,17 @@
 //! Tests of `ticketlock lock` with kills, silent connections, and proxies that are not ready.
 
+#![expect(clippy::indexing_slicing, reason = "tests")]
+
+use std::time::{Duration, Instant};
+
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, start_proxy};
+use test_support::wait::wait_until;
+
+use crate::jobs::{check, show};
 
 /// Goal: after a kill, waiters leave the queue, and locks end as lost and with their delay, long before the server would end them.
 #[test]
@@ -22,21 +29,17 @@ fn a_kill_counts_as_a_loss() {
         next.signal("supervisor", Signal::KILL);
         waiter.signal("group", Signal::KILL);
         holder.signal(target, Signal::KILL);
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let ended = async {
-            let client = ticketlock_client::Client::connect(&server.endpoint).await?;
-            loop {
-                let info = client.get("k").await?;
-                if info.lock_delay_left.is_some() && info.waiters_total == 1 {
-                    return client
-                        .force_unlock("k", info.lock_delay_token.unwrap_or_default(), "test", "test")
-                        .await;
-                }
-            }
-        };
+        let killed_at = Instant::now();
+
+        let token = wait_until(&format!("the kill of the {target} has started the lock delay"), || {
+            let state = show(&server, "k");
+            state["lock_delay_token"]
+                .as_u64()
+                .filter(|_| state["waiters_total"] == 1)
+        });
         // Shorter than the grace period of the waiter.
-        let ended = runtime.block_on(async { tokio::time::timeout(std::time::Duration::from_secs(9), ended).await });
-        ended.expect(target).expect("answered");
+        assert!(killed_at.elapsed() < Duration::from_secs(9), "{target}");
+        check(&server, &format!("force-unlock k --token {token} --reason test"), 0);
         next.expect("LOST");
     }
 }

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::wait::wait_until;
 
 /// Runs a command whose arguments contain no spaces. Returns all its output.
 #[track_caller]
@@ -52,7 +53,7 @@ fn a_waiting_host_only_runs_the_job_after_a_failure() {
         let token = check(&server, &format!("lock job --once {night} --detach --ttl 10m"), 0);
         let mut waiting = server.command(&["lock", "job", "--once", night, "echo", "ran"]);
         let waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        while show(&server, "job")["waiters_total"] != 1 {}
+        wait_until("the second host waits", || show(&server, "job")["waiters_total"] == 1);
         check(&server, &format!("lock job --once {night} --no-wait -E 3 true"), 3);
         check(&server, &format!("unlock job --token {}{report}", token.trim()), 0);
         let output = waiting.and_then(|it| it.wait_with_output()).expect("it ends");
@@ -100,7 +101,7 @@ fn min_hold_continues_after_a_restart() {
     let server = ServerProcess::start_with(&store, "127.0.0.1:0");
     check(&server, "lock job --min-hold 1h true", 0);
     let left = |server: &ServerProcess| show(server, "job")["lock_delay_left_ms"].as_u64().expect("blocked");
-    while left(&server) > 3_597_000 {}
+    wait_until("three seconds of the hold have passed", || left(&server) <= 3_597_000);
     let after = left(&server.stop_and_restart(&store));
     assert!((3_500_000..3_599_000).contains(&after), "{after}");
 }

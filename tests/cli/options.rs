@@ -9,7 +9,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
-use test_support::databases::setups::wait_for;
+use test_support::wait::wait_until;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -342,7 +342,7 @@ fn a_shell_completes_keys_and_options() {
     let dir = std::path::Path::new(&program).parent().expect("a directory");
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").expect("a path"));
     // The completion offers no keys if it cannot list them within half a second. Any other output is wrong.
-    wait_for("a completed key", || {
+    wait_until("the key is completed", || {
         let output = Command::new("bash")
             .args(["-c", script])
             .env("PATH", &path)

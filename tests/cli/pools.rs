@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 
 use serde_json::Value;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
+use test_support::wait::wait_until;
 
 use crate::jobs::{check, show};
 
@@ -51,11 +51,11 @@ fn wait_for_state(server: &ServerProcess, key: &str, holders: usize, waiters: us
             .filter(|it| it["connected"] == true)
             .count()
     };
-    wait_for(&format!("{holders} holders and {waiters} waiters"), || {
+    wait_until(&format!("{key} has {holders} holders and {waiters} waiters"), || {
         let state = show(server, key);
-        (connected(&state["holders"]), connected(&state["waiters"])) == (holders, waiters)
-    });
-    show(server, key)
+        let is_reached = connected(&state["holders"]) == holders && connected(&state["waiters"]) == waiters;
+        is_reached.then_some(state)
+    })
 }
 
 struct Staging {

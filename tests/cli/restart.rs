@@ -10,6 +10,7 @@ use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::ServerProcess;
+use test_support::wait::wait_until;
 
 /// Starts `ticketlock lock` with a command that writes its fencing token to `token_file`, and runs until `end_file` exists.
 fn start_lock(server: &ServerProcess, token_file: &Path, end_file: &Path) -> Child {
@@ -35,12 +36,10 @@ fn holders_and_waiters(server: &ServerProcess) -> (Vec<u64>, Vec<u64>) {
 
 /// Waits until one holder and two waiters are connected.
 fn wait_for_three_clients(server: &ServerProcess) -> (Vec<u64>, Vec<u64>) {
-    loop {
-        let state = holders_and_waiters(server);
-        if state.0.len() == 1 && state.1.len() == 2 {
-            return state;
-        }
-    }
+    wait_until("three clients are connected", || {
+        let (holders, waiters) = holders_and_waiters(server);
+        (holders.len() == 1 && waiters.len() == 2).then_some((holders, waiters))
+    })
 }
 
 /// Goal: the history of a key survives `kill -9`.
@@ -81,12 +80,10 @@ fn commands_continue_after_a_server_restart() {
             &path(&format!("end{nth}")),
         ));
         // Wait until it is in the queue, so that the commands are queued in the order in which they are started.
-        loop {
+        wait_until("the request has arrived", || {
             let (holders, waiters) = holders_and_waiters(&server);
-            if holders.len() + waiters.len() == nth + 1 {
-                break;
-            }
-        }
+            holders.len() + waiters.len() == nth + 1
+        });
     }
     let before = wait_for_three_clients(&server);
     for restart in [
@@ -148,16 +145,13 @@ fn a_lock_survives_a_server_that_hangs() {
     let (token_file, end_file) = (dir.path().join("token"), dir.path().join("end"));
     let server = ServerProcess::start();
     let mut holder = start_lock(&server, &token_file, &end_file);
-    while !token_file.exists() {
-        server.run(&["health"]);
-    }
+    wait_until("the command runs", || token_file.exists());
     let before = client_ports(&server);
     let pid = Pid::from_child(&server.child);
     kill_process(pid, Signal::STOP).expect("the process runs");
-    while client_ports(&server).is_subset(&before) {
-        // Fails after a few seconds, because the server does not respond.
-        server.run(&["health"]);
-    }
+    wait_until("the holder has connected again", || {
+        !client_ports(&server).is_subset(&before)
+    });
     kill_process(pid, Signal::CONT).expect("the process exists");
     let second = server.run(&["lock", "key", "--wait", "0s", "--", "true"]);
     assert!(!second.status.success(), "two commands hold the lock: {second:?}");

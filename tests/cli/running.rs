@@ -9,7 +9,7 @@ use std::process::{Child, ChildStderr, ChildStdout, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
+use test_support::wait::wait_until;
 
 use crate::jobs::show;
 
@@ -61,7 +61,7 @@ impl Running {
         let waiters = || show(server, key)["waiters_total"].as_u64();
         let before = waiters();
         let running = Self::start(server, options, script);
-        wait_for("a further waiter", || waiters() > before);
+        wait_until("the request is in the queue", || waiters() > before);
         running
     }
 

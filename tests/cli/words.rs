@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
+use test_support::wait::wait_until;
 
 use crate::jobs::check;
 use crate::running::{Running, assert_has};
@@ -34,7 +34,7 @@ fn end_requests(server: &ServerProcess) -> [&'static str; 10] {
 
     let token = check(server, "lock k --owner revoked --detach --ttl 1h", 0);
     // On a busy machine, the command can give up before the server does.
-    wait_for("a timeout", || {
+    wait_until("the history has a timeout", || {
         server.run(&["lock", "k", "--owner=timed-out", "--wait=1s", "true"]);
         check(server, "history k", 0).contains("\ntimed out ")
     });
@@ -46,7 +46,9 @@ fn end_requests(server: &ServerProcess) -> [&'static str; 10] {
     withdrawn.signal(Signal::TERM);
     cancelled.finish();
     withdrawn.finish();
-    wait_for("the withdrawal", || !check(server, "show k", 0).contains("waiting"));
+    wait_until("the request is withdrawn", || {
+        !check(server, "show k", 0).contains("waiting")
+    });
     let force = format!("force-unlock k --token {} --reason r", token.trim());
     check(server, &force, 0);
     [
@@ -145,7 +147,7 @@ fn since_leaves_out_older_entries() {
         assert_eq!(records(&server, &format!("history k --since {since}")).len(), 3);
     }
     assert_has(&check(&server, "history k --since 1h --limit 1", 0), &["raise --limit"]);
-    wait_for("the next second", || {
+    wait_until("the next second begins", || {
         records(&server, "history k --since 0s").is_empty()
     });
     assert_eq!(check(&server, "history k --since 0s --limit 1 -o json", 0), "");

@@ -13,6 +13,7 @@ use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
 use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock::config::TlsFiles;
 use ticketlock::grpc::Server;
@@ -96,9 +97,12 @@ async fn new_connections_use_the_latest_usable_files() {
     site.write_client_files(&new_certificate());
     proxy.cut();
     // A call can overtake the end of the old connection.
-    while client.get("k").await.is_ok() {}
+    wait_until_async("the new certificate is refused", async || {
+        client.get("k").await.is_err()
+    })
+    .await;
     site.write_client_files(&site.certified);
-    while client.get("k").await.is_err() {}
+    wait_until_async("the first one is used again", async || client.get("k").await.is_ok()).await;
 }
 
 /// Goal: a server notices a certificate and an access file that are replaced while it is starting.
@@ -135,9 +139,7 @@ async fn files_that_change_during_the_start_of_the_server_are_applied() {
         let builder = encrypted(address).tls(ClientTls::new().ca_file(&new.certificate));
         builder.connect().await?.get("k").await
     };
-    let applied = async { while inspect().await.is_err() {} };
-    let waited = tokio::time::timeout(Duration::from_secs(60), applied).await;
-    waited.expect("both new files are applied");
+    wait_until_async("both new files are applied", async || inspect().await.is_ok()).await;
 }
 
 /// What the token function of a test does.
@@ -210,7 +212,8 @@ async fn a_refusal_of_the_previous_token_is_retryable() {
 
     vault.send_modify(|token| *token = Ok("expired".to_owned()));
     // On a busy machine, the first calls can still use the previous token.
-    while !client.get("k").await.is_err_and(|error| !error.is_retryable()) {}
+    let is_refused = async || client.get("k").await.is_err_and(|error| !error.is_retryable());
+    wait_until_async("the expired token is refused", is_refused).await;
     vault.send_modify(|token| *token = Err("the vault is sealed"));
     let error = client.get("k").await.expect_err("no valid token");
     assert!(

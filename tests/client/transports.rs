@@ -7,10 +7,11 @@ use test_support::PATIENCE;
 use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{listen, open_file_store, serve, start_file_server, start_server_on};
+use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock_client::{
-    Client, ClientBuilder, ForceUnlockResult, Guard, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect,
-    Outcome, OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
+    Client, ClientBuilder, ForceUnlockResult, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect, Outcome,
+    OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -188,12 +189,6 @@ async fn modes_and_same_owner_policies(transport: Transport) {
     assert_eq!(error.reason(), "WOULD_WAIT");
 }
 
-async fn until_not_held(guard: &Guard) {
-    while guard.is_held() {
-        tokio::task::yield_now().await;
-    }
-}
-
 async fn a_lock_with_grace_survives_a_broken_connection(transport: Transport) {
     let address = serve().await;
     let (proxy, link) = start_proxy(address).await;
@@ -263,7 +258,7 @@ async fn a_lock_without_grace_ends_with_its_connection(transport: Transport) {
         .expect("granted");
     guard.confirmed().await.expect("confirmed");
     link.send_replace(Link::Reset);
-    until_not_held(&guard).await;
+    wait_until_async("the lock is no longer held", async || !guard.is_held()).await;
     link.send_replace(Link::Open);
     assert_eq!(guard.lost().await, LostReason::Disconnected);
     assert!(!guard.is_held());

@@ -1,12 +1,10 @@
 //! Goal: a client never counts on more of a lease than the server has promised, and says why a lease has ended.
 
-use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
-use test_support::PATIENCE;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::proxy::{Link, Proxy};
+use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
 use super::agent::{Agent, Language};
@@ -15,7 +13,6 @@ use super::start_behind_proxy;
 /// Clocks differ in speed, so a client counts on only this part of a lease.
 const CERTAIN_PART: f64 = 0.98;
 const RESPONSE_DELAY: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn lease_of(agent: &mut Agent, name: &str) -> Duration {
     let left = agent.ask(&format!("lease {name}"), "lease");
@@ -28,8 +25,7 @@ fn lease_of(agent: &mut Agent, name: &str) -> Duration {
 fn release_responses_late(proxy: &Proxy) -> Instant {
     let mut bytes = proxy.request_bytes();
     let mut last_request = Instant::now();
-    loop {
-        park_timeout(POLL_INTERVAL);
+    wait_until("the client is silent", || {
         let is_late = last_request.elapsed() > RESPONSE_DELAY;
         if is_late {
             proxy.link.send_replace(Link::NoRequests);
@@ -38,10 +34,8 @@ fn release_responses_late(proxy: &Proxy) -> Instant {
             bytes = proxy.request_bytes();
             last_request = Instant::now();
         }
-        if is_late {
-            return last_request;
-        }
-    }
+        is_late.then_some(last_request)
+    })
 }
 
 pub fn a_lease_counts_from_its_request(language: Language) {
@@ -58,7 +52,9 @@ pub fn a_lease_counts_from_its_request(language: Language) {
     let bytes_before = proxy.request_bytes();
     proxy.link.send_replace(Link::NoResponses);
     agent.send(&format!("lock late {key} 600000 -"));
-    wait_for("the request", || proxy.request_bytes() > bytes_before + key.len());
+    wait_until("the request is sent", || {
+        proxy.request_bytes() > bytes_before + key.len()
+    });
     let last_request = release_responses_late(&proxy);
     agent.expect_grant("late");
 
@@ -79,15 +75,12 @@ pub fn renewals_do_not_exceed_max_hold(language: Language) {
     // A client renews all its locks together, so a short lease causes an early renewal, and shows it.
     agent.ask("lock short other 6000 -", "granted");
     let mut previous = lease_of(&mut agent, "short");
-    loop {
-        assert!(granted.elapsed() < PATIENCE, "no renewal");
-        park_timeout(POLL_INTERVAL);
+    wait_until("the lease is renewed", || {
         let left = lease_of(&mut agent, "short");
-        if left > previous {
-            break;
-        }
+        let is_renewed = left > previous;
         previous = left;
-    }
+        is_renewed
+    });
     let passed = granted.elapsed();
     let left = lease_of(&mut agent, "limited");
     assert!(passed + left < Duration::from_secs(600), "{left:?} after {passed:?}");

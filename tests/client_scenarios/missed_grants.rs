@@ -6,8 +6,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::proxy::Link;
+use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
 use super::agent::{Agent, Language};
@@ -21,8 +21,7 @@ fn wait_for_history(server: &ServerProcess, kind: &str) -> Value {
         let mut events = events.map(|event| event.expect("JSON"));
         events.find(|event| event.get("event").is_some_and(|event| event == kind))
     };
-    wait_for(kind, || find().is_some());
-    find().expect("it was there")
+    wait_until(&format!("the history has the event {kind}"), find)
 }
 
 /// Waits for the end of a request, and returns its kind and its value.

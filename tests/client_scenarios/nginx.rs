@@ -7,8 +7,8 @@ use std::process::{Child, Command};
 use tempfile::TempDir;
 use test_support::agent_programs::prepared;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::ports::free_port;
+use test_support::wait::wait_until;
 
 use super::agent::{Agent, Language};
 
@@ -45,7 +45,7 @@ impl Nginx {
             endpoint: format!("http://{address}"),
             _folder: folder,
         };
-        wait_for("the start of nginx", || TcpStream::connect(&address).is_ok());
+        wait_until("nginx listens", || TcpStream::connect(&address).is_ok());
         nginx
     }
 }

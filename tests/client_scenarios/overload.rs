@@ -4,8 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use test_support::PATIENCE;
 use test_support::server::{TestServer, config, start_server};
+use test_support::wait::wait_until;
 use ticketlock::limits::Limits;
 use ticketlock_proto::v1;
 use tokio::runtime::Runtime;
@@ -75,11 +75,9 @@ fn set_overloaded(server: &TestServer, is_overloaded: bool) {
 }
 
 fn send_until_refused(agent: &mut Agent, server: &TestServer, command: &str) {
-    let (before, started) = (refusals(server), Instant::now());
+    let before = refusals(server);
     agent.send(command);
-    while refusals(server) == before {
-        assert!(started.elapsed() < PATIENCE, "{command}");
-    }
+    wait_until(&format!("{command:?} is refused"), || refusals(server) != before);
 }
 
 /// Returns the number of requests that the server has refused with SHARD_BUSY.

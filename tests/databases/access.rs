@@ -5,13 +5,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use tempfile::TempDir;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind};
+use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::store::journal::JournalDriver as _;
 use ticketlock::store::postgres::PostgresDriver;
 
@@ -61,7 +60,9 @@ impl LoggedServer {
 /// Waits until the servers have logged a message this often. On a busy machine they can change roles, so either of them may log it.
 fn wait_for_message(servers: &[&LoggedServer], message: &str, count: usize) {
     let log = || servers.iter().map(|server| server.log()).collect::<String>();
-    wait_for(message, || log().matches(message).count() >= count);
+    wait_until(&format!("the log has {message:?}"), || {
+        log().matches(message).count() >= count
+    });
 }
 
 /// Adds an access token to a file, and returns it.
@@ -130,15 +131,11 @@ async fn stored_digest(database: &Database, text: &str) -> u64 {
     let store = format!("{}?prefix=store{}_", database.postgres_url(), fastrand::u64(..));
     let _server = LoggedServer::start(&store, Some(text));
     let driver = PostgresDriver::new(&store).expect("a valid URL");
-    let read = async {
-        loop {
-            if let Ok((_, Some(digest))) = driver.newest_with_access().await {
-                return digest;
-            }
-        }
+    let read_digest = async || {
+        let (_, digest) = driver.newest_with_access().await.ok()?;
+        digest
     };
-    let digest = tokio::time::timeout(Duration::from_secs(60), read).await;
-    digest.expect("an entry with a digest")
+    wait_until_async("an entry has a digest", read_digest).await
 }
 
 /// Goal: the stored digest changes with the meaning of the file, but neither with its form nor with the release.

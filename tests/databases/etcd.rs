@@ -4,6 +4,7 @@
 
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
+use test_support::wait::wait_until;
 use ticketlock::service::IdSource;
 use ticketlock::store::etcd::EtcdDriver;
 use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
@@ -80,17 +81,17 @@ fn locks_can_be_released_in_a_full_cluster() {
         let refused = server.run(&["lock", "new", "--wait", "10s", "--", "true"]);
         String::from_utf8_lossy(&refused.stderr).contains("accepts no new locks")
     };
-    while !is_refused() {}
-    let unlock = || server.run(&["unlock", "held", "--token", token.trim()]);
-    let mut unlocked = unlock();
+    wait_until("new locks are refused", is_refused);
     // A slow etcd makes the server a standby, until it takes over again.
-    while String::from_utf8_lossy(&unlocked.stderr).contains("NOT_ACTIVE") {
-        unlocked = unlock();
-    }
+    let unlocked = wait_until("an active server answers the unlock", || {
+        let output = server.run(&["unlock", "held", "--token", token.trim()]);
+        let is_active = !String::from_utf8_lossy(&output.stderr).contains("NOT_ACTIVE");
+        is_active.then_some(output)
+    });
     assert!(unlocked.status.success(), "{unlocked:?}");
     assert!(is_refused(), "there is no space yet");
     assert!(control(&database, &["del", "--prefix", "filler/"]));
-    while is_refused() {}
+    wait_until("new locks are accepted", || !is_refused());
 }
 
 /// A server that takes over creates the reserve again if the earlier active one has used it.
@@ -102,7 +103,9 @@ fn a_take_over_restores_the_reserve() {
     let reserve = "ticketlock/reserve/3";
     assert!(control(&database, &["del", reserve]));
     drop(active);
-    while !control(&database, &["get", "--keys-only", reserve]) {}
+    wait_until("the reserve exists again", || {
+        control(&database, &["get", "--keys-only", reserve])
+    });
 }
 
 /// A wrong password is an error that the operator has to correct.

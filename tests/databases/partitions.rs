@@ -8,8 +8,8 @@ use std::process::{Command, Output};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
-use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind};
+use test_support::wait::wait_until;
 use ticketlock_client::{Client, SameOwner};
 
 /// One lock service in a database, which has its own `prefix=`.
@@ -50,7 +50,7 @@ impl<'a> Installation<'a> {
 
     fn serve(&self, partition: &str) -> ServerProcess {
         let server = ServerProcess::start_with(&self.store(partition), "127.0.0.1:0");
-        wait_for("an active server", || server.run(&["health"]).status.success());
+        wait_until("the server is active", || server.run(&["health"]).status.success());
         server
     }
 
@@ -93,7 +93,7 @@ fn check_restore(kind: DatabaseKind) {
             installation.restore(name, name, 0);
         }
         let (default, _orders) = (installation.serve("default"), installation.serve("eu-orders"));
-        wait_for("the address of the other partition", || {
+        wait_until("the address of the other partition is known", || {
             default.run(&["show", "orders/ledger"]).status.success()
         });
         assert!(ask(&default, "lock orders/ledger --no-wait true", 75).contains("by hand"));
@@ -152,7 +152,7 @@ fn freezes_and_pools_follow_their_keys() {
         it.run("move ci/ second", 0);
         drop(default);
         it.run("move ci/ third", 0);
-        wait_for("the copy", || {
+        wait_until("the copy is complete", || {
             third.run(&["pool", "show", "ci/staging"]).status.success()
         });
         assert!(ask(&third, "lock ci/new --no-wait true", 75).contains("release"));
@@ -192,7 +192,9 @@ fn corrections_follow_their_keys() {
 
     let standby = ServerProcess::start_with(&it.store("second"), "127.0.0.1:0");
     drop(second);
-    wait_for("the take-over", || standby.run(&["show", "jobs/web"]).status.success());
+    wait_until("the standby has taken over", || {
+        standby.run(&["show", "jobs/web"]).status.success()
+    });
     assert!(ask(&standby, "history jobs/web", 0).contains("typo"));
     it.run("move jobs/ default", 0);
     assert!(!runs(&default, "jobs/report --once monday"));
@@ -241,7 +243,7 @@ fn a_recreated_assignment_loses_nothing() {
     ask(&default, "freeze ci/db --for 1h --reason release", 0);
     drop(default);
     it.run("move ci/ second", 0);
-    wait_for("the copy", || {
+    wait_until("the copy is complete", || {
         second.run(&["pool", "show", "ci/staging"]).status.success()
     });
     ask(&second, "freeze ci/web --for 1h --reason release", 0);
@@ -277,7 +279,7 @@ fn a_thaw_ends_the_parts_that_have_moved() {
     assert!(log.any(|line| line.expect("text").contains("this partition owns no keys")));
     ask(&default, "freeze deploy/ --for 1h --reason release", 0);
     it.run("move deploy/shop/ shop", 0);
-    wait_for("the copy", || {
+    wait_until("the copy is complete", || {
         String::from_utf8_lossy(&shop.run(&["lock", "deploy/shop/web", "--no-wait", "true"]).stderr).contains("release")
     });
     ask(&shop, "thaw deploy/", 0);
@@ -330,7 +332,7 @@ fn a_lock_of_another_partition_is_not_kept() {
     let holder = orders
         .command(&["lock", "orders/1", "--ttl", "10m", "sleep", "600"])
         .spawn();
-    while !ask(&orders, "ls", 0).contains("orders/1") {}
+    wait_until("the lock is held", || ask(&orders, "ls", 0).contains("orders/1"));
     database
         .psql("delete from it_journal_partitions; insert into it_journal_partitions table other_journal_partitions");
     assert_eq!(holder.and_then(|mut it| it.wait()).expect("it ends").code(), Some(76));
@@ -349,7 +351,9 @@ async fn a_move_names_its_keys_and_can_be_taken_back() {
     let enter = || client.lock("mail/in").same_owner(SameOwner::Reenter).no_wait();
     let outer = enter().await.expect("free");
     assert!(it.run("move mail/ mail --wait 5s", 75).contains("\"mail/in\""));
-    while default.run(&["lock", "mail/new", "--no-wait", "true"]).status.success() {}
+    wait_until("new locks are refused", || {
+        !default.run(&["lock", "mail/new", "--no-wait", "true"]).status.success()
+    });
     ask(&default, "lock mail/new --no-wait -E 0 true", 75);
     let inner = enter().await.expect("the holder may re-enter");
     assert_eq!(inner.fencing_token(), outer.fencing_token());

@@ -9,9 +9,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
 use test_support::small_disk::SmallDisk;
+use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::journal::{DriverError, EntryId, JournalDriver as _, StoreIdentity, check_driver, first_entry};
 use ticketlock::store::postgres::{self, PostgresDriver};
@@ -59,7 +59,8 @@ async fn interrupted(
     let waiting = "select pid from pg_stat_activity where application_name = 'ticketlock' and state = 'active' \
                    and wait_event_type in ('Lock', 'IPC')";
     let interrupt = format!("select {interrupt}(pid) from ({waiting}) as waiting");
-    let until_interrupted = async { while control.query(&interrupt, &[]).await.expect("it responds").is_empty() {} };
+    let is_interrupted = async || !control.query(&interrupt, &[]).await.expect("it responds").is_empty();
+    let until_interrupted = wait_until_async("the append is interrupted", is_interrupted);
     let mut append = std::pin::pin!(append);
     tokio::select! {
         biased;
@@ -160,7 +161,7 @@ async fn each_host_is_tried_and_described() {
         .await
         .expect("opened");
     let wait_for_problem = |expected: &str| {
-        wait_for(expected, || {
+        wait_until(expected, || {
             store.heartbeat();
             second.psql("show transaction_read_only") == "on"
                 && store.problem().is_some_and(|problem| problem.contains(expected))
@@ -247,9 +248,9 @@ fn a_new_replica_changes_the_durability() {
     assert!(!is_asynchronous());
     let _replica = database.start_postgres_replica();
     database.set_in_postgres("synchronous_standby_names", "");
-    wait_for("the new durability", is_asynchronous);
+    wait_until("the new durability is reported", is_asynchronous);
     database.set_in_postgres("synchronous_standby_names", "*");
-    wait_for("the earlier durability", || !is_asynchronous());
+    wait_until("the earlier durability is reported", || !is_asynchronous());
 }
 
 /// psql would only use the second host of such a URL.

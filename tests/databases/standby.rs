@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
+use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::store::journal::JournalDriver as _;
 use ticketlock::store::postgres::PostgresDriver;
 use ticketlock_client::{Client, Outcome, Unlocked};
@@ -172,14 +172,12 @@ enum DatabaseFault {
 /// Waits until a server refuses requests.
 async fn wait_until_inactive(endpoint: &str) {
     let mut client = connect(endpoint).await;
-    while client
-        .get_lock(v1::GetLockRequest {
-            key: "k".into(),
-            ..Default::default()
-        })
-        .await
-        .is_ok()
-    {}
+    let request = v1::GetLockRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let is_inactive = async || client.get_lock(request.clone()).await.is_err();
+    wait_until_async("the server refuses requests", is_inactive).await;
 }
 
 async fn connect(endpoint: &str) -> LockServiceClient<Channel> {
@@ -360,15 +358,13 @@ async fn clients_leave_a_server_that_hangs() {
     }
     // The lease is renewed on the new server.
     let mut left = renewed.valid_for();
-    loop {
-        let valid_for = renewed.valid_for();
-        if valid_for > left {
-            break;
-        }
-        assert!(!valid_for.is_zero(), "lost");
-        left = valid_for;
-        tokio::task::yield_now().await;
-    }
+    let is_renewed = async || {
+        let previous = left;
+        left = renewed.valid_for();
+        assert!(!left.is_zero(), "lost");
+        left > previous
+    };
+    wait_until_async("the lease is renewed", is_renewed).await;
 }
 
 /// A server closes its connections when it becomes a standby, and after each refusal, so that a load balancer chooses again. That is no
@@ -455,7 +451,7 @@ fn health_shows_the_role_of_each_address() {
     let pair = ServerPair::start(&database);
     let wait_for_line = |args: &[&str], role: &str, index: usize| {
         let line = format!("\n{role} {} ", pair.endpoint(index));
-        wait_for(&line, || {
+        wait_until(&line, || {
             let output = pair.run(args);
             let text = String::from_utf8_lossy(&output.stdout);
             output.status.success() && text.starts_with("SERVING ") && text.contains(&line)

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::PATIENCE;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
 use test_support::proxy::{Link, Proxy};
+use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
 use crate::clock::{now, pause};
@@ -100,15 +100,10 @@ impl Site {
 
     /// Repeats a command until a server has answered it.
     pub fn run_until_answered(&self, arguments: &[String]) -> Output {
-        let deadline = now() + 2 * PATIENCE;
-        loop {
+        wait_until(&format!("a server answers {arguments:?}"), || {
             let output = self.run(arguments);
-            if output.status.code() != Some(UNAVAILABLE) {
-                return output;
-            }
-            assert!(now() < deadline, "no server answers {arguments:?}: {output:?}");
-            pause(100);
-        }
+            (output.status.code() != Some(UNAVAILABLE)).then_some(output)
+        })
     }
 
     /// Runs a step that must succeed, and returns its lines of JSON.

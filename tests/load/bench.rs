@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::wait::wait_until;
 
 /// Runs a workload, and returns its JSON output. Only operations within the duration count, so it must be longer than a stall of a busy
 /// machine.
@@ -81,7 +82,9 @@ fn an_interrupted_benchmark_leaves_no_locks() {
         .spawn()
         .expect("it starts");
     let locks = || server.run(&["ls", "bench"]).stdout;
-    while !String::from_utf8_lossy(&locks()).contains("bench/own") {}
+    wait_until("the benchmark has a lock", || {
+        String::from_utf8_lossy(&locks()).contains("bench/own")
+    });
     kill_process(Pid::from_child(&running), Signal::TERM).expect("the process runs");
     assert_eq!(running.wait().expect("it ends").code(), Some(143));
     assert!(!String::from_utf8_lossy(&locks()).contains("bench/own"));

@@ -15,6 +15,7 @@ use std::time::Duration;
 use test_support::number_from;
 use test_support::proxy::Proxy;
 use test_support::server::{connect, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock_client::{Client, Error, Guard, OnDisconnect, Outcome, Unlocked, blocking};
 use tokio::task::JoinSet;
@@ -89,9 +90,8 @@ async fn cuts_under_load_lose_nothing() {
     }
     for round in 0..cuts {
         let done = pairs.load(Ordering::Relaxed);
-        while pairs.load(Ordering::Relaxed) < done + 20 {
-            tokio::task::yield_now().await;
-        }
+        let has_continued = async || pairs.load(Ordering::Relaxed) >= done + 20;
+        wait_until_async("20 further locks are released", has_continued).await;
         proxy.cut();
         if round % 100 == 99 {
             eprintln!("{} cuts", round + 1);

@@ -13,6 +13,7 @@ use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::databases::{Database, DatabaseKind};
 use test_support::ports::free_port;
+use test_support::wait::wait_until;
 use ticketlock_client::{Client, Error, Outcome};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
@@ -87,27 +88,25 @@ impl Partitions {
             .expect("the process ends");
         let store = format!("{}partition={}", self.store, NAMES[partition]);
         *server = ServerProcess::start_with(&store, server.endpoint.trim_start_matches("http://"));
-        while !self
-            .command(&health)
-            .output()
-            .expect("the process runs")
-            .status
-            .success()
-        {}
+        wait_until("the partition is served", || {
+            let output = self.command(&health).output().expect("the process runs");
+            output.status.success()
+        });
     }
 
     /// Starts to move a prefix, and waits until its owner refuses new locks.
     fn start_move(&self, prefix: &str, partition: usize) -> Child {
         let moving = self.command(&format!("move {prefix} {}", NAMES[partition])).spawn();
-        while !text_of(
-            &self
-                .command(&format!("lock {prefix}new --no-wait true"))
-                .output()
-                .expect("it runs"),
-        )
-        .contains("PREFIX_MOVING")
-        {}
+        self.wait_for_refusal(&format!("lock {prefix}new --no-wait true"));
         moving.expect("it starts")
+    }
+
+    /// Repeats a command until it is refused because its prefix is being moved.
+    fn wait_for_refusal(&self, line: &str) {
+        wait_until(&format!("{line:?} is refused"), || {
+            let output = self.command(line).output().expect("it runs");
+            text_of(&output).contains("PREFIX_MOVING")
+        });
     }
 
     fn start_load(&self, prefix: &str) -> Load {
@@ -341,7 +340,7 @@ fn moves_can_be_cancelled_and_watched() {
     drop(Load(partitions.start_move("orders/", 0)));
     partitions.run("move orders/ default --wait 1s", 75);
     let at_owner = format!("lock orders/2 -n --endpoint {} true", partitions.endpoints(1).join(","));
-    while !text_of(&partitions.command(&at_owner).output().expect("it runs")).contains("PREFIX_MOVING") {}
+    partitions.wait_for_refusal(&at_owner);
     assert_eq!(partitions.json("partitions")["prefixes"][1]["moving_to"], "default");
     assert!(partitions.run("move orders/us/ eu-west", 64).contains("being moved"));
     partitions.run("move orders/ orders", 0);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use test_support::calls::{LockClient, hold, unlock};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
+use test_support::wait::wait_until_async;
 use ticketlock_proto::v1::session_event::Event;
 use tokio::task::JoinSet;
 
@@ -136,9 +137,8 @@ async fn a_busy_session_does_not_block_another_one() {
             counted.fetch_add(flood.events.drain(..).len() as u64, Ordering::SeqCst);
         }
     });
-    while answered.load(Ordering::SeqCst) < 20 * CALLS {
-        tokio::task::yield_now().await;
-    }
+    let is_flooded = async || answered.load(Ordering::SeqCst) >= 20 * CALLS;
+    wait_until_async("the first calls are answered", is_flooded).await;
     let mut locks = server.locks().await;
     let mut other = TestSession::open(&mut locks, "other", 0).await;
     let mut meanwhile = Vec::new();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use test_support::calls::{hold, proto_duration, request};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
+use test_support::wait::wait_until_async;
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -40,12 +41,9 @@ async fn only_the_session_that_does_not_read_ends() {
         // Its requests end although it does not read.
         let waiting = |server: &TestServer| server.service.totals().iter().map(|totals| totals.waiters).sum::<u64>();
         let begun = Instant::now();
-        while waiting(&server) == 0 && begun.elapsed() < Duration::from_secs(1) {
-            tokio::task::yield_now().await;
-        }
-        while waiting(&server) > 0 {
-            tokio::task::yield_now().await;
-        }
+        let have_arrived = async || waiting(&server) > 0 || begun.elapsed() >= Duration::from_secs(1);
+        wait_until_async("the requests wait, or have already ended", have_arrived).await;
+        wait_until_async("all requests have ended", async || waiting(&server) == 0).await;
         if round == 0 {
             stuck.expect_failure(ErrorReason::OutboxFull).await;
         }

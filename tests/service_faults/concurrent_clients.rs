@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use test_support::wait::wait_until_async;
+
 use super::*;
 
 /// The keys for which the clients compete.
@@ -39,6 +41,8 @@ async fn wait_for_token(stream: &mut LockStream) -> Option<Token> {
 
 /// One client. It requests locks and then unlocks, drops the stream, or cancels the request. It also triggers faults of the
 /// store.
+///
+/// It retries without a pause, so that its calls race with the recovery of the shards.
 async fn client(server: Arc<TestService>, observations: Arc<[KeyObservations; 3]>, number: u64) {
     let random = IdSource::seeded(number);
     let owner = format!("client {number}");
@@ -103,15 +107,11 @@ async fn one_holder_at_a_time_whatever_the_store_does() {
         .map(|number| tokio::spawn(client(Arc::clone(&server), Arc::clone(&observations), number)))
         .collect();
     for client in clients {
-        client.await.expect("no client panicked");
+        with_timeout(client).await.expect("no client panicked");
     }
     for (key, key_observations) in KEYS.iter().zip(observations.iter()) {
-        let view = loop {
-            match server.service.get(key, 10, None).await {
-                Ok(view) => break view,
-                Err(_) => tokio::task::yield_now().await,
-            }
-        };
+        let read = async || server.service.get(key, 10, None).await.ok();
+        let view = wait_until_async("the shard answers", read).await;
         assert!(view.holders.is_empty() && view.waiters_total == 0, "{view:?}");
         assert!(key_observations.highest_token.load(Ordering::SeqCst) > 0);
     }

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
+use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{
     CallReply, Clock, DetachProbe, IdSource, LockItem, LockStream, NoObserver, Observer, Service, ServiceError,
@@ -124,11 +125,9 @@ impl TestService {
             .expect("there are four shards")
     }
 
-    /// Advances the time until all shards are available.
+    /// Waits until all shards are available. This advances a paused clock.
     async fn until_ready(&self) {
-        while self.service.ready().is_err() {
-            tokio::time::advance(Duration::from_millis(10)).await;
-        }
+        wait_until_async("all shards are available", async || self.service.ready().is_ok()).await;
     }
 }
 

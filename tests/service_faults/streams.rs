@@ -1,5 +1,7 @@
 //! Tests of lock streams, sessions, pages and the shutdown of the service.
 
+use test_support::wait::wait_until_async;
+
 use super::*;
 
 /// Returns the time until the end of the stream. The next item must announce the shutdown.
@@ -119,10 +121,11 @@ async fn heartbeats_are_processed_in_parts() {
         );
     }
     let mut grants = Vec::new();
-    while grants.len() < 5 {
-        tokio::task::yield_now().await;
+    let has_all_grants = async || {
         grants.extend(available_items(&mut session));
-    }
+        grants.len() >= 5
+    };
+    wait_until_async("all locks are granted", has_all_grants).await;
     session.received(2);
     (0..100).for_each(|_| session.heartbeat());
     let parts: Vec<usize> = (0..4).map(|_| session.renew_next(2)).collect();

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
 use ticketlock::service::{Clock, IdSource, NoObserver, Service, ServiceError};
 use ticketlock::store::journal::{
@@ -363,9 +364,7 @@ async fn overload_only_refuses_new_locks() {
     let request = |key: String| LockRequest::new(LockSpec::exclusive(key, "owner"), Duration::from_secs(60));
     let journal = TestJournal::new(true);
     let service = journal.start_service(1).await;
-    while service.ready().is_err() {
-        tokio::task::yield_now().await;
-    }
+    wait_until_async("the service is ready", async || service.ready().is_ok()).await;
     let Ok(TryReply::Granted(grant)) = service.try_lock(request("held".to_owned())).await else {
         panic!("the lock is free");
     };

@@ -9,6 +9,7 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::wait::wait_until;
 
 /// Commands whose processes leave the process group or ignore signals, each with a name. `SLEEP` stands for a long-running
 /// process, and `READY` reports that the command has started.
@@ -121,15 +122,16 @@ fn run(name: &str, script: &str, reason: EndReason, number: usize) {
         .command(&["lock", "k", "--wait", "60s", "--", "sh", "-c", &check])
         .spawn()
         .expect("the command starts");
-    while !String::from_utf8_lossy(&server.run(&["show", "k", "-o", "json"]).stdout).contains("\"ticket\"") {
-        thread::yield_now();
-    }
+    wait_until("the next job waits", || {
+        let shown = server.run(&["show", "k", "-o", "json"]);
+        String::from_utf8_lossy(&shown.stdout).contains("\"ticket\"")
+    });
     match reason {
         EndReason::Expired => {
             signal(server.child.id(), Signal::STOP);
-            while !descendants(wrapper).is_empty() {
-                thread::yield_now();
-            }
+            wait_until("all processes of the job have ended", || {
+                descendants(wrapper).is_empty()
+            });
             signal(server.child.id(), Signal::CONT);
         }
         EndReason::Terminated => {

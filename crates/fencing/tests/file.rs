@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
-use test_support::databases::setups::wait_for;
+use test_support::wait::wait_until;
 use ticketlock_fencing::file::FencedFile;
 use ticketlock_fencing::{Error, Fence};
 
@@ -169,7 +169,7 @@ fn stopped_process_does_not_block_other_requests() {
         names.filter(|name| name == "file-lock\n").count()
     };
     // A thread only gets its name when it runs for the first time.
-    wait_for("a waiting thread", || waiting_threads() > 0);
+    wait_until("a thread waits", || waiting_threads() > 0);
     assert_eq!(waiting_threads(), 1);
     drop(stopped);
     assert_eq!(file.read(exclusive(1)).expect("the fence was not changed"), b"first");

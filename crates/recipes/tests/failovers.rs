@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use test_support::databases::setups::wait_for;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::ports::free_port;
-use test_support::wait::wait_until_async;
+use test_support::wait::{wait_until, wait_until_async};
 use ticketlock_recipes::locker::{LockOptions, Locker, LockerConfig};
 use ticketlock_recipes::{Stores, format};
 use tokio::net::{TcpListener, TcpStream};
@@ -155,7 +154,7 @@ async fn mysql_fails_over() {
 const REPLICATION: [&str; 4] = ["--masterauth", PASSWORD, "--repl-diskless-sync-delay", "0"];
 
 fn wait_for_copy(primary: &Database, replica: &Database) {
-    wait_for("the replica has all locks", || {
+    wait_until("the replica has all locks", || {
         replica.redis_cli("role").contains("connected") && replica.redis_cli("dbsize") == primary.redis_cli("dbsize")
     });
 }
@@ -202,8 +201,8 @@ async fn a_redis_cluster_fails_over() {
         primary.redis_cli(&format!("cluster addslots{slots}"));
         replica.redis_cli(&format!("cluster meet 127.0.0.1 {}", primary.port));
         let follow = format!("cluster replicate {}", primary.redis_cli("cluster myid"));
-        wait_for("the nodes know each other", || replica.redis_cli(&follow) == "OK");
-        wait_for("the cluster is complete", || {
+        wait_until("the nodes know each other", || replica.redis_cli(&follow) == "OK");
+        wait_until("the cluster is complete", || {
             // A replica is only listed after it has received something.
             primary.redis_cli("incr counter");
             is_primary(&primary)
@@ -222,7 +221,7 @@ async fn a_redis_cluster_fails_over() {
             // Two nodes have no majority without the primary.
             let mode = if fault == Fault::Demotion { "" } else { " takeover" };
             replica.redis_cli(&format!("cluster failover{mode}"));
-            wait_for("the replica is promoted", || is_primary(&replica));
+            wait_until("the replica is promoted", || is_primary(&replica));
         };
         check(
             json!({ "backend": "redis", "prefix": "{dlock}:", "redis": redis }),

@@ -4,6 +4,7 @@
 
 use serde_json::json;
 use test_support::calls::code_and_reason;
+use test_support::wait::wait_until_async;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::OutcomeStatus::Success;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;
@@ -122,9 +123,7 @@ async fn a_key_remembers_more_ids_than_runs() {
         site.run(once("job", "ann", &format!("customer{id}")), Success).await;
     }
     assert_eq!(site.metric("ticketlock_forgotten_job_ids_total").await, 1.0);
-    while !site.log().contains("customer0") {
-        tokio::task::yield_now().await;
-    }
+    wait_until_async("the forgotten id is logged", async || site.log().contains("customer0")).await;
     let site = site.restart();
     for id in 1..7 {
         site.refusal(once("job", "bob", &format!("customer{id}"))).await;

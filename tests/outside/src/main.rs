@@ -58,10 +58,12 @@ async fn guards(client: &Client) -> Result<(), BoxError> {
         .ok_or("a second client acquired the same lock")?;
     check(refused.reason() == "WOULD_WAIT", "a refused try-lock has a reason")?;
     let (token, lost) = (guard.fencing_token(), guard.lost());
-    let waiting = tokio::spawn(client.lock("outside/job").into_future());
-    while client.get("outside/job").await?.waiters.is_empty() {
-        tokio::task::yield_now().await;
-    }
+    let (queued, mut is_queued) = tokio::sync::mpsc::unbounded_channel();
+    let request = client
+        .lock("outside/job")
+        .on_queued(move |_| queued.send(()).unwrap_or_default());
+    let waiting = tokio::spawn(request.into_future());
+    is_queued.recv().await.ok_or("the second request was not queued")?;
     let outcome = Outcome {
         note: "half".to_owned(),
         ..Outcome::success()

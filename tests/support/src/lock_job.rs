@@ -7,8 +7,8 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::cli_server::ServerProcess;
-use crate::databases::setups::wait_for;
 use crate::process_tree::with_descendants;
+use crate::wait::wait_until;
 
 /// A `ticketlock lock k` in its own process group, with the lines of both outputs.
 pub struct LockJob {
@@ -43,8 +43,7 @@ impl LockJob {
     pub fn wait_for_supervisor(&self) {
         let processes = with_descendants(self.pid());
         let supervisor = processes.get(1).expect("a supervisor").as_raw_nonzero();
-        wait_for("the supervisor has started its thread for signals", || {
-            std::thread::yield_now();
+        wait_until("the supervisor has started its thread for signals", || {
             let threads = std::fs::read_dir(format!("/proc/{supervisor}/task")).expect("the supervisor runs");
             let mut names = threads
                 .flatten()

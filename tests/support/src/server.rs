@@ -22,6 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::PATIENCE;
 use crate::calls::LockClient;
 use crate::ports::free_port;
+use crate::wait::wait_until_async;
 
 /// A running server. It stops when this value is dropped.
 pub struct TestServer {
@@ -128,38 +129,20 @@ impl TestServer {
 
     /// Waits until the queue of a key has this length.
     pub async fn until_waiters(&self, key: &str, count: u64) {
-        let has_length = async {
-            while self
-                .service
-                .get(key, 0, None)
-                .await
-                .expect("the shard answers")
-                .waiters_total
-                != count
-            {
-                tokio::task::yield_now().await;
-            }
+        let has_length = async || {
+            let view = self.service.get(key, 0, None).await.expect("the shard answers");
+            view.waiters_total == count
         };
-        tokio::time::timeout(PATIENCE, has_length)
-            .await
-            .expect("the queue has this length");
+        wait_until_async(&format!("{key} has {count} waiters"), has_length).await;
     }
 
     /// Waits until there are no holders and no waiters.
     pub async fn until_empty(&self) {
-        let empty = async {
-            while self
-                .service
-                .totals()
-                .iter()
-                .any(|totals| totals.holders + totals.waiters > 0)
-            {
-                tokio::task::yield_now().await;
-            }
+        let is_empty = async || {
+            let shards = self.service.totals();
+            shards.iter().all(|totals| totals.holders + totals.waiters == 0)
         };
-        tokio::time::timeout(PATIENCE, empty)
-            .await
-            .expect("all tickets have ended");
+        wait_until_async("all tickets have ended", is_empty).await;
     }
 }
 
@@ -216,15 +199,9 @@ pub async fn connect(address: SocketAddr, owner: &str) -> Client {
 
 /// Reads the state of a key until it satisfies `condition`, for conditions that have no event.
 pub async fn wait_for_lock(client: &Client, key: &str, condition: impl Fn(&LockInfo) -> bool) -> LockInfo {
-    let polling = async {
-        loop {
-            let lock = client.get(key).await.expect("the server responds");
-            if condition(&lock) {
-                return lock;
-            }
-            tokio::task::yield_now().await;
-        }
+    let expected_state = async || {
+        let lock = client.get(key).await.expect("the server responds");
+        condition(&lock).then_some(lock)
     };
-    let lock = tokio::time::timeout(PATIENCE, polling).await;
-    lock.unwrap_or_else(|_| panic!("timeout while waiting for the expected state of {key}"))
+    wait_until_async(&format!("{key} has the expected state"), expected_state).await
 }

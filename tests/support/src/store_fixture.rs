@@ -119,14 +119,3 @@ pub fn database_config(server: &Database, tls: Option<Certificate<'_>>) -> Strin
 pub fn parse_config(text: &str) -> LockerConfig {
     format::from_json(text).expect("a configuration")
 }
-
-/// Waits until the condition is true. `what` describes it in the error after a timeout.
-pub async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            tokio::task::yield_now().await;
-        }
-    };
-    let in_time = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-    assert!(in_time.is_ok(), "this condition was not met within 30 s: {what}");
-}

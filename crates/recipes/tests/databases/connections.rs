@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
 use test_support::databases::PASSWORD;
-use test_support::store_fixture::{StoreFixture, connect_locker, wait_until};
+use test_support::store_fixture::{StoreFixture, connect_locker};
+use test_support::wait::wait_until_async;
 use ticketlock_recipes::locker::{LockOptions, LockerConfig};
 use ticketlock_recipes::{EtcdStore, LockStore, MySqlStore, PostgresStore, RedisStore, Stores};
 
@@ -120,7 +121,7 @@ pub async fn expired_rows_are_deleted(fixture: Arc<StoreFixture>) {
     .await;
     locker.lock("new", LockOptions::default()).await.expect("free");
     let count = "select cast(count(*) as char) from distributed_locks where lock_key = 'old'";
-    wait_until("the row is deleted", async || sql(&fixture, count).await == "0").await;
+    wait_until_async("the row is deleted", async || sql(&fixture, count).await == "0").await;
     locker.unlock("new").await.expect("held");
 }
 
@@ -140,7 +141,7 @@ pub async fn a_release_wakes_a_waiting_client(fixture: Arc<StoreFixture>) {
             second.lock("notified", options).await.expect("notified");
             second.unlock("notified").await.expect("held");
         });
-        let subscribing = wait_until("the client is subscribed", async || is_subscribed(&fixture).await);
+        let subscribing = wait_until_async("the client is subscribed", async || is_subscribed(&fixture).await);
         if tokio::time::timeout(Duration::from_secs(10), subscribing).await.is_ok() {
             break waiting;
         }

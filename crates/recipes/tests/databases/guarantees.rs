@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use test_support::built::example_path;
-use test_support::store_fixture::{StoreFixture, wait_until};
+use test_support::store_fixture::StoreFixture;
+use test_support::wait::wait_until_async;
 use ticketlock_recipes::leased::Election;
 use ticketlock_recipes::locker::{LockOptions, LockerError};
 use ticketlock_recipes::provider::{LockProvider as _, ProviderError, ProviderLockOptions, StoreLockProvider};
@@ -101,7 +102,7 @@ pub async fn a_cancelled_wait_leaves_nothing_behind(fixture: Arc<StoreFixture>) 
             released.expect("released");
         }
         drop(waiting.await);
-        wait_until("the lock is free", async || {
+        wait_until_async("the lock is free", async || {
             store.inspect("cancelled").await.expect("available").is_none()
         })
         .await;

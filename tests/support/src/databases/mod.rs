@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use crate::built::in_target;
 use crate::ports::free_port;
 use crate::process_tree::children;
+use crate::wait::wait_until;
 
 /// The password of the administrator in Redis, MariaDB and PostgreSQL.
 pub const PASSWORD: &str = "test-secret-8213";
@@ -187,7 +188,7 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
         DatabaseKind::Etcd => "ready to serve client requests",
     };
     // PostgreSQL refuses to start until all processes of the killed server have ended.
-    for _ in 0..1_000 {
+    wait_until(&format!("{kind:?} has started"), || {
         let (output, writer) = std::io::pipe().expect("a pipe");
         command.stdout(writer.try_clone().expect("a pipe")).stderr(writer);
         let mut child = command.spawn().expect("it starts");
@@ -202,7 +203,7 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
             }
             if text.get(before..).is_some_and(|line| line.contains(ready)) {
                 std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
-                return child;
+                return Some(child);
             }
         }
         let _ = child.wait();
@@ -211,8 +212,8 @@ fn launch(kind: DatabaseKind, command: &mut Command) -> Child {
             kind == DatabaseKind::Postgres && is_in_use,
             "{kind:?} has ended:\n{text}"
         );
-    }
-    panic!("{kind:?} could not be started");
+        None
+    })
 }
 
 fn redis(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) -> Command {

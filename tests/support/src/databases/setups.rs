@@ -1,20 +1,8 @@
 //! Replicas, users and commands of administrators for the database servers.
 
-use std::time::{Duration, Instant};
-
 use super::{Database, DatabaseKind, PASSWORD, launch, postgres, postgres_server, program, run};
 use crate::ports::free_port;
-
-/// Waits until a question to a server has the expected answer.
-pub fn wait_for(what: &str, condition: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(
-            started.elapsed() < Duration::from_secs(60),
-            "not within a minute: {what}"
-        );
-    }
-}
+use crate::wait::wait_until;
 
 impl Database {
     /// The URL of a PostgreSQL database.
@@ -31,7 +19,9 @@ impl Database {
     pub fn set_in_postgres(&self, name: &str, value: &str) {
         self.psql(&format!("alter system set {name} = '{value}'"));
         self.psql("select pg_reload_conf()");
-        wait_for(name, || self.psql(&format!("show {name}")) == value);
+        wait_until(&format!("{name} is {value}"), || {
+            self.psql(&format!("show {name}")) == value
+        });
     }
 
     /// Starts a synchronous replica of this server.
@@ -58,7 +48,7 @@ impl Database {
             _folder: folder,
         };
         self.set_in_postgres("synchronous_standby_names", "*");
-        wait_for("replication", || {
+        wait_until("the replica is synchronous", || {
             self.psql("select sync_state from pg_stat_replication") == "sync"
         });
         replica
