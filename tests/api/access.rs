@@ -301,7 +301,7 @@ async fn a_removed_token_cannot_renew() {
     let server = start_server(config(|config| config.access = Some(path.clone()))).await;
     let (deploy, other) = (connect(&server, "deploy").await, connect(&server, "other").await);
     let kept = other.lock("other/k").await.expect("free");
-    let lost = deploy.lock("deploy/session").ttl(PATIENCE / 2).await.expect("free");
+    let lost = deploy.lock("deploy/session").ttl(PATIENCE / 4).await.expect("free");
     let mut locks = server.locks().await;
     let long = v1::LockRequest {
         ttl: calls::proto_duration(3600, 0),

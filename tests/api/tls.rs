@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use test_support::PATIENCE;
 use test_support::built::binary;
@@ -137,10 +138,8 @@ async fn certificates_are_replaced() {
     let authority = Authority::create(dir.path());
     let server = authority.serve(None).await;
     let old = connect(&server, authority.client_tls()).await.expect("connected");
-    let mut guards = Vec::new();
-    for number in 0..10_000 {
-        guards.push(old.lock(format!("k/{number}")).await.expect("free"));
-    }
+    let requests = stream::iter(0..10_000).map(|number| old.lock(format!("k/{number}")).into_future());
+    let guards: Vec<_> = requests.buffer_unordered(200).try_collect().await.expect("free");
     fs::write(authority.file("server.key"), "invalid").expect("written");
     let next = Authority::create(dir.path());
     let accepts_next = async || connect(&server, next.client_tls()).await.is_ok();

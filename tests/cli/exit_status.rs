@@ -9,6 +9,7 @@ use serde_json::Value;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, Proxy};
+use test_support::side_by_side;
 use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
@@ -52,7 +53,8 @@ fn a_cancelled_request_is_no_conflict() {
 
 #[test]
 fn a_paused_deployment_is_refused_unless_it_has_a_number() {
-    for (option, expected) in [("--verbose", 75), ("--detach", 75), ("--sequence=1", 0)] {
+    let cases = [("--verbose", 75), ("--detach", 75), ("--sequence=1", 0)];
+    side_by_side(cases, |(option, expected)| {
         let server = ServerProcess::start();
         let token = check(&server, "lock k --detach --ttl 10m", 0);
         let mut args = vec!["--newest", "--ttl=3s", "-E", "0", option];
@@ -67,7 +69,7 @@ fn a_paused_deployment_is_refused_unless_it_has_a_number() {
         job.signal("wrapper", Signal::CONT);
         job.expect(if expected == 0 { "deployed" } else { "add --sequence" });
         assert_eq!(status(job), Some(expected), "{option}");
-    }
+    });
 }
 
 #[test]

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, start_proxy};
+use test_support::side_by_side;
 use test_support::wait::wait_until;
 
 use crate::jobs::{check, show};
@@ -47,11 +48,11 @@ fn a_kill_counts_as_a_loss() {
 /// Goal: a policy that the user has chosen also applies after a kill.
 #[test]
 fn an_explicit_policy_keeps_the_lock_after_a_kill() {
-    for policy in ["--on-disconnect=lease", "--on-disconnect=grace=1m"] {
+    side_by_side(["--on-disconnect=lease", "--on-disconnect=grace=1m"], |policy| {
         let server = ServerProcess::start();
         drop(LockJob::start(&server, &[policy, "-c", "echo ready; cat"], "ready"));
         server.expect_locked_for("k", "1s");
-    }
+    });
 }
 
 /// Goal: if the connection is silent although it stays open, the command continues on another one before its lease ends.

@@ -352,7 +352,7 @@ fn each_failure_has_its_exit_code() {
         "http://HOST:PORT",
     );
     check(
-        &["lock", "k", "--endpoint", "http://127.0.0.1:1", "--", "true"],
+        &["lock", "k", "--endpoint", "http://127.0.0.1:1", "--no-wait", "true"],
         69,
         "refused",
     );
@@ -406,8 +406,10 @@ fn a_stopped_server_does_not_hang_the_command() {
         kill_process(pid, Signal::STOP).expect("the process runs");
         waiting.join().expect("no panic");
     });
-    run(&["lock", "k", "--wait", "1s", "--", "true"], &server.endpoint);
-    run(&["lock", "k", "--no-wait", "--", "true"], "no answer in time");
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(&["lock", "k", "--wait", "1s", "--", "true"], &server.endpoint));
+        run(&["lock", "k", "--no-wait", "--", "true"], "no answer in time");
+    });
     kill_process(pid, Signal::CONT).expect("the process runs");
     kill_process(pid_of(&holder), Signal::TERM).expect("the process runs");
     holder.wait().expect("the command ends");

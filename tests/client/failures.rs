@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use test_support::built::binary;
 use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
@@ -177,11 +178,9 @@ async fn thousands_of_long_keys_survive_a_restart() {
         .map(|guard| guard.expect("granted"))
         .collect();
     restart(&many, server, dir.path()).await;
-    for guard in guards {
-        assert_eq!(
-            guard.unlock(Outcome::success()).await.expect("answered"),
-            Unlocked::Unlocked
-        );
+    let unlocks = guards.into_iter().map(|guard| guard.unlock(Outcome::success()));
+    for unlocked in join_all(unlocks).await {
+        assert_eq!(unlocked.expect("answered"), Unlocked::Unlocked);
     }
     assert!(has_no_holders(&many).await);
     let too_large = many
