@@ -132,7 +132,7 @@ async fn clients_are_told_the_limit() {
     let client = Client::connect(&server.endpoint).await.expect("connects");
     let refused = client
         .lock("k")
-        .wait(Duration::from_secs(1))
+        .wait(Duration::from_secs(3))
         .await
         .expect_err("no session");
     assert_eq!(refused.reason(), "TOO_MANY_STREAMS", "{refused}");

@@ -109,10 +109,7 @@ fn a_lock_that_is_not_acquired_exits_with_75() {
     let server = ServerProcess::start();
     let (mut holder, _stdout, _) = start_holder(&server, &["k"], "READY; exec sleep 1000");
     assert_eq!(exit_code(&server.run(&["lock", "k", "--no-wait", "--", "true"])), 75);
-    assert_eq!(
-        exit_code(&server.run(&["lock", "k", "--wait", "50ms", "--", "true"])),
-        75
-    );
+    assert_eq!(exit_code(&server.run(&["lock", "k", "--wait", "2s", "--", "true"])), 75);
     assert_eq!(
         exit_code(&server.run(&["lock", "k", "--no-wait", "-E", "9", "--", "true"])),
         9

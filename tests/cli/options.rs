@@ -400,8 +400,9 @@ fn options_of_flock_work() {
         ("-xn held echo hi", 75, "held by"),
         ("--nb held echo hi", 75, "held by"),
         ("-n -E 5 held echo hi", 5, "held by"),
-        ("-w 0.1 held echo hi", 75, "held by"),
-        ("--timeout 0.1 held echo hi", 75, "held by"),
+        // The time includes that for connecting. If it ends before the request is sent, the status can be 69.
+        ("-w 1.5 held echo hi", 75, "held by"),
+        ("--timeout 1.5 held echo hi", 75, "held by"),
         ("--verbose k echo hi", 0, "hi"),
         ("/var/lock/my.lock ls -d /", 0, "/"),
         ("-- -key echo hi", 0, "hi"),

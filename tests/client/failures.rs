@@ -152,7 +152,7 @@ async fn two_stores_never_grant_the_same_lock() {
     server.drained().await;
     let error = client
         .lock("k")
-        .wait(Duration::from_secs(1))
+        .wait(Duration::from_secs(3))
         .await
         .expect_err("no server is left");
     let text = error.to_string();
