@@ -24,6 +24,7 @@
 #   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
 #   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #   test-outside     builds and runs an application outside of the workspace.
+#   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
 #   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
 #   sim              runs the simulation with SEEDS=A..B, or with a single seed.
 #   journeys         checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
@@ -46,8 +47,8 @@ SHELL := /bin/bash
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
-RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside models sim journeys soak \
-  torture abuse defects package image
+RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside test-repeated \
+  models sim journeys soak torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
   test-random release release-checks $(RELEASE_CHECKS) samples bench bench-clients
@@ -119,6 +120,10 @@ release-checks:
 test-outside:
 	$(CARGO_TEST) --test long outside::
 	@echo "make test-outside: passed"
+
+test-repeated:
+	python3 -B scripts/repeat_tests.py $(ARGUMENTS)
+	@echo "make test-repeated: passed"
 
 models:
 	$(CARGO_TEST) --features ticketlock-fuzz/shuttle --test interleavings

@@ -1,0 +1,250 @@
+"""Repeats the tests of `cargo test --workspace` that race threads or use real time, to find those that fail by chance.
+
+Each run is a process of its own. The tests take turns, first on idle cores, and then beside a busy process for each
+core. Each of these two phases gets half of the runs and of the time. A failure stops nothing, and its output is kept.
+
+Arguments select tests by a part of their name, for example `cli::jobs::` or `recipes/server`.
+"""
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from run_tests import LOGS, Program, build, is_in
+
+FAILURES = LOGS / "repeated"
+CORES = len(os.sched_getaffinity(0))
+# Only a test that hangs takes this long, also on a busy machine.
+TIMEOUT_SECONDS = 300
+
+# These tests have one thread, and a simulated clock or none. All others are repeated, so a new test needs no entry.
+DETERMINISTIC = [
+    "client::short_leases::*",
+    "client/ticketlock_client::session::model::*",
+    "client/ticketlock_client::session::tests::*",
+    "core/*",
+    "history/violations::*",
+    "recipes/server::simulated_time::*",
+    "recipes/ticketlock_recipes::leased::state_machine::*",
+    "service_faults::commits::*",
+    "service_faults::streams::*",
+    "service_faults::watches::*",
+    "stores::journal::*",
+    "ticketlock::grpc::convert::*",
+    "ticketlock::http_api::openapi::*",
+    "ticketlock::status::*",
+    "ticketlock::store::journal::encode::*",
+    "tidy::*",
+]
+
+
+@dataclass
+class Run:
+    has_passed: bool
+    seconds: float
+    # Includes the processes that the test has waited for.
+    processor_seconds: float
+
+
+@dataclass
+class Test:
+    name: str
+    command: list[str]
+    folder: Path
+    runs_by_phase: dict[str, list[Run]] = field(default_factory=dict)
+
+    def runs(self) -> list[Run]:
+        return [run for runs in self.runs_by_phase.values() for run in runs]
+
+    def run(self, phase: str) -> Run:
+        """Runs the test once. Reports a failure at once, and keeps its output."""
+        prefix = f"{self.name.replace('/', '-').replace('::', '.')}.{phase}."
+        descriptor, log = tempfile.mkstemp(".log", prefix, FAILURES)
+        started = time.monotonic()
+        with open(descriptor, "w") as output:
+            process = subprocess.Popen(
+                ["timeout", "--verbose", str(TIMEOUT_SECONDS), *self.command],
+                cwd=self.folder,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+        seconds = time.monotonic() - started
+
+        # A failed test can leave processes behind, which would disturb later runs.
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+        has_passed = process.returncode == 0
+        if has_passed:
+            os.remove(log)
+        else:
+            print(f"FAILED: {self.name}: {log}", flush=True)
+        return Run(has_passed, seconds, usage.ru_utime + usage.ru_stime)
+
+
+@dataclass
+class Phase:
+    name: str
+    # The limits of each test.
+    runs_max: float
+    seconds_max: float
+    # The limit of all tests together.
+    total_seconds_max: float
+
+    def repeat(self, tests: list[Test], jobs: int) -> None:
+        """Repeats each test until it has reached a limit."""
+        turns = deque(tests)
+        deadline = time.monotonic() + self.total_seconds_max
+        stopped = threading.Event()
+
+        def take_turns() -> None:
+            while not stopped.is_set() and time.monotonic() < deadline:
+                try:
+                    test = turns.popleft()
+                except IndexError:
+                    return
+                runs = test.runs_by_phase.setdefault(self.name, [])
+                runs.append(test.run(self.name))
+                if not self.is_complete(test):
+                    turns.append(test)
+
+        with ThreadPoolExecutor(jobs) as pool:
+            try:
+                for worker in [pool.submit(take_turns) for _ in range(jobs)]:
+                    worker.result()
+            finally:
+                # After Ctrl-C, no further run starts.
+                stopped.set()
+
+    def is_complete(self, test: Test) -> bool:
+        runs = test.runs_by_phase.get(self.name, [])
+        seconds = sum(run.seconds for run in runs)
+        return len(runs) >= self.runs_max or seconds >= self.seconds_max
+
+
+@contextmanager
+def busy_processes(count: int) -> Iterator[None]:
+    """Keeps this number of cores busy. The processes also end if this script is killed."""
+    spin = f"import os\nwhile os.getppid() == {os.getpid()}: pass"
+    # Linux can share the cores by session, so each process gets one, as each test does.
+    processes = [
+        subprocess.Popen([sys.executable, "-c", spin], start_new_session=True)
+        for _ in range(count)
+    ]
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
+
+
+def select(programs: list[Program], parts: list[str]) -> list[Test]:
+    """Returns the tests that are not deterministic, and have one of these parts in their name."""
+    tests = []
+    for program in programs:
+        listing = [*program.command, "--list", "--format=terse"]
+        for line in subprocess.check_output(listing, text=True).splitlines():
+            path = line.removesuffix(": test")
+            name = f"{program.name}::{path}"
+            if any(part in name for part in parts) and not is_in(name, DETERMINISTIC):
+                command = [*program.command, "--exact", path, "--nocapture"]
+                tests.append(Test(name, command, program.folder))
+    return tests
+
+
+def report(tests: list[Test], phases: list[Phase]) -> bool:
+    """Prints the runs of each test, and the mean times of a run. Returns whether all runs have passed."""
+    print(" idle  busy  failed  seconds  processor  test")
+    failed = []
+    pass_seconds = 0.0
+    for test in tests:
+        runs = test.runs()
+        idle = len(test.runs_by_phase.get("idle", []))
+        busy = len(test.runs_by_phase.get("busy", []))
+        failures = sum(not run.has_passed for run in runs)
+        seconds = sum(run.seconds / len(runs) for run in runs)
+        processor = sum(run.processor_seconds / len(runs) for run in runs)
+        counts = f"{idle:5} {busy:5} {failures:7}"
+        print(f"{counts} {seconds:8.2f} {processor:10.2f}  {test.name}")
+        pass_seconds += processor
+        if failures:
+            failed.append(test.name)
+
+    total = sum(len(test.runs()) for test in tests)
+    complete = sum(all(phase.is_complete(test) for phase in phases) for test in tests)
+    print(f"{total} runs. {complete} of {len(tests)} tests have reached their limit.")
+    print(f"One run of each test takes {pass_seconds:.0f} s of processor time.")
+    print(f"Failed tests: {', '.join(failed) or 'none'}.")
+    return not failed
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument("--runs", type=int, default=200, help="limit for each test")
+    parser.add_argument("--seconds", type=int, default=300, help="limit for each test")
+    parser.add_argument(
+        "--total-seconds", type=float, default="inf", help="limit for all tests"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=2 * CORES, help="tests that run side by side"
+    )
+    parser.add_argument(
+        "--only", choices=["idle", "busy"], help="give all runs to this phase"
+    )
+    parser.add_argument("--list", action="store_true", help="only print the tests")
+    parser.add_argument("names", nargs="*", default=[""])
+    return parser.parse_args()
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    tests = select(build(), arguments.names)
+    if not tests:
+        sys.exit("no repeated test has such a name; --list prints all of them")
+    if arguments.list:
+        print(*(test.name for test in tests), sep="\n")
+        return 0
+
+    names = [arguments.only] if arguments.only else ["idle", "busy"]
+    phases = [
+        Phase(
+            name,
+            runs_max=arguments.runs / len(names),
+            seconds_max=arguments.seconds / len(names),
+            total_seconds_max=arguments.total_seconds / len(names),
+        )
+        for name in names
+    ]
+
+    FAILURES.mkdir(parents=True, exist_ok=True)
+    try:
+        for phase in phases:
+            print(f"Repeating {len(tests)} tests on {phase.name} cores.", flush=True)
+            with busy_processes(CORES if phase.name == "busy" else 0):
+                phase.repeat(tests, arguments.jobs)
+    except KeyboardInterrupt:
+        report(tests, phases)
+        return 130
+    return 0 if report(tests, phases) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
