@@ -188,8 +188,10 @@ action:
 	scripts/prepare.sh action
 	npm run build --prefix pipelines/github --silent
 
+GENERATOR_FILES = proto/ticketlock/v1/* proto/generated/* crates/content/proto/ticketlock/refcount/v1/* crates/content/generated/*
 generate: action
-	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto --features generate
+	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto-check
+	sha256sum $(sort $(wildcard $(GENERATOR_FILES))) >tools/proto-check/SHA256SUMS
 	UPDATE_GENERATED=1 cargo test --locked --lib openapi
 	cp proto/generated/descriptors.bin clients/python/src/ticketlock/
 	cp grafana/alerts.yml packaging/helm/ticketlock/files/

@@ -38,13 +38,18 @@ pub fn run(folder: &Path) -> Result<(), Box<dyn Error>> {
     let code = out.join("ticketlock.v1.rs");
     fs::write(&code, with_default_methods(&fs::read_to_string(&code)?)?)?;
 
-    for name in ["descriptors.bin", "ticketlock.v1.rs"] {
-        let (new, committed) = (fs::read(out.join(name))?, PathBuf::from("generated").join(name));
-        if env::var_os("UPDATE_GENERATED").is_some() {
-            fs::write(committed, new)?;
-        } else if fs::read(&committed).ok() != Some(new) {
-            return Err(format!("proto/{} is out of date: run `make generate`", committed.display()).into());
-        }
+    check_or_update("descriptors.bin")?;
+    check_or_update("ticketlock.v1.rs")
+}
+
+/// Compares a file in `OUT_DIR` with its copy in `generated/` below the working directory, or updates that copy.
+pub fn check_or_update(name: &str) -> Result<(), Box<dyn Error>> {
+    let new = fs::read(Path::new(&env::var("OUT_DIR")?).join(name))?;
+    let committed = env::current_dir()?.join("generated").join(name);
+    if env::var_os("UPDATE_GENERATED").is_some() {
+        fs::write(committed, new)?;
+    } else if fs::read(&committed).ok() != Some(new) {
+        return Err(format!("{} is out of date: run `make generate`", committed.display()).into());
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Goal: packages contain copies of shared files, because Git for Windows and Flux do not follow symbolic links.
+//! These copies and the generated code are up to date.
 
 use std::fs;
+use std::process::Command;
 
 use crate::source_files::root;
 
@@ -27,4 +29,16 @@ fn copies_are_files_and_up_to_date() {
             "{copy} is out of date: run `make generate`"
         );
     }
+}
+
+/// Goal: neither a .proto file nor its code has changed since `make generate`.
+#[test]
+fn generated_code_is_up_to_date() {
+    let output = Command::new("sha256sum")
+        .args(["-c", "tools/proto-check/SHA256SUMS"])
+        .current_dir(root())
+        .output()
+        .expect("sha256sum runs");
+    let results = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "run `make generate`:\n{results}");
 }

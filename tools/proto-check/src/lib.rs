@@ -1,3 +1,4 @@
-//! The build script of this package lets `cargo test --workspace` check the generated code.
+//! The build script of this package checks the code of the .proto files in `make lint`, and writes it in
+//! `make generate`.
 //!
-//! The feature `generate` of `ticketlock-proto` does the same, but cargo would then compile the server a second time.
+//! The generator takes long to compile, so `cargo test` compares its inputs and outputs with `SHA256SUMS` instead.

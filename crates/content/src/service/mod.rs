@@ -42,7 +42,7 @@ pub use serve::serve;
     reason = "generated"
 )]
 pub mod v1 {
-    tonic::include_proto!("ticketlock.refcount.v1");
+    include!("../../generated/ticketlock.refcount.v1.rs");
 }
 
 /// Bound: the maximum size of a message in bytes. A message with two records of the maximum size is smaller.
