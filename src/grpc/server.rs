@@ -136,7 +136,8 @@ impl Server {
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, config.metrics);
         let observer = Arc::clone(&telemetry);
-        let service = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await?;
+        let started = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await;
+        let service = started.map_err(|error| ServiceError::from(&error))?;
         let totals = service.totals();
         let holders: u64 = totals.iter().map(|shard| shard.holders).sum();
         let waiters: u64 = totals.iter().map(|shard| shard.waiters).sum();
@@ -461,7 +462,7 @@ impl Server {
         let mut has_history = false;
         loop {
             self.telemetry.tick();
-            if self.service.check_active().is_err() {
+            if self.service.require_active().is_err() {
                 has_history = false;
             }
             if !has_history && let Ok(history) = self.service.recent_ends(None, "".into(), usize::MAX).await {

@@ -8,8 +8,9 @@ use ticketlock_core::Shard as Rules;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
+use super::Service;
 use super::shard::{self, ScanStep};
-use super::{Service, ServiceError};
+use crate::status::ApiError;
 
 /// Bound: holders and waiters of one key that a search compares.
 const SEARCHED_TICKETS_MAX: usize = 1_000;
@@ -85,7 +86,7 @@ struct FolderWalk {
 
 impl Service {
     /// Returns the first rows. The keys are only combined into folders if they are sorted by name, without a search.
-    pub(crate) async fn browse(&self, query: &BrowseQuery<'_>) -> Result<Listing, ServiceError> {
+    pub(crate) async fn browse(&self, query: &BrowseQuery<'_>) -> Result<Listing, ApiError> {
         let mut listing = Listing::default();
         let mut walk = None;
         let shards = u64::from(self.shards().get());

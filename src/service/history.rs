@@ -11,7 +11,8 @@ use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
 
 use super::shard::Priority;
-use super::{EndDetails, Service, ServiceError};
+use super::{EndDetails, Service};
+use crate::status::ApiError;
 use crate::store::{ExplainedTicket, HistoryQuery, PastTicket};
 
 pub(crate) struct HistoryFilter {
@@ -50,24 +51,13 @@ pub(crate) struct History {
 
 impl Service {
     /// Returns the latest holds and waits of a key that have ended, or of all keys that begin with `prefix`.
-    pub async fn history(
-        &self,
-        key: Option<Arc<str>>,
-        prefix: Arc<str>,
-        limit: usize,
-    ) -> Result<Vec<PastTicket>, ServiceError> {
-        let found = self.recent_ends(key, prefix, limit).await?;
-        Ok(found.into_iter().map(|ended| ended.past).collect())
-    }
-
-    /// As [`history`](Self::history), with the details of each end.
     pub(crate) async fn recent_ends(
         &self,
         key: Option<Arc<str>>,
         prefix: Arc<str>,
         limit: usize,
-    ) -> Result<Vec<ExplainedTicket>, ServiceError> {
-        self.check_active()?;
+    ) -> Result<Vec<ExplainedTicket>, ApiError> {
+        self.require_active()?;
         let context = &self.shards.context;
         let shard = key.as_deref().map(|key| self.shards.count().shard_of(key));
         let query = HistoryQuery {
@@ -77,13 +67,13 @@ impl Service {
             limit,
         };
         let found = context.store.explained_history(query).await;
-        let found = found.map_err(|error| ServiceError::from(&error))?;
+        let found = found.map_err(|error| ApiError::from(&error))?;
         self.pace_reads(found.len()).await;
         Ok(found)
     }
 
-    /// As [`history`](Self::history), together with the runs and skips.
-    pub(crate) async fn full_history(&self, filter: &HistoryFilter) -> Result<History, ServiceError> {
+    /// As [`recent_ends`](Self::recent_ends), together with the runs and skips.
+    pub(crate) async fn full_history(&self, filter: &HistoryFilter) -> Result<History, ApiError> {
         let mut recent = Vec::new();
         if !filter.only_runs {
             // The store cannot select failures. Otherwise, one more than the limit shows if there are older events.

@@ -7,8 +7,9 @@ use ticketlock_core::Shard as Rules;
 use ticketlock_core::job::Run;
 use ticketlock_core::types::Token;
 
+use super::Service;
 use super::history::{History, Recorded};
-use super::{Service, ServiceError};
+use crate::status::ApiError;
 
 /// The times of the wall clock at which the job of a key has last succeeded and failed, in seconds since 1970. Zero if
 /// that is unknown.
@@ -51,7 +52,7 @@ impl Service {
         prefix: &str,
         limit: usize,
         runs_max: usize,
-    ) -> Result<(Vec<History>, usize), ServiceError> {
+    ) -> Result<(Vec<History>, usize), ApiError> {
         let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefix, limit, runs_max));
         let mut jobs = Vec::new();
         let mut total = 0;

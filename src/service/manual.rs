@@ -8,7 +8,8 @@ use ticketlock_core::options::RequestOptions;
 use ticketlock_core::shard::ManualChange;
 use ticketlock_core::types::{LockSpec, OnDisconnect, TicketId};
 
-use super::{Service, ServiceError};
+use super::Service;
+use crate::status::ApiError;
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 impl Service {
@@ -21,7 +22,7 @@ impl Service {
         reason: &str,
         end: ManualEnd,
         options: RequestOptions,
-    ) -> Result<TicketId, ServiceError> {
+    ) -> Result<TicketId, ApiError> {
         let spec = LockSpec {
             wait_timeout: Some(end.left),
             on_disconnect: OnDisconnect::Lease,
@@ -33,8 +34,8 @@ impl Service {
         let command = request.map(|request| Command::Lock(Box::new(request)));
         match shard.call_and_wait(command).await? {
             Reply::Lock(Ok(Some(ticket))) => Ok(ticket),
-            Reply::Lock(Err(refusal)) => Err(ServiceError::Refused(refusal)),
-            _ => Err(ServiceError::Bug),
+            Reply::Lock(Err(refusal)) => Err(ApiError::Refused(refusal)),
+            _ => Err(ApiError::Bug),
         }
     }
 
@@ -45,7 +46,7 @@ impl Service {
         ticket: Option<TicketId>,
         reason: &str,
         end: Option<ManualEnd>,
-    ) -> Result<bool, ServiceError> {
+    ) -> Result<bool, ApiError> {
         let change = match end {
             Some(end) => ManualChange::End(end.left, metadata(reason, end)),
             None => ManualChange::Release(reason.to_owned()),

@@ -13,6 +13,7 @@
 //! | the pause after a power loss | `pause` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
+//! | the calls and types that only applications use | `released` |
 //!
 //! `context/` contains what all of them share. Locks and channels come from [`crate::sync`]. Folders depend on each
 //! other in one direction: `streams`, `shard`, `context`.
@@ -28,6 +29,7 @@ mod jobs;
 mod manual;
 mod partition;
 mod pause;
+mod released;
 mod revokes;
 mod shard;
 mod shutdown;
@@ -38,9 +40,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
-use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, TryReply, Unlock, UnlockReply};
+use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{EffectDetails, KeyDetails, KeyView, Obstacle, TokenView};
+use ticketlock_core::output::{KeyView, Obstacle, TokenView};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
@@ -48,21 +50,23 @@ use ticketlock_core::{Command, Shard as Rules};
 
 use crate::config::limits::Limits;
 use crate::config::{ServerConfig, ServerOptions};
-use crate::store::{Role, Store};
+use crate::status::ApiError;
+use crate::store::{Role, Store, StoreError};
 use crate::sync::{Notify, oneshot};
 
 pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
-pub use context::error::ServiceError;
+pub(crate) use context::KeyState;
 pub(crate) use context::observer::EndDetails;
 pub use context::observer::{NoObserver, Observer};
 pub(crate) use history::{History, HistoryEvent, HistoryFilter, Recorded};
-pub use shard::{CallReply, Explanation, HeartbeatResult, SessionItem, WatchEvent, WatchKind};
-pub(crate) use shard::{Cycle, DetailedWatchEvent, ExplanationDetails, StepDetails};
-pub use streams::{DetachProbe, LockItem, LockStream, Session, WatchStream};
+pub use released::{CallReply, Explanation, LockItem, ServiceError, SessionItem};
+pub(crate) use shard::{Cycle, DetailedWatchEvent, StreamItem, TicketEvent, Tried, WaitChain};
+pub use shard::{HeartbeatResult, WatchEvent, WatchKind};
+pub(crate) use streams::LockUpdate;
+pub use streams::{DetachProbe, LockStream, Session, WatchStream};
 
 use context::Context;
-use context::error::LOCK_IN_DOUBT;
 use shard::{Priority, Shards};
 use streams::Sessions;
 
@@ -80,16 +84,6 @@ pub struct Service {
 impl Service {
     /// Acquires all shards from the store and starts to serve them. Returns an error if a shard cannot be acquired.
     /// After the start, shards recover from failures by themselves. Must be called within a tokio runtime.
-    pub async fn start(
-        store: Arc<dyn Store>,
-        config: Arc<ServerConfig>,
-        clock: Clock,
-        ids: IdSource,
-        observer: Arc<dyn Observer>,
-    ) -> Result<Self, ServiceError> {
-        Self::start_with(store, config, ServerOptions::default(), clock, ids, observer).await
-    }
-
     pub(crate) async fn start_with(
         store: Arc<dyn Store>,
         config: Arc<ServerConfig>,
@@ -97,7 +91,7 @@ impl Service {
         clock: Clock,
         ids: IdSource,
         observer: Arc<dyn Observer>,
-    ) -> Result<Self, ServiceError> {
+    ) -> Result<Self, StoreError> {
         let boot_id = ids.draw_id();
         let context = Arc::new(Context::new(store, config, options, clock, ids, observer));
         let shards = Arc::new(Shards::new(Arc::clone(&context)));
@@ -110,7 +104,7 @@ impl Service {
             if let Err(error) = shard.open_at_start().await {
                 context.observer.store_failed(shard.number, &error);
                 context.closed.send_replace(true);
-                return Err(ServiceError::from(&error));
+                return Err(error);
             }
         }
         for shard in shards.iter() {
@@ -141,15 +135,11 @@ impl Service {
 
     /// Requests a lock, or attaches to an earlier request with the same id. If this future or its stream is dropped,
     /// the stream ends and the `on_disconnect` policy applies.
-    pub async fn lock(&self, request: LockRequest, probe: DetachProbe) -> Result<LockStream, ServiceError> {
-        self.lock_with_options(request.into(), probe).await
-    }
-
     pub(crate) async fn lock_with_options(
         &self,
         request: WithOptions<LockRequest>,
         probe: DetachProbe,
-    ) -> Result<LockStream, ServiceError> {
+    ) -> Result<LockStream, ApiError> {
         LockStream::open(&self.sessions, request, probe).await
     }
 
@@ -161,35 +151,23 @@ impl Service {
 
     /// Acquires the lock if that is possible at once. Otherwise the reply contains the obstacle, for example the
     /// holder.
-    pub async fn try_lock(&self, request: LockRequest) -> Result<TryReply, ServiceError> {
-        let (reply, _details) = self.try_lock_with_options(request.into()).await?;
-        Ok(reply)
-    }
-
-    pub(crate) async fn try_lock_with_options(
-        &self,
-        mut request: WithOptions<LockRequest>,
-    ) -> Result<(TryReply, Option<EffectDetails>), ServiceError> {
+    pub(crate) async fn try_lock_with_options(&self, mut request: WithOptions<LockRequest>) -> Result<Tried, ApiError> {
         request.stream = None;
         self.shards.for_key(&request.spec.key).try_lock(&request).await
     }
 
     /// Unlocks a key or cancels a waiting request.
-    pub async fn unlock(&self, unlock: Unlock) -> Result<UnlockReply, ServiceError> {
-        self.unlock_with_options(unlock.into()).await
-    }
-
-    pub(crate) async fn unlock_with_options(&self, unlock: WithOptions<Unlock>) -> Result<UnlockReply, ServiceError> {
+    pub(crate) async fn unlock_with_options(&self, unlock: WithOptions<Unlock>) -> Result<UnlockReply, ApiError> {
         let shard = self.shards.for_key(&unlock.key);
         match shard.call_and_wait(unlock.map(Command::Unlock)).await? {
-            Reply::Unlock(reply) => reply.map_err(ServiceError::Refused),
-            _ => Err(ServiceError::Bug),
+            Reply::Unlock(reply) => reply.map_err(ApiError::Refused),
+            _ => Err(ApiError::Bug),
         }
     }
 
     /// Renews leases. Returns the new lease for each item, in their order, or `None` if the lock is not held. All items
     /// are tried. If one fails, the whole call returns its error, because it can be retried safely.
-    pub async fn renew(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ServiceError> {
+    pub(crate) async fn renew_leases(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ApiError> {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
@@ -197,7 +175,7 @@ impl Service {
             if let Some(partition) = self.store().partition()
                 && !partition.known().assignment.owns(partition.name(), &renew.key)
             {
-                let not_held = self.check_active().map(|()| Reply::Renew(None));
+                let not_held = self.require_active().map(|()| Reply::Renew(None));
                 drop(sender.send(not_held));
             } else {
                 let shard = self.shards.for_key(&renew.key);
@@ -207,9 +185,9 @@ impl Service {
         }
         let mut leases = Vec::with_capacity(replies.len());
         for reply in replies {
-            match reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))? {
+            match reply.await.unwrap_or(Err(ApiError::StoreUnavailable))? {
                 Reply::Renew(left) => leases.push(left),
-                _ => return Err(ServiceError::Bug),
+                _ => return Err(ApiError::Bug),
             }
         }
         Ok(leases)
@@ -219,14 +197,14 @@ impl Service {
     ///
     /// If `within` is not zero, the hold continues, and its holder is only asked to release the lock within that time.
     /// This call does not enforce that deadline.
-    pub async fn force_unlock(
+    pub(crate) async fn revoke_hold(
         &self,
         key: Arc<str>,
         token: Token,
         by: Arc<str>,
         message: Arc<str>,
         within: Duration,
-    ) -> Result<ForceReply, ServiceError> {
+    ) -> Result<ForceReply, ApiError> {
         let command = Command::ForceUnlock {
             key: Arc::clone(&key),
             token,
@@ -236,18 +214,18 @@ impl Service {
         };
         match self.shards.for_key(&key).call_and_wait(command).await? {
             Reply::ForceUnlock(reply) => Ok(reply),
-            _ => Err(ServiceError::Bug),
+            _ => Err(ApiError::Bug),
         }
     }
 
     /// Removes a waiting ticket on behalf of an operator. Returns its owner, or `None` if the ticket does not wait.
-    pub async fn cancel_ticket(
+    pub(crate) async fn remove_ticket(
         &self,
         key: Arc<str>,
         ticket: TicketId,
         by: Arc<str>,
         message: Arc<str>,
-    ) -> Result<Option<Arc<str>>, ServiceError> {
+    ) -> Result<Option<Arc<str>>, ApiError> {
         let command = Command::CancelTicket {
             key: Arc::clone(&key),
             ticket,
@@ -256,40 +234,28 @@ impl Service {
         };
         match self.shards.for_key(&key).call_and_wait(command).await? {
             Reply::CancelTicket(owner) => Ok(owner),
-            _ => Err(ServiceError::Bug),
+            _ => Err(ApiError::Bug),
         }
     }
 
     /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if
     /// it holds the key.
-    pub async fn get(&self, key: &str, waiters_limit: usize, caller: Option<&str>) -> Result<KeyView, ServiceError> {
-        self.read(key, Priority::Normal, |rules, now| {
-            rules.get(key, waiters_limit, caller, now)
-        })
-        .await
-    }
-
-    /// As [`get`](Self::get), with the facts about freezes, pools and promotions.
-    pub(crate) async fn get_with_details(
+    pub(crate) async fn read_key(
         &self,
         key: &str,
         waiters_limit: usize,
         caller: Option<&str>,
-    ) -> Result<(KeyView, KeyDetails), ServiceError> {
-        let read = self.read(key, Priority::Normal, |rules, now| {
-            let view = rules.get(key, waiters_limit, caller, now);
-            let mut details = rules.details_of_view(&view);
-            details.availability = self.shards.context.availability(key, details.availability);
-            (view, details)
-        });
-        read.await
+    ) -> Result<KeyState, ApiError> {
+        let context = &self.shards.context;
+        let read = |rules: &Rules, now| context.read_key(rules, key, waiters_limit, caller, now);
+        self.read(key, Priority::Normal, read).await
     }
 
     /// Returns the state of a fencing token of a key.
-    pub async fn check_token(&self, key: &str, token: Token) -> Result<TokenView, ServiceError> {
+    pub(crate) async fn read_token(&self, key: &str, token: Token) -> Result<TokenView, ApiError> {
         let read = self.read(key, Priority::High, |rules, now| {
             if rules.is_token_in_doubt(key, token) {
-                return Err(ServiceError::limit(LOCK_IN_DOUBT, 0));
+                return Err(ApiError::LockInDoubt);
             }
             Ok(rules.check_token(key, token, now))
         });
@@ -302,7 +268,7 @@ impl Service {
         key: &str,
         priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, ApiError> {
         self.shards.for_key(key).read_and_wait(priority, read).await
     }
 
@@ -310,7 +276,7 @@ impl Service {
     pub(crate) async fn read_shards<T: Send + 'static>(
         &self,
         read: impl Fn(u32, &Rules, Time) -> T,
-    ) -> Result<Vec<T>, ServiceError> {
+    ) -> Result<Vec<T>, ApiError> {
         let mut replies = Vec::new();
         for shard in self.shards.iter() {
             let (sender, reply) = oneshot::channel();
@@ -325,7 +291,7 @@ impl Service {
         }
         let mut values = Vec::new();
         for reply in replies {
-            values.push(reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))?);
+            values.push(reply.await.unwrap_or(Err(ApiError::StoreUnavailable))?);
         }
         Ok(values)
     }
@@ -339,13 +305,13 @@ impl Service {
     /// Returns at most `limit` keys that begin with `prefix` and come after `after`, in byte order over all shards,
     /// each with at most `waiters_limit` waiters. The shards are read one after the other, so the page is not a
     /// consistent snapshot.
-    pub async fn list(
+    pub(crate) async fn list_keys(
         &self,
         prefix: &str,
         after: Option<&str>,
         limit: usize,
         waiters_limit: usize,
-    ) -> Result<Vec<KeyView>, ServiceError> {
+    ) -> Result<Vec<KeyView>, ApiError> {
         let query = shard::ListQuery {
             prefix,
             after,
@@ -356,37 +322,23 @@ impl Service {
     }
 
     /// Returns the keys that begin with `prefix` for which most clients wait, at most `limit`, in this order.
-    pub async fn most_contended(&self, prefix: &str, limit: usize) -> Result<Vec<Arc<str>>, ServiceError> {
+    pub(crate) async fn longest_queues(&self, prefix: &str, limit: usize) -> Result<Vec<Arc<str>>, ApiError> {
         shard::most_contended(&self.shards, prefix, limit).await
     }
 
     /// Explains why a request for `key` has to wait. Leaves out keys that are not visible to the client.
-    pub async fn explain_wait(
-        &self,
-        key: &str,
-        is_visible: impl Fn(&str) -> bool,
-    ) -> Result<Explanation, ServiceError> {
-        let (explanation, _details) = self.explain_with_details(key, is_visible).await?;
-        Ok(explanation)
-    }
-
-    /// As [`explain_wait`](Self::explain_wait), with the details of each step.
-    pub(crate) async fn explain_with_details(
-        &self,
-        key: &str,
-        is_visible: impl Fn(&str) -> bool,
-    ) -> Result<(Explanation, ExplanationDetails), ServiceError> {
+    pub(crate) async fn explain(&self, key: &str, is_visible: impl Fn(&str) -> bool) -> Result<WaitChain, ApiError> {
         shard::explain(&self.shards, key, is_visible).await
     }
 
     /// Returns cycles of keys. A holder of each key waits for the next one. No key is in two of them.
-    pub(crate) async fn deadlocks(&self) -> Result<Vec<Cycle>, ServiceError> {
+    pub(crate) async fn deadlocks(&self) -> Result<Vec<Cycle>, ApiError> {
         shard::deadlocks(&self.shards).await
     }
 
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.
-    pub fn watch(&self, prefix: Arc<str>) -> Result<WatchStream, ServiceError> {
-        self.check_active()?;
+    pub(crate) fn open_watch(&self, prefix: Arc<str>) -> Result<WatchStream, ApiError> {
+        self.require_active()?;
         Ok(WatchStream::open(&self.shards, prefix))
     }
 
@@ -418,13 +370,13 @@ impl Service {
     pub fn ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
         if self.is_draining() {
-            reasons.push(ServiceError::Draining.to_string());
+            reasons.push(ApiError::Draining.to_string());
         }
         if self.store().is_full() {
-            reasons.push(ServiceError::StoreFull.to_string());
+            reasons.push(ApiError::StoreFull.to_string());
         }
         if let Some(Role::Standby { active_address }) = self.role() {
-            let mut reasons = vec![ServiceError::NotActive(active_address).to_string()];
+            let mut reasons = vec![ApiError::NotActive(active_address).to_string()];
             if let Some(problem) = self.store().problem() {
                 reasons.push(problem);
             }
@@ -453,10 +405,10 @@ impl Service {
     }
 
     /// Returns an error if this server is shutting down, or is a standby.
-    pub fn check_active(&self) -> Result<(), ServiceError> {
+    pub(crate) fn require_active(&self) -> Result<(), ApiError> {
         match self.role() {
-            _ if self.is_draining() => Err(ServiceError::Draining),
-            Some(Role::Standby { active_address }) => Err(ServiceError::NotActive(active_address)),
+            _ if self.is_draining() => Err(ApiError::Draining),
+            Some(Role::Standby { active_address }) => Err(ApiError::NotActive(active_address)),
             _ => Ok(()),
         }
     }

@@ -9,8 +9,8 @@ use ticketlock_core::job::Run;
 use ticketlock_core::partition::Assignment;
 use ticketlock_core::record::Extra;
 
-use super::context::error::PREFIX_MOVING;
-use super::{Service, ServiceError};
+use super::Service;
+use crate::status::ApiError;
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 
 /// The interval at which the active server reads the assignment.
@@ -32,7 +32,7 @@ impl Service {
         let mut searched: Option<Arc<AssignmentVersion>> = None;
         let mut has_warned = false;
         while !self.shards.context.is_closed() {
-            let is_active = self.check_active().is_ok();
+            let is_active = self.require_active().is_ok();
             if is_active {
                 match self.hand_over_unused(partition).await {
                     Ok(()) => has_warned = false,
@@ -73,7 +73,7 @@ impl Service {
         let is_moved = |prefix: &str| !prefix.is_empty() && !assignment.has_keys(own, prefix);
         // Each shard knows all watches.
         let shard = self.shards.get(0);
-        shard.end_watches(is_moved, &ServiceError::limit(PREFIX_MOVING, 0));
+        shard.end_watches(is_moved, &ApiError::PrefixMoving);
     }
 
     /// Copies the runs of the prefixes that this partition receives, until the service is closed. It runs beside
@@ -114,7 +114,7 @@ impl Service {
         let Some(first) = transfers.iter().find(|transfer| transfer.to == own) else {
             return Ok(());
         };
-        if self.check_active().is_err() {
+        if self.require_active().is_err() {
             return Ok(());
         }
         let mut next = known.assignment.clone();
@@ -151,7 +151,7 @@ impl Service {
     /// Warns about locks on the keys of other partitions, which a restore or a replaced assignment can leave. Those
     /// with a stream are ended, because that would keep them. The others are not renewed, and a manual hold applies
     /// again if its key is moved here.
-    async fn end_foreign_locks(&self, partition: &Partition) -> Result<(), ServiceError> {
+    async fn end_foreign_locks(&self, partition: &Partition) -> Result<(), ApiError> {
         let found = self.read_shards(|_, rules, now| {
             let assignment = &partition.known().assignment;
             let mut views = Vec::new();
@@ -178,14 +178,14 @@ impl Service {
             for waiter in &view.waiters {
                 if waiter.connected && !waiter.spec.is_manual() {
                     let key = Arc::clone(&view.key);
-                    self.cancel_ticket(key, waiter.ticket, Arc::clone(&by), Arc::clone(&message))
+                    self.remove_ticket(key, waiter.ticket, Arc::clone(&by), Arc::clone(&message))
                         .await?;
                 }
             }
             for holder in &view.holders {
                 if holder.connected && !holder.spec.is_manual() {
                     let key = Arc::clone(&view.key);
-                    self.force_unlock(key, holder.token, Arc::clone(&by), Arc::clone(&message), Duration::ZERO)
+                    self.revoke_hold(key, holder.token, Arc::clone(&by), Arc::clone(&message), Duration::ZERO)
                         .await?;
                 }
             }

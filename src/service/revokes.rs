@@ -8,8 +8,9 @@ use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::record::Revoke;
 use ticketlock_core::types::{Time, Token};
 
+use super::Service;
 use super::shard::Priority;
-use super::{Service, ServiceError};
+use crate::status::ApiError;
 use crate::system::clock::unix_time;
 
 /// The pause before revokes that are still due are tried again.
@@ -24,7 +25,7 @@ impl Service {
         by: Arc<str>,
         message: Arc<str>,
         within: Duration,
-    ) -> Result<ForceReply, ServiceError> {
+    ) -> Result<ForceReply, ApiError> {
         let mut revoke = Revoke::default();
         revoke.token = token;
         revoke.by = by;
@@ -42,7 +43,7 @@ impl Service {
     }
 
     /// Returns the revokes of a key whose holders have not released it yet.
-    pub(crate) async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, ServiceError> {
+    pub(crate) async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, ApiError> {
         self.read(key, Priority::Normal, |rules, _| {
             let of_key = rules.pending_revokes().filter(|pending| *pending.key == *key);
             of_key.cloned().collect()

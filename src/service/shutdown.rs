@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-use super::context::error::ServiceError;
-use super::shard::{CallReply, Shards};
+use super::shard::{Shards, StreamItem};
 use super::streams::Sessions;
+use crate::status::ApiError;
 use crate::sync::Ordering;
 
 /// One tenth of the time is reserved for the last commits and for releasing the shards.
@@ -30,7 +30,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     }
     let streams_end = now.after(streams_timeout);
     let end = now.after(timeout);
-    sessions.for_each(|queue| queue.push_reply(0, CallReply::Draining(streams_timeout)));
+    sessions.for_each(|queue| queue.push_reply(0, StreamItem::Draining(streams_timeout)));
     for shard in shards.iter() {
         shard.drain(keeps_tickets);
     }
@@ -41,7 +41,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     for shard in shards.iter() {
         shard.stop_streams();
     }
-    sessions.for_each(|queue| queue.stop(ServiceError::Draining));
+    sessions.for_each(|queue| queue.stop(ApiError::Draining));
     let committed = async {
         for shard in shards.iter() {
             shard.until_committed().await;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::context::error::ServiceError;
 use super::shard::Shards;
 use super::streams::Sessions;
+use crate::status::ApiError;
 use crate::store::Role;
 use crate::sync::watch;
 
@@ -28,7 +28,7 @@ pub(super) async fn follow_role(shards: Arc<Shards>, sessions: Arc<Sessions>, mu
             }
             Role::Standby { active_address } => {
                 *shards.context.active_since.lock() = None;
-                let error = ServiceError::NotActive(active_address);
+                let error = ApiError::NotActive(active_address);
                 for shard in shards.iter() {
                     shard.suspend(&error);
                 }

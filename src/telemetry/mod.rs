@@ -10,6 +10,7 @@ pub mod logging;
 pub mod names;
 mod observer;
 mod recorder;
+mod released;
 pub(crate) mod statistics;
 
 use std::sync::Arc;
@@ -184,15 +185,6 @@ impl Telemetry {
     }
 
     /// Logs a rejected request, unless there are too many of them.
-    pub fn log_refusal(&self, client: &str, reason: &str, message: &str) {
-        let call = RefusedCall {
-            client,
-            identity: None,
-            name: None,
-        };
-        self.log_refused_call(&call, reason, message);
-    }
-
     pub(crate) fn log_refused_call(&self, call: &RefusedCall<'_>, reason: &str, message: &str) {
         let denials = [ErrorReason::Unauthenticated, ErrorReason::PermissionDenied];
         let limit = if denials.iter().any(|denial| denial.name() == reason) {
@@ -216,24 +208,16 @@ impl Telemetry {
     }
 
     pub(crate) fn error_status(&self, error: ApiError) -> Status {
-        self.count_error(error.reason);
+        self.count_error(error.reason());
         error.into()
     }
 
     /// Counts an error by its reason.
-    pub fn count_failure(&self, reason: ErrorReason) {
-        self.count_error(reason.into());
-    }
-
     pub(crate) fn count_error(&self, reason: Reason) {
         self.recorder.counter(&names::ERRORS, &[reason.name()]).increment(1);
     }
 
     /// Counts a lock request that ended without a grant.
-    pub fn count_refusal(&self, mode: Mode, reason: RefusedReason) {
-        self.count_refusal_because(mode, reason, None);
-    }
-
     pub(crate) fn count_refusal_because(&self, mode: Mode, reason: RefusedReason, cause: Option<&Cause>) {
         self.recorder
             .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(reason, cause)])

@@ -5,6 +5,7 @@
 
 mod durations;
 mod options;
+mod released;
 mod values;
 
 use std::sync::Arc;
@@ -24,17 +25,12 @@ use values::{number_in_range, optional_owner, request_id};
 pub use durations::revoke_within;
 pub(in crate::grpc) use durations::{ack_patience, required_duration};
 pub(super) use options::{once_id, sequence_number};
+pub use released::{lock_request, lock_request_for, try_lock_request, unlock_request, unlock_request_for};
 pub(super) use values::check_text;
 pub use values::{key, owner, prefix};
 pub(in crate::grpc) use values::{text, ticket, token};
 
-/// Validates and converts a `Lock` request, without its [`RequestOptions`].
-pub fn lock_request(request: v1::LockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
-    let lock = lock_with_options(request, limits).map_err(ApiError::into_released)?;
-    Ok(lock.request)
-}
-
-/// Same as [`lock_request`], with its options.
+/// Validates and converts a `Lock` request.
 pub(in crate::grpc) fn lock_with_options(
     mut request: v1::LockRequest,
     limits: &Limits,
@@ -43,17 +39,7 @@ pub(in crate::grpc) fn lock_with_options(
     take_lock(owner, &mut request, limits)
 }
 
-/// Same as [`lock_request`], with an owner that is already validated. `request.owner` is ignored.
-pub fn lock_request_for(
-    owner: Arc<str>,
-    mut request: v1::LockRequest,
-    limits: &Limits,
-) -> Result<command::LockRequest, Failure> {
-    let lock = take_lock(owner, &mut request, limits).map_err(ApiError::into_released)?;
-    Ok(lock.request)
-}
-
-/// Same as [`lock_request_for`], with its options. Only takes the metadata out of the message, so that a session can
+/// As [`lock_with_options`], with an owner that is already validated. Only takes the metadata out of the message, so that a session can
 /// reuse the rest.
 pub(in crate::grpc) fn take_lock(
     owner: Arc<str>,
@@ -102,12 +88,6 @@ pub(in crate::grpc) fn take_lock(
 }
 
 /// Validates and converts a `TryLock` request. It always has `on_disconnect` LEASE, and never waits.
-pub fn try_lock_request(request: v1::TryLockRequest, limits: &Limits) -> Result<command::LockRequest, Failure> {
-    let lock = try_lock_with_options(request, limits).map_err(ApiError::into_released)?;
-    Ok(lock.request)
-}
-
-/// Same as [`try_lock_request`], with its options.
 pub(in crate::grpc) fn try_lock_with_options(
     mut request: v1::TryLockRequest,
     limits: &Limits,
@@ -134,11 +114,6 @@ pub(in crate::grpc) fn try_lock_with_options(
 }
 
 /// Validates and converts an `Unlock` request. It must contain a fencing token, a request id, or both.
-pub fn unlock_request(request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
-    unlock_with_options(request, limits).map(Unlock::from)
-}
-
-/// Same as [`unlock_request`], with its options.
 pub(in crate::grpc) fn unlock_with_options(
     mut request: v1::UnlockRequest,
     limits: &Limits,
@@ -153,12 +128,7 @@ pub(in crate::grpc) fn unlock_with_options(
     take_unlock(owner, &mut request, limits)
 }
 
-/// Same as [`unlock_request`], with an owner that is already validated. `request.owner` is ignored.
-pub fn unlock_request_for(owner: Arc<str>, mut request: v1::UnlockRequest, limits: &Limits) -> Result<Unlock, Failure> {
-    take_unlock(owner, &mut request, limits).map(Unlock::from)
-}
-
-/// Same as [`unlock_request_for`], with its options. Only takes the outcome out of the message, so that a session can
+/// As [`unlock_with_options`], with an owner that is already validated. Only takes the outcome out of the message, so that a session can
 /// reuse the rest.
 pub(in crate::grpc) fn take_unlock(
     owner: Arc<str>,

@@ -1,105 +1,34 @@
 //! Converts the results and events of the core into messages, and shortens them if they do not fit into a reply.
 
 mod changes;
-pub(in crate::grpc) mod details;
+mod control;
+mod events;
 mod fields;
 pub(in crate::grpc) mod jobs;
 mod keys;
 mod refusals;
+mod released;
 
 use std::time::Duration;
 
-use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{ForceReply, UnlockReply};
-use ticketlock_core::output::{Event, Granted, Queued, TokenView, WaitReason};
-use ticketlock_core::types::TicketId;
+use ticketlock_core::output::TokenView;
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::lock_response::Event as LockResponseEvent;
 
-use crate::access::Caller;
-use crate::service::{Explanation, ExplanationDetails, LockItem, StepDetails};
+use crate::service::WaitChain;
 use fields::lost_reason;
 
+pub use changes::history;
 pub(in crate::grpc) use changes::{detailed_watch_response, full_history};
-pub use changes::{history, watch_response};
+pub(in crate::grpc) use control::{availability, freeze, promotion};
+pub use events::revoke_requested;
+pub(in crate::grpc) use events::{lock_response, session_event, try_result};
 pub(in crate::grpc) use fields::{FIELD_OVERHEAD_BYTES, list_bytes, outcome, permits, timestamp};
 pub use fields::{duration_field, lost, proto_duration};
 pub use keys::lock_info;
-pub(in crate::grpc) use keys::{holder, waiter};
-pub use refusals::refused;
-pub(in crate::grpc) use refusals::refused_because;
-
-/// Converts an event of a `Lock` stream. `None` ends the stream.
-#[must_use]
-pub fn lock_event(item: LockItem, caller: &Caller) -> Option<LockResponseEvent> {
-    lock_event_because(item, None, caller)
-}
-
-/// As [`lock_event`], with the cause of a refusal.
-pub(in crate::grpc) fn lock_event_because(
-    item: LockItem,
-    cause: Option<&Cause>,
-    caller: &Caller,
-) -> Option<LockResponseEvent> {
-    let (ticket, event) = match item {
-        LockItem::Draining { left } => {
-            return Some(LockResponseEvent::ServerDraining(v1::ServerDraining {
-                time_left: duration_field(left),
-            }));
-        }
-        LockItem::Event { ticket, event, .. } => (ticket, event),
-    };
-    Some(match event {
-        Event::Queued(place) => LockResponseEvent::Queued(queued(ticket, &place)),
-        Event::Granted(grant) => LockResponseEvent::Granted(granted(grant)),
-        Event::Contended { waiters } => LockResponseEvent::Contended(v1::Contended { waiters }),
-        Event::RevokeRequested { left, by, message } => {
-            LockResponseEvent::RevokeRequested(revoke_requested(left, &by, &message))
-        }
-        Event::Expiring { left } => LockResponseEvent::Expiring(v1::Expiring {
-            left: duration_field(left),
-        }),
-        Event::Lost { token, reason } => LockResponseEvent::Lost(lost(token, &reason)),
-        Event::Refused { reason, obstacle } => {
-            LockResponseEvent::Refused(refused_because(reason, obstacle, cause, caller))
-        }
-        Event::Unlocked | Event::Superseded => return None,
-    })
-}
-
-#[must_use]
-pub fn queued(ticket: TicketId, place: &Queued) -> v1::Queued {
-    let reason = match place.reason {
-        WaitReason::Held => v1::WaitReason::Held,
-        WaitReason::Queue => v1::WaitReason::Queue,
-        WaitReason::LockDelay => v1::WaitReason::LockDelay,
-    };
-    v1::Queued {
-        ticket: ticket.0,
-        position: place.position,
-        holders: place.holders,
-        eta: place.eta.and_then(duration_field),
-        reason: reason.into(),
-    }
-}
-
-#[must_use]
-pub fn granted(grant: Granted) -> v1::Granted {
-    v1::Granted {
-        ticket: grant.ticket.0,
-        fencing_token: grant.token.0,
-        lowest_valid: grant.lowest_valid.0,
-        ttl: duration_field(grant.ttl),
-        hold_count: grant.claims,
-        waited: duration_field(grant.waited),
-        previous_outcome: Some(outcome(grant.previous_outcome)),
-        max_hold_left: grant.max_hold_left.and_then(duration_field),
-        slot: grant.permit_slot,
-        has_pool: false,
-        member: String::new(),
-        members: Vec::new(),
-    }
-}
+pub(in crate::grpc) use keys::{holder, key_state, member, pool, waiter};
+pub(in crate::grpc) use refusals::refusal;
+pub use released::{explanation, granted, lock_event, queued, refused, watch_response};
 
 #[must_use]
 pub fn unlock_response(reply: &UnlockReply) -> v1::UnlockResponse {
@@ -154,15 +83,6 @@ pub fn renew_result(left: Option<Duration>) -> v1::RenewResult {
 }
 
 #[must_use]
-pub fn revoke_requested(left: Duration, by: &str, reason: &str) -> v1::RevokeRequested {
-    v1::RevokeRequested {
-        by: by.to_owned(),
-        reason: reason.to_owned(),
-        time_left: duration_field(left),
-    }
-}
-
-#[must_use]
 pub fn force_response(reply: &ForceReply) -> v1::ForceUnlockResponse {
     let (result, owner) = match reply {
         ForceReply::Revoked { owner } => (v1::ForceUnlockResult::Revoked, owner.to_string()),
@@ -176,38 +96,20 @@ pub fn force_response(reply: &ForceReply) -> v1::ForceUnlockResponse {
     }
 }
 
-/// Converts an explanation into a message of about `bytes_max`, by shortening the lists of holders and waiters.
-#[must_use]
-pub fn explanation(explanation: Explanation, bytes_max: usize) -> v1::ExplainWaitResponse {
-    detailed_explanation(explanation, &ExplanationDetails::default(), bytes_max)
-}
-
-/// As [`explanation`], with the details of each step.
-pub(in crate::grpc) fn detailed_explanation(
-    explanation: Explanation,
-    details: &ExplanationDetails,
-    bytes_max: usize,
-) -> v1::ExplainWaitResponse {
-    let step_bytes_max = bytes_max / explanation.steps.len().max(1);
-    let no_details = StepDetails::default();
-    let mut steps = Vec::with_capacity(explanation.steps.len());
-    for (index, step) in explanation.steps.into_iter().enumerate() {
-        let step_details = details.steps.get(index).unwrap_or(&no_details);
-        steps.push(v1::WaitStep {
-            lock: Some(details::detailed_lock_info(
-                step.view,
-                &step_details.key,
-                step_bytes_max,
-            )),
-            owner: step.owner.map(|owner| owner.to_string()).unwrap_or_default(),
-            depth: u32::try_from(step.depth).unwrap_or(u32::MAX),
-            ticket: step_details.ticket.unwrap_or_default().0,
-            is_guessed: step_details.is_guess,
-        });
-    }
+/// Converts a chain of waits into a message of about `bytes_max`, by shortening the lists of holders and waiters.
+pub(in crate::grpc) fn wait_chain(chain: WaitChain, bytes_max: usize) -> v1::ExplainWaitResponse {
+    let step_bytes_max = bytes_max / chain.links.len().max(1);
+    let steps = chain.links.into_iter().map(|link| v1::WaitStep {
+        lock: Some(key_state(&link.key, step_bytes_max)),
+        owner: link.owner.as_deref().unwrap_or_default().to_owned(),
+        depth: u32::try_from(link.depth).unwrap_or(u32::MAX),
+        ticket: link.ticket.unwrap_or_default().0,
+        is_guessed: link.is_guess,
+    });
+    let cycle_keys = chain.cycle.iter().flat_map(|cycle| &cycle.keys);
     v1::ExplainWaitResponse {
-        steps,
-        cycle: explanation.cycle.iter().map(ToString::to_string).collect(),
-        is_cycle_guessed: details.is_cycle_guess,
+        steps: steps.collect(),
+        cycle: cycle_keys.map(ToString::to_string).collect(),
+        is_cycle_guessed: chain.cycle.is_some_and(|cycle| cycle.is_guess),
     }
 }

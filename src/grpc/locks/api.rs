@@ -23,7 +23,7 @@ use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses};
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
-use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES, details};
+use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::grpc::net::connection::{Connection, RequestConnection};
 use crate::grpc::net::proxy_headers;
 use crate::http_api::FromHttpApi;
@@ -90,7 +90,7 @@ impl LockApi {
         if stated.is_empty()
             && let Some(token) = token
         {
-            let holder = self.service.check_token(key, token).await?.holder;
+            let holder = self.service.read_token(key, token).await?.holder;
             if let Some(holder) = holder
                 && caller.owns(&holder.spec.owner)
             {
@@ -134,30 +134,18 @@ impl LockApi {
 
     /// Acquires a lock at once, or returns the reason why that is not possible.
     async fn acquire_now(&self, request: Request<v1::TryLockRequest>) -> Result<v1::TryLockResponse, ApiError> {
-        use v1::try_lock_response::Result as Answer;
         let connection = connection_of(&request)?;
         let caller = caller_of(&request);
         let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
         let mode = request.spec.mode;
-        let (reply, known) = self.service.try_lock_with_options(request).await?;
-        let answer = match reply {
-            TryReply::Granted(grant) => {
-                let mut granted = responses::granted(grant);
-                if let Some(known) = &known {
-                    details::add_to_granted(&mut granted, known);
-                }
-                Answer::Granted(granted)
-            }
-            TryReply::Refused { reason, obstacle } => {
-                let cause = known.as_ref().and_then(|known| known.cause.as_deref());
-                self.telemetry.count_refusal_because(mode, reason, cause);
-                Answer::Refused(responses::refused_because(reason, obstacle, cause, &caller))
-            }
-        };
+        let tried = self.service.try_lock_with_options(request).await?;
+        if let TryReply::Refused { reason, .. } = tried.reply {
+            self.telemetry.count_refusal_because(mode, reason, tried.cause());
+        }
         Ok(v1::TryLockResponse {
             store_id: self.service.store_id().to_vec(),
-            result: Some(answer),
+            result: Some(responses::try_result(tried, &caller)),
         })
     }
 
@@ -178,9 +166,10 @@ impl LockApi {
             };
         }
         let reply = self.service.unlock_with_options(unlock).await?;
-        let mut response = calls::unlock_result(&self.telemetry, &reply);
-        response.was_connected = is_at_work && matches!(reply, UnlockReply::Released { .. });
-        Ok(response)
+        Ok(v1::UnlockResponse {
+            was_connected: is_at_work && matches!(reply, UnlockReply::Released { .. }),
+            ..calls::unlock_result(&self.telemetry, &reply)
+        })
     }
 
     /// Returns true if the lock is held, and is not detached.
@@ -189,7 +178,7 @@ impl LockApi {
             let problem = "missing: outcome_if_detached needs it";
             return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
         };
-        let holder = self.service.check_token(&unlock.key, token).await?.holder;
+        let holder = self.service.read_token(&unlock.key, token).await?.holder;
         let Some(holder) = holder else { return Ok(false) };
         // Only a running command states its process.
         let runs_command = holder.spec.metadata.iter().any(|(name, _)| name == "pid");
@@ -211,7 +200,7 @@ impl LockApi {
         for item in &items {
             match calls::admit_renewal(&self.service, &caller, item) {
                 // The key of another partition is not held here. It must not cost the client its other locks.
-                Err(error) if items.len() > 1 && error.reason == Reason::WrongPartition => {}
+                Err(error) if items.len() > 1 && error.reason() == Reason::WrongPartition => {}
                 admitted => admitted?,
             }
             if let ValidatedRenewal::Valid(renew) = item {
@@ -220,7 +209,7 @@ impl LockApi {
                 renewals.push(Renew { owner, ..renew.clone() });
             }
         }
-        let mut leases = self.service.renew(renewals).await?.into_iter();
+        let mut leases = self.service.renew_leases(renewals).await?.into_iter();
         let result = |item| match item {
             ValidatedRenewal::Valid(_) => calls::renew_result(&self.telemetry, leases.next().flatten()),
             ValidatedRenewal::InvalidTtl => calls::invalid_ttl_result(&self.telemetry),
@@ -240,11 +229,9 @@ impl LockApi {
             let stated = requests::owner(&request.owner, limits)?;
             Some(caller.full_owner(&stated, limits.owner_bytes_max)?)
         };
-        let read = self
-            .service
-            .get_with_details(&request.key, waiters_limit, owner.as_deref());
-        let (state, details) = read.await?;
-        Ok(calls::get_result(state, &details, limits))
+        let read = self.service.read_key(&request.key, waiters_limit, owner.as_deref());
+        let state = read.await?;
+        Ok(calls::get_result(&state, limits))
     }
 
     /// Explains why requests for a key wait. Only names keys that the client may inspect.
@@ -254,12 +241,8 @@ impl LockApi {
         let key = requests::key(&request.get_ref().key, &limits)?;
         calls::check_key(&self.service, &caller, Permission::Inspect, &key)?;
         let is_visible = |key: &str| caller.check(Permission::Inspect, key).is_ok();
-        let (explanation, details) = self.service.explain_with_details(&key, is_visible).await?;
-        Ok(responses::detailed_explanation(
-            explanation,
-            &details,
-            limits.reply_bytes_max,
-        ))
+        let chain = self.service.explain(&key, is_visible).await?;
+        Ok(responses::wait_chain(chain, limits.reply_bytes_max))
     }
 
     async fn read_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<v1::GetHistoryResponse, ApiError> {
@@ -307,7 +290,7 @@ impl LockApi {
         let key = requests::key(&request.key, &self.service.limits())?;
         calls::check_key(&self.service, &caller, Permission::Check, &key)?;
         let token = requests::token("fencing_token", request.fencing_token)?;
-        let view = self.service.check_token(&key, token).await?;
+        let view = self.service.read_token(&key, token).await?;
         Ok(responses::checked_token(view))
     }
 
@@ -330,12 +313,12 @@ impl LockApi {
         let reply_bytes_max = self.service.limits().reply_bytes_max;
         let mut bytes_left = reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let mut page = self.empty_page(prefix);
-        let contended = self.service.most_contended(prefix, limit).await?;
+        let contended = self.service.longest_queues(prefix, limit).await?;
         for keys in contended.chunks(KEYS_PER_READ_MAX) {
             // Each read waits for the store, so they do that together.
-            let reads = Vec::from_iter(keys.iter().map(|key| self.service.get(key, waiters_limit, None)));
+            let reads = Vec::from_iter(keys.iter().map(|key| self.service.read_key(key, waiters_limit, None)));
             for state in try_join_all(reads).await? {
-                let info = responses::lock_info(state, bytes_left);
+                let info = responses::lock_info(state.view, bytes_left);
                 let bytes = info.encoded_len() + FIELD_OVERHEAD_BYTES;
                 if bytes > bytes_left {
                     return Ok(page);
@@ -370,7 +353,7 @@ impl LockApi {
             let wanted = (page_size + 1 - page.locks.len()).min(keys_per_read);
             let views = self
                 .service
-                .list(&prefix, after.as_deref(), wanted, waiters_limit)
+                .list_keys(&prefix, after.as_deref(), wanted, waiters_limit)
                 .await?;
             let is_last_read = views.len() < wanted;
             for state in views {
@@ -402,7 +385,7 @@ impl LockApi {
     fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {
         let connection = connection_of(&request)?;
         let stream = CountedStream::for_session(&connection, &self.telemetry, &self.service.limits())?;
-        self.service.check_active()?;
+        self.service.require_active()?;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
         let service = self.service.clone();
         let telemetry = Arc::clone(&self.telemetry);
@@ -427,7 +410,7 @@ impl LockApi {
         let mut stream = CountedStream::for_watch(&connection, &self.telemetry, limits)?;
         stream.require(&caller, Permission::Inspect, Some(&prefix));
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
-        let events = self.service.watch(Arc::clone(&prefix))?;
+        let events = self.service.open_watch(Arc::clone(&prefix))?;
         let mut responses = WatchResponses::new(events, stream, bytes_max);
         responses.scope = Some(WatchedScope::new(self.service.clone(), prefix));
         if request.get_ref().keepalive {

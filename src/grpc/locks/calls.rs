@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
 use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{Event, KeyDetails, KeyView};
+use ticketlock_core::output::Event;
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
 use ticketlock_proto::v1;
@@ -17,7 +16,7 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
-use crate::service::Service;
+use crate::service::{KeyState, Service, TicketEvent};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{Renewal, Telemetry};
 
@@ -84,7 +83,7 @@ pub(in crate::grpc) fn check_partition(
         return Ok(());
     }
     // A standby does not follow the assignment, so it refers the client to the active server instead.
-    service.check_active()?;
+    service.require_active()?;
     let addresses = assignment.addresses.get(&owner.partition);
     let addresses = addresses.map(Vec::as_slice).unwrap_or_default();
     Err(ApiError::wrong_partition(key, prefix, &owner.partition, addresses))
@@ -179,25 +178,19 @@ pub(in crate::grpc) fn admit_list(
 
 /// Counts an event of a lock that is sent now.
 #[inline]
-pub(in crate::grpc) fn count_event(
-    telemetry: &Telemetry,
-    shard: u32,
-    mode: Mode,
-    ticket: TicketId,
-    event: &Event,
-    cause: Option<&Cause>,
-) {
-    match event {
+pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode, update: &TicketEvent) {
+    let ticket = update.ticket;
+    match &update.event {
         Event::Granted(_) => telemetry.record_handoff(shard, ticket),
         Event::Refused {
             reason: reason @ (RefusedReason::WouldWait | RefusedReason::NotHeld),
             ..
-        } => telemetry.count_refusal(mode, *reason),
+        } => telemetry.count_refusal_because(mode, *reason, update.cause()),
         // A request that has got a ticket is counted elsewhere, when the end of this ticket is published.
         Event::Refused {
             reason: reason @ RefusedReason::Replaced,
             ..
-        } if ticket == TicketId::default() => telemetry.count_refusal_because(mode, *reason, cause),
+        } if ticket == TicketId::default() => telemetry.count_refusal_because(mode, *reason, update.cause()),
         _ => {}
     }
 }
@@ -222,13 +215,13 @@ pub(in crate::grpc) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewRes
 }
 
 /// Converts the state of a key into the response to `GetLock`, shortened so that it fits into a reply.
-pub(in crate::grpc) fn get_result(state: KeyView, details: &KeyDetails, limits: &Limits) -> v1::GetLockResponse {
+pub(in crate::grpc) fn get_result(state: &KeyState, limits: &Limits) -> v1::GetLockResponse {
     let success = |outcome: &Outcome| outcome.status == OutcomeStatus::Success;
     let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
     v1::GetLockResponse {
-        held: !state.holders.is_empty(),
-        held_by_caller: state.is_held_by_caller,
-        completed: state.pending_outcome.as_ref().is_some_and(success),
-        lock: Some(responses::details::detailed_lock_info(state, details, bytes_max)),
+        held: !state.view.holders.is_empty(),
+        held_by_caller: state.view.is_held_by_caller,
+        completed: state.view.pending_outcome.as_ref().is_some_and(success),
+        lock: Some(responses::key_state(state, bytes_max)),
     }
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ticketlock_core::command::Refusal;
-use ticketlock_core::output::{Event, KeyDetails};
+use ticketlock_core::output::Event;
 use ticketlock_core::types::{StreamKind, Time};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -19,7 +19,7 @@ use super::streams::CountedStream;
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::{requests, responses};
-use crate::service::{CallReply, Service, ServiceError, Session, SessionItem};
+use crate::service::{Service, Session, StreamItem};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{SessionCall, Telemetry};
 
@@ -42,7 +42,7 @@ pub(super) struct Protocol {
     /// Set by the first message, which contains `Hello`.
     identity: Option<SessionIdentity>,
     /// New events and replies, each with the id of its call. Reused, to avoid an allocation per message.
-    items: Vec<(u64, SessionItem)>,
+    items: Vec<(u64, StreamItem)>,
     /// The call whose latency is measured now. Only one at a time, because measuring all would slow them down.
     measured: Option<MeasuredCall>,
 }
@@ -240,7 +240,7 @@ impl Protocol {
     }
 
     fn send_error(&mut self, id: u64, error: ApiError) {
-        self.telemetry.count_error(error.reason);
+        self.telemetry.count_error(error.reason());
         self.stream.log_refusal(&error);
         self.send_event(id, 0, CallEvent::Error(session_responses::call_error(error)));
     }
@@ -262,77 +262,81 @@ impl Protocol {
     /// Moves all new events into the buffer. An error ends the session.
     pub(super) fn collect_events(&mut self, context: &Context<'_>) -> Result<(), ApiError> {
         let mut items = std::mem::take(&mut self.items);
-        let polled = self.session.poll_items(context, &mut items);
-        for (index, (id, item)) in items.drain(..).enumerate() {
-            match item {
-                SessionItem::Lock {
-                    shard,
-                    mode,
-                    ticket,
-                    event,
-                    as_of,
-                } => {
-                    let details = self.session.take_details(index);
-                    let cause = details.as_ref().and_then(|details| details.cause.as_deref());
-                    calls::count_event(&self.telemetry, shard, mode, ticket, &event, cause);
-                    if matches!(event, Event::Superseded) {
-                        self.send_error(id, ServiceError::Refused(Refusal::Superseded).into());
-                        continue;
-                    }
-                    self.end_measurement(id);
-                    let event = || session_responses::lock_event_because(ticket, event, cause, &self.caller);
-                    match &details {
-                        Some(details) => self.buffer.push_detailed(id, as_of, event(), details, &self.caller),
-                        None => self.buffer.push_with(id, as_of, event),
-                    }
-                }
-                SessionItem::Reply(reply) => self.handle_reply(id, reply),
-            }
+        let polled = self.session.poll_unread(context, &mut items);
+        for (id, item) in items.drain(..) {
+            self.send_item(id, item);
         }
         items.shrink_to(ITEMS_CAPACITY_MAX);
         self.items = items;
         match polled {
-            Poll::Ready(Err(error)) => Err(error.into()),
-            _ if self.session.is_drained() && self.buffer.is_empty() => Err(ServiceError::Draining.into()),
+            Poll::Ready(Err(error)) => Err(error),
+            _ if self.session.is_drained() && self.buffer.is_empty() => Err(ApiError::Draining),
             _ => Ok(()),
         }
     }
 
-    /// Converts the reply of the service to a call, and adds it to the next message.
-    fn handle_reply(&mut self, id: u64, reply: CallReply) {
-        let as_of = match reply {
-            CallReply::Renew(as_of, _) => as_of,
-            _ => 0,
-        };
-        let event = match reply {
-            CallReply::Unlock(Ok(reply)) => {
+    /// Converts an event or a reply of the call `id`, and adds it to the next message.
+    #[inline]
+    fn send_item(&mut self, id: u64, item: StreamItem) {
+        match item {
+            StreamItem::Lock {
+                shard,
+                mode,
+                update,
+                as_of,
+            } => {
+                calls::count_event(&self.telemetry, shard, mode, &update);
+                if matches!(update.event, Event::Superseded) {
+                    return self.send_error(id, ApiError::Refused(Refusal::Superseded));
+                }
+                self.end_measurement(id);
+                self.buffer
+                    .push_with(|| responses::session_event(id, as_of, update, &self.caller));
+            }
+            StreamItem::Unlock(Ok(reply)) => {
                 self.end_measurement(id);
                 let result = calls::unlock_result(&self.telemetry, &reply);
-                return self.buffer.push_with(id, 0, || Some(CallEvent::Unlock(result)));
+                self.buffer.push_with(|| v1::SessionEvent {
+                    id,
+                    as_of: 0,
+                    event: Some(CallEvent::Unlock(result)),
+                    wait_details: None,
+                });
             }
-            CallReply::Renew(_, Ok(left)) => CallEvent::Renew(calls::renew_result(&self.telemetry, left)),
-            CallReply::Get(Ok(read)) => {
-                let (view, _reservation) = *read;
-                CallEvent::Get(calls::get_result(view, &KeyDetails::default(), &self.service.limits()))
+            StreamItem::Renew { as_of, lease: Ok(left) } => {
+                let result = calls::renew_result(&self.telemetry, left);
+                self.send_event(id, as_of, CallEvent::Renew(result));
             }
-            CallReply::List(wanted, Ok(views), _reservation) => {
+
+            StreamItem::Get(Ok(read)) => {
+                let (state, _reservation) = &*read;
+                let result = calls::get_result(state, &self.service.limits());
+                self.send_event(id, 0, CallEvent::Get(result));
+            }
+            StreamItem::List {
+                page_size,
+                keys: Ok(views),
+                ..
+            } => {
                 let bytes_max = self.service.limits().reply_bytes_max;
                 let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
-                CallEvent::List(v1::ListLocksResponse {
+                let page = v1::ListLocksResponse {
                     scope: self.list_scope.take(),
-                    ..session_responses::locks_page(views, wanted, bytes_max)
-                })
+                    ..session_responses::locks_page(views, page_size, bytes_max)
+                };
+                self.send_event(id, 0, CallEvent::List(page));
             }
-            CallReply::Heartbeat(result) => return self.buffer.set_heartbeat(result),
-            CallReply::Draining(left) => return self.buffer.set_draining(left),
-            CallReply::Refused(error)
-            | CallReply::Ended(error)
-            | CallReply::Unlock(Err(error))
-            | CallReply::Renew(_, Err(error))
-            | CallReply::Get(Err(error))
-            | CallReply::List(_, Err(error), _) => return self.send_error(id, error.into()),
-        };
-        self.send_event(id, as_of, event);
+
+            StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(result),
+            StreamItem::Draining(left) => self.buffer.set_draining(left),
+
+            StreamItem::Refused(error)
+            | StreamItem::Ended(error)
+            | StreamItem::Unlock(Err(error))
+            | StreamItem::Renew { lease: Err(error), .. }
+            | StreamItem::Get(Err(error))
+            | StreamItem::List { keys: Err(error), .. } => self.send_error(id, error),
+        }
     }
 }
 

@@ -4,19 +4,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use prost::Message as _;
-use ticketlock_core::cause::Cause;
-use ticketlock_core::output::{EffectDetails, Event, KeyView};
-use ticketlock_core::types::TicketId;
+use ticketlock_core::output::KeyView;
 use ticketlock_proto::session_codec::new_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event as CallEvent;
 
-use crate::access::Caller;
 use crate::config::limits::Limits;
 use crate::grpc::convert::requests;
-use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES, details};
+use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::service::{HeartbeatResult, Service};
-use crate::status::{ApiError, Failure};
+use crate::status::ApiError;
+
+pub use super::released::{lock_event, session_error};
 
 /// The maximum time between two heartbeats of a client, regardless of its locks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -105,47 +104,23 @@ impl ResponseBuffer {
 
     /// Adds an event of a call.
     pub fn push_event(&mut self, id: u64, as_of: u64, event: CallEvent) {
-        self.push_with(id, as_of, || Some(event));
+        self.push_with(|| v1::SessionEvent {
+            id,
+            as_of,
+            event: Some(event),
+            wait_details: None,
+        });
     }
 
     /// Adds the event that `event` returns. It is created directly in the message, because it is large and moving it
     /// takes time.
     #[inline]
-    pub(in crate::grpc) fn push_with(&mut self, id: u64, as_of: u64, event: impl FnOnce() -> Option<CallEvent>) {
+    pub(in crate::grpc) fn push_with(&mut self, event: impl FnOnce() -> v1::SessionEvent) {
         let events = &mut self.message.events;
         if events.capacity() == 0 {
             *events = new_events();
         }
-        events.extend(std::iter::once_with(|| v1::SessionEvent {
-            id,
-            as_of,
-            event: event(),
-            wait_details: None,
-        }));
-        self.count_last_event();
-    }
-
-    /// Adds an event of a lock that has details.
-    pub(in crate::grpc) fn push_detailed(
-        &mut self,
-        id: u64,
-        as_of: u64,
-        mut event: Option<CallEvent>,
-        known: &EffectDetails,
-        caller: &Caller,
-    ) {
-        let mut wait_details = None;
-        match &mut event {
-            Some(CallEvent::Queued(queued)) => wait_details = Some(details::add_to_queued(queued, known, caller)),
-            Some(CallEvent::Granted(granted)) => details::add_to_granted(granted, known),
-            _ => {}
-        }
-        self.message.events.push(v1::SessionEvent {
-            id,
-            as_of,
-            event,
-            wait_details,
-        });
+        events.extend(std::iter::once_with(event));
         self.count_last_event();
     }
 
@@ -229,54 +204,14 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
     }
 }
 
-/// Converts an event of a lock. `None` means that a later session has taken over the lock.
-#[must_use]
-#[inline]
-pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<CallEvent> {
-    lock_event_because(ticket, event, None, caller)
-}
-
-/// As [`lock_event`], with the cause of a refusal.
-#[inline]
-pub(in crate::grpc) fn lock_event_because(
-    ticket: TicketId,
-    event: Event,
-    cause: Option<&Cause>,
-    caller: &Caller,
-) -> Option<CallEvent> {
-    Some(match event {
-        Event::Queued(place) => CallEvent::Queued(responses::queued(ticket, &place)),
-        Event::Granted(grant) => CallEvent::Granted(responses::granted(grant)),
-        Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters }),
-        Event::Expiring { left } => CallEvent::Expiring(v1::Expiring {
-            left: responses::duration_field(left),
-        }),
-        Event::RevokeRequested { left, by, message } => {
-            CallEvent::RevokeRequested(responses::revoke_requested(left, &by, &message))
-        }
-        Event::Lost { token, reason } => CallEvent::Lost(responses::lost(token, &reason)),
-        Event::Refused { reason, obstacle } => {
-            CallEvent::Refused(responses::refused_because(reason, obstacle, cause, caller))
-        }
-        Event::Unlocked => CallEvent::Unlocked(v1::Unlocked {}),
-        Event::Superseded => return None,
-    })
-}
-
 /// Converts the error of a call, which does not end the session.
-#[must_use]
-pub fn session_error(failure: Failure) -> v1::SessionError {
-    call_error(failure.into())
-}
-
-/// As [`session_error`], for an error with any reason.
 pub(in crate::grpc) fn call_error(error: ApiError) -> v1::SessionError {
     let retry_after = error.retry_after().and_then(responses::duration_field);
     v1::SessionError {
-        code: error.reason.code().into(),
-        reason: error.reason.name().to_owned(),
+        code: error.reason().code().into(),
+        reason: error.reason().name().to_owned(),
         metadata: error.sent_metadata(),
-        message: error.message,
+        message: error.to_string(),
         retry_after,
     }
 }

@@ -12,7 +12,6 @@ use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
 use ticketlock_core::types::Mode;
 use ticketlock_proto::v1;
-use ticketlock_proto::v1::lock_response::Event as LockEvent;
 use tonic::Status;
 
 use super::calls;
@@ -20,9 +19,9 @@ use super::scope::WatchedScope;
 use crate::access::stream::StreamAccess;
 use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
-use crate::grpc::convert::responses::{self, details};
+use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
-use crate::service::{Clock, LockItem, LockStream, ServiceError, WatchStream};
+use crate::service::{Clock, LockStream, LockUpdate, WatchStream};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
@@ -149,7 +148,7 @@ impl CountedStream {
             name: Some(self.rpc.label()),
         };
         self.telemetry
-            .log_refused_call(&call, error.reason.name(), &error.message);
+            .log_refused_call(&call, error.reason().name(), &error.to_string());
     }
 
     /// Counts a stream. Some streams of each connection are reserved for unary calls, so that an unlock is always
@@ -260,47 +259,33 @@ impl LockResponses {
             self.has_ended = true;
             return Poll::Ready(Some(Err(self.stream.deny(failure.into()))));
         }
-        let item = match ready!(Pin::new(&mut self.events).poll_next(context)) {
+        let item = match ready!(self.events.poll_update(context)) {
             None => return Poll::Ready(None),
             Some(Err(error)) => return Poll::Ready(Some(Err(self.fail(error)))),
             Some(Ok(item)) => item,
         };
-        let known = self.events.take_details();
-        let cause = known.as_ref().and_then(|known| known.cause.as_deref());
-        if let LockItem::Event { ticket, event } = &item {
-            calls::count_event(&self.stream.telemetry, self.shard, self.mode, *ticket, event, cause);
-            match event {
+
+        if let LockUpdate::Event(update) = &item {
+            calls::count_event(&self.stream.telemetry, self.shard, self.mode, update);
+            match update.event {
                 Event::Granted(_) => self.stream.set_ticket_state(TicketState::Holding),
                 Event::Superseded => {
-                    return Poll::Ready(Some(Err(self.fail(ServiceError::Refused(Refusal::Superseded)))));
+                    return Poll::Ready(Some(Err(self.fail(ApiError::Refused(Refusal::Superseded)))));
                 }
                 _ => {}
             }
         }
-        let Some(mut event) = responses::lock_event_because(item, cause, &self.caller) else {
-            self.has_ended = true;
-            return Poll::Ready(None);
-        };
-        let mut wait_details = None;
-        match (&mut event, known) {
-            (LockEvent::Queued(queued), Some(known)) => {
-                wait_details = Some(details::add_to_queued(queued, &known, &self.caller))
-            }
-            (LockEvent::Granted(granted), Some(known)) => details::add_to_granted(granted, &known),
-            _ => {}
-        }
+
         let store_id = self.store_id.take().map(Vec::from).unwrap_or_default();
-        Poll::Ready(Some(Ok(v1::LockResponse {
-            store_id,
-            event: Some(event),
-            wait_details,
-        })))
+        let response = responses::lock_response(item, store_id, &self.caller);
+        self.has_ended = response.is_none();
+        Poll::Ready(response.map(Ok))
     }
 
     /// Ends the stream with an error status.
-    fn fail(&mut self, error: ServiceError) -> Status {
+    fn fail(&mut self, error: ApiError) -> Status {
         self.has_ended = true;
-        self.stream.final_status(error.into())
+        self.stream.final_status(error)
     }
 }
 
@@ -347,9 +332,9 @@ impl Stream for WatchResponses {
         if let Err(failure) = this.stream.check_access(context) {
             return Poll::Ready(Some(Err(this.stream.deny(failure.into()))));
         }
-        let next = this.events.poll_detailed(context).map(|event| match event {
+        let next = this.events.poll_event(context).map(|event| match event {
             None => None,
-            Some(Err(error)) => Some(Err(this.stream.final_status(error.into()))),
+            Some(Err(error)) => Some(Err(this.stream.final_status(error))),
             Some(Ok(event)) => Some(Ok(responses::detailed_watch_response(event, this.bytes_max))),
         });
         this.quiet.or_empty(next, context).map_ok(|mut message| {

@@ -82,7 +82,7 @@ impl AdminApi {
         check_own_key(&self.service, &key)?;
         let details = json!({ "key": *key, "ticket": ticket.0, "by": *by, "reason": *reason });
         let operation = self.audit_log.start(request, "CancelTicket", details)?;
-        let owner = self.service.cancel_ticket(key, ticket, by, reason).await;
+        let owner = self.service.remove_ticket(key, ticket, by, reason).await;
         let owner = operation.finish(owner, |owner| json!({ "owner": owner.as_deref() }))?;
         Ok(v1::CancelTicketResponse {
             cancelled: owner.is_some(),
@@ -97,7 +97,7 @@ impl AdminApi {
             let text = format!("the {} store does not support backups", self.service.store().name());
             return Err(Failure::new(ErrorReason::Unimplemented, text).into());
         }
-        self.service.check_active()?;
+        self.service.require_active()?;
         let operation = self.audit_log.start(request, "Backup", json!({}))?;
         let failed = |error: String| Failure::new(ErrorReason::StoreUnavailable, error);
         let permit = Arc::clone(&self.backups).acquire_owned().await;
@@ -154,7 +154,7 @@ async fn force_unlock(
     let by = Arc::clone(&force.by);
     let reason = Arc::clone(&force.reason);
     let reply = if within.is_zero() {
-        service.force_unlock(key, force.target, by, reason, within).await
+        service.revoke_hold(key, force.target, by, reason, within).await
     } else {
         service.request_revoke(&key, force.target, by, reason, within).await
     };
@@ -178,7 +178,7 @@ async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevo
     if let Err(error) = &result {
         tracing::error!(
             key = &*force.key,
-            error = error.message,
+            error = error.to_string(),
             "cannot revoke a lock yet, although its holder was asked to release it"
         );
     }

@@ -112,15 +112,6 @@ fn open(path: &Path) -> io::Result<File> {
 
 impl AuditedOperation<'_> {
     /// Records the result, and returns it.
-    pub fn end<T>(self, result: Result<T, Failure>, describe: impl FnOnce(&T) -> Value) -> Result<T, Failure> {
-        match &result {
-            Ok(value) => self.write_result(describe(value)),
-            Err(failure) => self.write_error(&failure.clone().into()),
-        }
-        result
-    }
-
-    /// As [`end`](Self::end), for an error with any reason.
     pub(super) fn finish<T>(
         self,
         result: Result<T, impl Into<ApiError>>,
@@ -129,13 +120,9 @@ impl AuditedOperation<'_> {
         let result = result.map_err(Into::into);
         match &result {
             Ok(value) => self.write_result(describe(value)),
-            Err(error) => self.write_error(error),
+            Err(error) => self.write_result(json!({ "error": error.reason().name() })),
         }
         result
-    }
-
-    fn write_error(&self, error: &ApiError) {
-        self.write_result(json!({ "error": error.reason.name() }));
     }
 
     /// Only logs a failure to write, because the operation has already been performed.

@@ -18,7 +18,7 @@ use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
 use crate::grpc::locks::scope;
 use crate::service::browse::{BrowseQuery, Counts, Listing, Order};
-use crate::service::{History, HistoryFilter, ServiceError};
+use crate::service::{History, HistoryFilter};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::Role;
 
@@ -92,7 +92,7 @@ impl OperatorApi {
             } else {
                 WireRow::Key(sources.read_summary(&row.name).await?)
             };
-            Ok::<_, ServiceError>(v1::BrowsedRow { row: Some(row) })
+            Ok::<_, ApiError>(v1::BrowsedRow { row: Some(row) })
         });
         let rows = try_join_all(Vec::from_iter(rows)).await?;
         let rows = self.shortened(rows);
@@ -119,7 +119,7 @@ impl OperatorApi {
         response: &mut v1::BrowseLocksResponse,
         prefix: &str,
         text: &str,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<(), ApiError> {
         let service = &self.admin.service;
         let job_keys = best_matches(service.search_jobs(prefix, text).await?);
         let reads = Vec::from_iter(job_keys.iter().map(|key| self.read_runs(key)));
@@ -170,7 +170,7 @@ impl OperatorApi {
     }
 
     /// Reads the latest runs of one key.
-    async fn read_runs(&self, key: &Arc<str>) -> Result<v1::JobRuns, ServiceError> {
+    async fn read_runs(&self, key: &Arc<str>) -> Result<v1::JobRuns, ApiError> {
         let filter = HistoryFilter {
             key: Some(Arc::clone(key)),
             prefix: "".into(),
@@ -205,7 +205,7 @@ async fn with_present_state(
     jobs: Vec<v1::JobRuns>,
     in_use: &[Arc<str>],
     sources: &ReportSources<'_>,
-) -> Result<Vec<v1::JobRuns>, ServiceError> {
+) -> Result<Vec<v1::JobRuns>, ApiError> {
     let in_use: &HashSet<&str> = &in_use.iter().map(AsRef::as_ref).collect();
     let mut reads = Vec::new();
     for mut job in jobs {
@@ -216,7 +216,7 @@ async fn with_present_state(
                     job.now = Some(summary);
                 }
             }
-            Ok::<_, ServiceError>(job)
+            Ok::<_, ApiError>(job)
         });
     }
     try_join_all(reads).await

@@ -15,7 +15,7 @@ use super::audit::AuditedOperation;
 use super::operator::{CallResult, OperatorApi};
 use crate::access::Action;
 use crate::grpc::convert::admin_requests::operator_text;
-use crate::grpc::convert::responses::{self, details, jobs, list_bytes};
+use crate::grpc::convert::responses::{self, jobs, list_bytes};
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_partition};
 use crate::status::{ApiError, ErrorReason, Failure};
@@ -106,7 +106,7 @@ impl OperatorApi {
         let Some(promoted) = promoted else {
             return Ok(v1::PromoteResponse::default());
         };
-        let mut overtaken = Vec::from_iter(promoted.overtaken.into_iter().map(responses::waiter));
+        let mut overtaken = Vec::from_iter(promoted.overtaken.iter().map(responses::waiter));
         if !self.may_inspect(request, &scope.prefix) {
             for waiter in &mut overtaken {
                 waiter.owner.clear();
@@ -114,7 +114,7 @@ impl OperatorApi {
             }
         }
         Ok(v1::PromoteResponse {
-            promotion: Some(details::promotion(&promoted.promotion)),
+            promotion: Some(responses::promotion(&promoted.promotion)),
             is_held: promoted.is_held,
             overtaken,
             overtaken_total: promoted.overtaken_total as u64,

@@ -6,3 +6,4 @@ mod console;
 mod control;
 pub(super) mod operator;
 mod overview;
+mod released;

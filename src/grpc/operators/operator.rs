@@ -122,10 +122,10 @@ impl OperatorApi {
         let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
         let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
         // If this read fails, the response is sent anyway, because the operator must learn that the request exists.
-        let view = service.get(&key, 0, None).await.unwrap_or_default();
+        let state = service.read_key(&key, 0, None).await;
         Ok(v1::HoldResponse {
             ticket: ticket.0,
-            is_held: view.holders.iter().any(|holder| holder.ticket == ticket),
+            is_held: state.is_ok_and(|state| state.view.holders.iter().any(|holder| holder.ticket == ticket)),
             until: Some(responses::timestamp(end.unix_seconds)),
         })
     }

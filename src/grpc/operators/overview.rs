@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use prost::Message as _;
 use ticketlock_core::control::Scope;
-use ticketlock_core::output::{KeyDetails, KeyView, PendingRevoke};
+use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
 use ticketlock_core::types::{TicketId, Token};
@@ -18,7 +18,7 @@ use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, check_prefix};
 use crate::grpc::locks::scope;
-use crate::service::{Cycle, HistoryFilter, Service, ServiceError};
+use crate::service::{Cycle, HistoryFilter, KeyState, Service};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
 use crate::telemetry::Telemetry;
@@ -109,7 +109,7 @@ impl ReportSources<'_> {
             deadlocks,
             failed_jobs,
             skipped_jobs,
-            freezes: freezes.iter().take(ROWS_MAX).map(responses::details::freeze).collect(),
+            freezes: freezes.iter().take(ROWS_MAX).map(responses::freeze).collect(),
             activity,
             next_page_token: String::new(),
             scope: scope::of_prefix(self.service, &prefix),
@@ -118,7 +118,7 @@ impl ReportSources<'_> {
     }
 
     /// Returns the survey of each shard, and its unusual holds.
-    async fn survey(&self, prefix: &str) -> Result<Vec<ShardSurvey>, ServiceError> {
+    async fn survey(&self, prefix: &str) -> Result<Vec<ShardSurvey>, ApiError> {
         let shards = self.service.shards();
         // For each shard, the keys whose longest usual hold is known, each with this duration.
         let mut limits: HashMap<u32, Vec<_>> = HashMap::new();
@@ -142,15 +142,15 @@ impl ReportSources<'_> {
     }
 
     /// Reads the keys after `after`. There is one more than fits on a page if there is a next page.
-    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ServiceError> {
-        let views = self.service.list(prefix, after, ROWS_MAX + 1, 0).await?;
+    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ApiError> {
+        let views = self.service.list_keys(prefix, after, ROWS_MAX + 1, 0).await?;
         let reads = Vec::from_iter(views.iter().map(|view| self.read_summary(&view.key)));
         try_join_all(reads).await
     }
 
     /// Returns the deadlocks that involve a key with the prefix. Leaves out those with a key that the client may not
     /// inspect.
-    async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ServiceError> {
+    async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ApiError> {
         let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
         let mut cycles = self.service.deadlocks().await?;
         cycles
@@ -165,7 +165,7 @@ impl ReportSources<'_> {
     }
 
     /// Returns the latest run of each job if it has failed recently. Leaves out permanent keys.
-    async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
+    async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ApiError> {
         let (jobs, _total) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
         let mut failed = Vec::new();
@@ -183,27 +183,29 @@ impl ReportSources<'_> {
     }
 
     /// Returns the latest job of each key that has recently given way to another request.
-    async fn skipped_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ServiceError> {
+    async fn skipped_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ApiError> {
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
         let skips = self.service.replaced_jobs(prefix, since, ROWS_MAX).await?;
         Ok(responses::full_history(skips, usize::MAX).events)
     }
 
-    pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ServiceError> {
-        let (view, details) = self.service.get_with_details(key, 1, None).await?;
-        self.service.pace_reads(1 + view.holders.len()).await;
-        Ok(self.summary(&view, &details))
+    pub(super) async fn read_summary(&self, key: &str) -> Result<v1::KeySummary, ApiError> {
+        let state = self.service.read_key(key, 1, None).await?;
+        self.service.pace_reads(1 + state.view.holders.len()).await;
+        Ok(self.summary(&state))
     }
 
     /// Reads the summaries of the first keys. Leaves out those that have become free in the meantime.
-    async fn summaries(&self, keys: Vec<&Arc<str>>) -> Result<Vec<v1::KeySummary>, ServiceError> {
+    async fn summaries(&self, keys: Vec<&Arc<str>>) -> Result<Vec<v1::KeySummary>, ApiError> {
         let reads = keys.into_iter().take(ROWS_MAX).map(|key| self.read_summary(key));
         let mut summaries = try_join_all(Vec::from_iter(reads)).await?;
         summaries.retain(|summary| summary.holders_total + summary.waiters_total > 0);
         Ok(summaries)
     }
 
-    fn summary(&self, view: &KeyView, details: &KeyDetails) -> v1::KeySummary {
+    fn summary(&self, state: &KeyState) -> v1::KeySummary {
+        let view = &state.view;
+        let details = state.details();
         let usual = self.telemetry.statistics.read(&view.key, |past| past.usual).flatten();
         let is_unusual = match (view.holders.first(), usual) {
             // A manual hold may last for any time.
@@ -216,17 +218,17 @@ impl ReportSources<'_> {
             .map(|holder| u64::from(responses::permits(holder.spec.mode)));
         v1::KeySummary {
             key: view.key.to_string(),
-            holder: view.holders.first().cloned().map(responses::holder),
+            holder: view.holders.first().map(responses::holder),
             holders_total: view.holders_total,
-            waiter: view.waiters.first().cloned().map(responses::waiter),
+            waiter: view.waiters.first().map(responses::waiter),
             waiters_total: view.waiters_total,
             permits_in_use: permits.sum(),
             capacity: view.capacity.unwrap_or_default(),
             lock_delay_left: view.lock_delay_left.map(responses::proto_duration),
             usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
             is_unusual,
-            freeze: details.freeze.as_ref().map(responses::details::freeze),
-            availability: responses::details::availability(details.availability).into(),
+            freeze: details.freeze.as_ref().map(responses::freeze),
+            availability: responses::availability(details.availability).into(),
         }
     }
 
@@ -235,12 +237,13 @@ impl ReportSources<'_> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
         check_key(self.service, &self.caller, Permission::Inspect, &key)?;
-        let ((mut view, details), revokes) = tokio::try_join!(
+        let (mut state, revokes) = tokio::try_join!(
             biased;
-            self.service.get_with_details(&key, TICKETS_MAX, None),
+            self.service.read_key(&key, TICKETS_MAX, None),
             self.service.pending_revokes(&key),
         )?;
-        self.service.pace_reads(view.holders.len() + view.waiters.len()).await;
+        let tickets = state.view.holders.len() + state.view.waiters.len();
+        self.service.pace_reads(tickets).await;
         // The history also has the waits without a grant, older runs, and short holds that the statistics have left
         // out.
         let filter = HistoryFilter {
@@ -258,8 +261,8 @@ impl ReportSources<'_> {
             }
         }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
-        let summary = self.summary(&view, &details);
-        view.holders.truncate(TICKETS_MAX);
+        let summary = self.summary(&state);
+        state.view.holders.truncate(TICKETS_MAX);
         let mut report = v1::GetKeyReportResponse {
             viewer: Some(self.viewer(&key)),
             summary: Some(summary),
@@ -275,7 +278,7 @@ impl ReportSources<'_> {
         let bytes_left = limits
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES + report.encoded_len());
-        report.lock = Some(responses::details::detailed_lock_info(view, &details, bytes_left));
+        report.lock = Some(responses::key_state(&state, bytes_left));
         Ok(report)
     }
 
@@ -366,7 +369,7 @@ fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
         Some(EndReason::Lost(reason)) => span.lost = Some(responses::lost(Token::default(), &reason)),
         Some(EndReason::Refused(reason)) => {
             let cause = past.details.cause.as_deref();
-            span.refused = Some(responses::refused_because(reason, None, cause, &Caller::default()));
+            span.refused = Some(responses::refusal(reason, None, cause, &Caller::default()));
         }
         None => match kind {
             SpanKind::Hold => span.outcome = Some(responses::outcome(past.end.outcome)),

@@ -11,14 +11,15 @@ use ticketlock_core::job::Skip;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::Time;
 
-use crate::service::{History, Recorded, Service, ServiceError};
+use crate::service::{History, Recorded, Service};
+use crate::status::ApiError;
 
 /// Bound: keys that are searched for first runs, in all shards together.
 const SURVEYED_KEYS_MAX: usize = 2_048;
 
 impl Service {
     /// Returns the keys of the jobs that run or wait now, the oldest first.
-    pub(crate) async fn jobs_in_use(&self, prefix: &str) -> Result<Vec<Arc<str>>, ServiceError> {
+    pub(crate) async fn jobs_in_use(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
         let surveyed_max = SURVEYED_KEYS_MAX.div_ceil(self.shards().get() as usize);
         let found = self.read_shards(|_, rules, now| find_jobs_in_use(rules, prefix, surveyed_max, now));
         let mut jobs = found.await?.concat();
@@ -29,7 +30,7 @@ impl Service {
     }
 
     /// Returns the keys with recorded runs whose names contain `text`, in any order.
-    pub(crate) async fn search_jobs(&self, prefix: &str, text: &str) -> Result<Vec<Arc<str>>, ServiceError> {
+    pub(crate) async fn search_jobs(&self, prefix: &str, text: &str) -> Result<Vec<Arc<str>>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
             let first_runs = rules.runs_below(prefix).filter_map(<[_]>::first);
             let keys = first_runs.map(|run| &run.spec.key);
@@ -44,7 +45,7 @@ impl Service {
     /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a
     /// time of the wall clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one
     /// skip such a job every time.
-    pub(crate) async fn replaced_jobs(&self, prefix: &str, since: u64, limit: usize) -> Result<History, ServiceError> {
+    pub(crate) async fn replaced_jobs(&self, prefix: &str, since: u64, limit: usize) -> Result<History, ApiError> {
         let found = self.read_shards(|_, rules, _| find_replaced_jobs(rules, prefix, since));
         let mut skips = found.await?.concat();
         skips.retain(|skip| self.owns_key(&skip.spec.key));

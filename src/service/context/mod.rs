@@ -1,7 +1,6 @@
 //! The objects that all shards and streams of a server share: store, configuration, clock, random numbers, observer and
 //! tasks.
 
-pub mod error;
 pub(in crate::service) mod latest_requests;
 pub mod observer;
 
@@ -12,8 +11,9 @@ use arc_swap::ArcSwap;
 use latest_requests::LatestRequests;
 use observer::Observer;
 
+use ticketlock_core::Shard as Rules;
 use ticketlock_core::job::Run;
-use ticketlock_core::output::Availability;
+use ticketlock_core::output::{Availability, KeyDetails, KeyView};
 use ticketlock_core::types::Time;
 
 use crate::config::limits::Limits;
@@ -35,6 +35,18 @@ pub(in crate::service) struct Pause {
     /// The longest lease of those locks.
     pub(in crate::service) bound: Duration,
     pub(in crate::service) end: Time,
+}
+
+/// All that a read tells about one key. Only [`Context::read_key`] creates it.
+pub(crate) struct KeyState {
+    pub view: KeyView,
+    details: KeyDetails,
+}
+
+impl KeyState {
+    pub(crate) fn details(&self) -> &KeyDetails {
+        &self.details
+    }
 }
 
 pub(in crate::service) struct Context {
@@ -127,6 +139,21 @@ impl Context {
             let mut last = self.last_failure.lock();
             *last = run.unix_seconds.max(*last);
         }
+    }
+
+    /// Reads a key from the rules of its shard, with at most `waiters_limit` waiters.
+    pub(in crate::service) fn read_key(
+        &self,
+        rules: &Rules,
+        key: &str,
+        waiters_limit: usize,
+        caller: Option<&str>,
+        now: Time,
+    ) -> KeyState {
+        let view = rules.get(key, waiters_limit, caller, now);
+        let mut details = rules.details_of_view(&view);
+        details.availability = self.availability(key, details.availability);
+        KeyState { view, details }
     }
 
     /// Adds to what the rules say about a key that its move to another partition keeps new requests out.

@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
 
-use super::{ControlError, DEFINITIONS_ASSURED};
+use super::DEFINITIONS_ASSURED;
+use crate::service::Service;
 use crate::service::shard::Priority;
-use crate::service::{Service, ServiceError};
-use crate::system::clock::unix_time;
+use crate::status::{ApiError, Reason};
+use crate::system::clock::{rfc3339, unix_time};
 
 /// Bound: freezes of a server, beside the few that each identity can always have.
-pub(crate) const FREEZES_MAX: usize = 1_000;
+const FREEZES_MAX: usize = 1_000;
 /// Bound: contended keys of a shard whose waiters a thaw counts.
 const COUNTED_KEYS_MAX: usize = 1_024;
 /// The pause before the copies are made again, if a shard was not available.
@@ -47,7 +48,7 @@ impl Service {
         notice: Notice,
         duration: Duration,
         may_replace: bool,
-    ) -> Result<Frozen, ControlError> {
+    ) -> Result<Frozen, ApiError> {
         let work = async {
             let mut freeze = Freeze::default();
             freeze.scope = scope.clone();
@@ -64,10 +65,10 @@ impl Service {
                 let replaced = earlier.max_by_key(|active| (is_foreign(active), active.end)).cloned();
                 match &replaced {
                     Some(earlier) if !may_replace && is_foreign(earlier) => {
-                        return Err(ControlError::AlreadyFrozen(Arc::clone(&earlier.freeze)));
+                        return Err(already_frozen(&earlier.freeze));
                     }
                     None if !self.has_room_for_freeze(all, &added.freeze.notice) => {
-                        return Err(ControlError::TooManyFreezes);
+                        return Err(too_many_freezes());
                     }
                     _ => {}
                 }
@@ -88,7 +89,7 @@ impl Service {
     }
 
     /// Ends the freeze of a scope, with its parts that have moved here.
-    pub(crate) async fn thaw(&self, scope: &Scope) -> Result<Thawed, ControlError> {
+    pub(crate) async fn thaw(&self, scope: &Scope) -> Result<Thawed, ApiError> {
         let work = async {
             // Order: the waiters are counted first, because they are granted as soon as the freeze has ended.
             let queues = self.queues_stopped_by(scope).await?;
@@ -102,13 +103,13 @@ impl Service {
                     keys: queues.len() as u64,
                 }
             });
-            Ok(thawed.await?)
+            thawed.await
         };
         self.change_definitions(scope, work).await
     }
 
     /// Returns the number of frozen waiters of each key to which no other freeze applies than that of this scope.
-    async fn queues_stopped_by(&self, scope: &Scope) -> Result<Vec<u64>, ServiceError> {
+    async fn queues_stopped_by(&self, scope: &Scope) -> Result<Vec<u64>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
             let others = rules.freezes().map(|active| &active.freeze);
             let others = Vec::from_iter(others.filter(|other| other.scope.overlaps(scope) && !other.belongs_to(scope)));
@@ -134,7 +135,7 @@ impl Service {
     }
 
     /// Returns the freezes that overlap a scope, in the order of their scopes.
-    pub(crate) async fn freezes(&self, scope: &Scope) -> Result<Vec<ActiveFreeze>, ServiceError> {
+    pub(crate) async fn freezes(&self, scope: &Scope) -> Result<Vec<ActiveFreeze>, ApiError> {
         self.check_definitions_present(scope)?;
         let first_shard = self.shards.get(0);
         let read = first_shard.read_and_wait(Priority::Normal, |rules, _| Vec::from_iter(rules.freezes().cloned()));
@@ -150,10 +151,7 @@ impl Service {
     }
 
     /// Changes the freezes of all shards. The caller holds the mutex of the definitions.
-    pub(super) async fn edit_freezes<T>(
-        &self,
-        edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T,
-    ) -> Result<T, ServiceError> {
+    pub(super) async fn edit_freezes<T>(&self, edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T) -> Result<T, ApiError> {
         // The caller may fail or be dropped before all shards have their copies.
         self.shards.context.freezes_changed.notify_one();
         self.edit_and_copy(edit).await
@@ -161,7 +159,7 @@ impl Service {
 
     /// Lets `edit` change the freezes of the first shard that have not ended, and then copies the result to all other
     /// shards.
-    async fn edit_and_copy<T>(&self, edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T) -> Result<T, ServiceError> {
+    async fn edit_and_copy<T>(&self, edit: impl FnOnce(&mut Vec<ActiveFreeze>) -> T) -> Result<T, ApiError> {
         let edited = self.shards.get(0).change_and_wait(|rules, now, steps| {
             let mut all = Vec::from_iter(rules.freezes().filter(|active| active.end > now).cloned());
             let result = edit(&mut all);
@@ -186,14 +184,14 @@ impl Service {
                 _ = closed.wait_for(|closed| *closed) => return,
                 () = context.freezes_changed.notified() => {}
             }
-            while self.copy_if_different().await.is_err() && self.check_active().is_ok() {
+            while self.copy_if_different().await.is_err() && self.require_active().is_ok() {
                 self.clock().sleep(RETRY_PAUSE).await;
             }
         }
     }
 
     /// Copies the freezes of the first shard to all others, unless all have the same ones already.
-    async fn copy_if_different(&self) -> Result<(), ServiceError> {
+    async fn copy_if_different(&self) -> Result<(), ApiError> {
         let _turn = self.shards.context.definitions.lock().await;
         let first_shard = self.shards.get(0);
         let originals = first_shard.peek(|rules| Vec::from_iter(rules.freezes().cloned()))?;
@@ -208,4 +206,23 @@ impl Service {
         }
         Ok(())
     }
+}
+
+fn already_frozen(freeze: &Freeze) -> ApiError {
+    let message = format!(
+        "{} has already frozen these keys until {}: {}. Nothing was changed; to replace that freeze, leave out \
+         no_replace (--no-replace)",
+        freeze.notice.by,
+        rfc3339((freeze.unix_time + freeze.duration).as_secs()),
+        freeze.notice.reason
+    );
+    ApiError::new(Reason::AlreadyFrozen, message)
+}
+
+fn too_many_freezes() -> ApiError {
+    let message = format!(
+        "the limit of {FREEZES_MAX} freezes is reached, and {DEFINITIONS_ASSURED} or more are yours; thaw some, or \
+         freeze their common prefix"
+    );
+    ApiError::new(Reason::TooManyDefinitions, message)
 }

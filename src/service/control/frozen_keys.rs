@@ -9,7 +9,8 @@ use ticketlock_core::control::Scope;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::TicketId;
 
-use crate::service::{Service, ServiceError};
+use crate::service::Service;
+use crate::status::ApiError;
 
 /// Bound: keys in use, and keys with runs, that are read of each shard.
 const KEYS_MAX: usize = 1_000;
@@ -36,7 +37,7 @@ pub(crate) struct NestedWait {
 }
 
 impl Service {
-    pub(crate) async fn frozen_keys(&self, scope: &Scope) -> Result<FrozenKeys, ServiceError> {
+    pub(crate) async fn frozen_keys(&self, scope: &Scope) -> Result<FrozenKeys, ApiError> {
         let mut all = FrozenKeys::default();
         for of_shard in self.read_shards(|_, rules, _| find_keys(rules, scope)).await? {
             all.known.extend(of_shard.known);

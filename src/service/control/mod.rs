@@ -7,45 +7,28 @@ mod moves;
 
 use std::sync::Arc;
 
-use ticketlock_core::control::{Freeze, MEMBERS_MAX, Member, Notice, PoolChange, PoolRefusal, Scope};
+use ticketlock_core::control::{MEMBERS_MAX, Member, Notice, PoolChange, Scope};
 use ticketlock_core::job::{Forget, JobRecord, Run};
 use ticketlock_core::output::Promoted;
 use ticketlock_core::output::{Availability, PoolView};
 use ticketlock_core::types::TicketId;
 
+use super::Service;
 use super::shard::Priority;
-use super::{Service, ServiceError};
+use crate::status::{ApiError, Reason};
 use crate::system::clock::unix_seconds;
 
-pub(crate) use freezes::FREEZES_MAX;
 pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools of a server.
-pub(crate) const POOLS_MAX: usize = 10_000;
+const POOLS_MAX: usize = 10_000;
 /// Bound: members of all pools of a server.
-pub(crate) const MEMBERS_TOTAL_MAX: usize = 200_000;
+const MEMBERS_TOTAL_MAX: usize = 200_000;
 /// Even beyond the limits of the server, each identity can have this many freezes, and this many pools with
 /// [`MEMBERS_MAX`] members in all.
-pub(crate) const DEFINITIONS_ASSURED: usize = 10;
+const DEFINITIONS_ASSURED: usize = 10;
 /// The number of waiters in the view of a pool.
 const POOL_WAITERS: usize = 10;
-
-/// The reason why a definition was not changed.
-#[derive(Debug)]
-pub(crate) enum ControlError {
-    Service(ServiceError),
-    Pool(PoolRefusal),
-    TooManyFreezes,
-    TooManyPools,
-    /// The operator does not want to replace this freeze.
-    AlreadyFrozen(Arc<Freeze>),
-}
-
-impl From<ServiceError> for ControlError {
-    fn from(error: ServiceError) -> Self {
-        Self::Service(error)
-    }
-}
 
 /// The result of [`Service::forget`].
 pub(crate) struct Forgotten {
@@ -77,7 +60,7 @@ impl Service {
         ticket: TicketId,
         notice: Notice,
         skips_overtaken: bool,
-    ) -> Result<Option<Promoted>, ServiceError> {
+    ) -> Result<Option<Promoted>, ApiError> {
         let shard = self.shards.for_key(key);
         let promoted = shard.change_and_wait(|rules, now, steps| {
             rules.promote_and_report(key, ticket, notice, skips_overtaken, now, steps)
@@ -86,10 +69,10 @@ impl Service {
     }
 
     /// Corrects the successes of a key (R5). During a move, that has to wait until this partition has all its runs.
-    pub(crate) async fn forget(&self, key: &str, what: &Forget, notice: Notice) -> Result<Forgotten, ControlError> {
+    pub(crate) async fn forget(&self, key: &str, what: &Forget, notice: Notice) -> Result<Forgotten, ApiError> {
         let work = async {
             if self.lacks_runs(key) {
-                return Err(moves::moving().into());
+                return Err(ApiError::PrefixMoving);
             }
             let forgotten = self.shards.for_key(key).change_and_wait(|rules, now, steps| {
                 rules.set_unix_seconds(unix_seconds());
@@ -98,9 +81,9 @@ impl Service {
                     record: rules.job_record(key),
                 }
             });
-            Ok(forgotten.await?)
+            forgotten.await
         };
-        self.check_active()?;
+        self.require_active()?;
         self.change_before_move(&Scope::new(key, true), work).await
     }
 
@@ -115,7 +98,7 @@ impl Service {
         key: &Arc<str>,
         change: PoolChange,
         is_wanted: impl Fn(usize, &Member) -> bool,
-    ) -> Result<Option<PoolView>, ControlError> {
+    ) -> Result<Option<PoolView>, ApiError> {
         let work = async {
             match &change {
                 PoolChange::Members(names, notice) => self.check_room_for_pool(key, names.len(), notice)?,
@@ -126,14 +109,14 @@ impl Service {
                 rules.change_pool(key, change, now, steps)?;
                 Ok(rules.pool_view(key, is_wanted, POOL_WAITERS, now))
             });
-            changed.await?.map_err(ControlError::Pool)
+            changed.await?.map_err(ApiError::Pool)
         };
         self.change_definitions(&Scope::new(Arc::clone(key), true), work).await
     }
 
     /// Fails if the server has no room for a pool with `size` members at this key. A pool can always shrink, even if a
     /// move has exceeded the limits.
-    fn check_room_for_pool(&self, key: &str, size: usize, notice: &Notice) -> Result<(), ControlError> {
+    fn check_room_for_pool(&self, key: &str, size: usize, notice: &Notice) -> Result<(), ApiError> {
         let present_size = self.shards.for_key(key).peek(|rules| {
             let pool = rules.pool(key)?;
             Some(pool.present_members().count())
@@ -159,10 +142,14 @@ impl Service {
         let has_room = all.pools <= POOLS_MAX && all.members <= MEMBERS_TOTAL_MAX;
         let has_few = own.pools <= DEFINITIONS_ASSURED && own.members <= MEMBERS_MAX;
         if !has_room && !has_few {
-            return Err(ControlError::TooManyPools);
+            let message = format!(
+                "the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached, and you would have \
+                 more than {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; remove or shrink some"
+            );
+            return Err(ApiError::new(Reason::TooManyDefinitions, message));
         }
         if self.store().is_full() {
-            return Err(ServiceError::StoreFull.into());
+            return Err(ApiError::StoreFull);
         }
         Ok(())
     }
@@ -172,7 +159,7 @@ impl Service {
         &self,
         key: &str,
         is_wanted: impl Fn(usize, &Member) -> bool,
-    ) -> Result<Option<PoolView>, ServiceError> {
+    ) -> Result<Option<PoolView>, ApiError> {
         self.check_definitions_present(&Scope::new(key, true))?;
         let view = self.read(key, Priority::Normal, |rules, now| {
             let mut view = rules.pool_view(key, is_wanted, POOL_WAITERS, now)?;
@@ -191,7 +178,7 @@ impl Service {
     }
 
     /// Returns the keys with this prefix that have a pool, in byte order.
-    pub(crate) async fn keys_with_pools(&self, prefix: &str) -> Result<Vec<Arc<str>>, ServiceError> {
+    pub(crate) async fn keys_with_pools(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
         self.check_definitions_present(&Scope::new(prefix, false))?;
         let found = self.read_shards(|_, rules, _| {
             let keys = rules.pools().map(|pool| &pool.key);

@@ -10,10 +10,9 @@ use ticketlock_core::control::{ActiveFreeze, Freeze, Pool, PoolChange, Scope};
 use ticketlock_core::partition::Assignment;
 use ticketlock_core::record::Extra;
 
-use super::ControlError;
-use crate::service::context::error::PREFIX_MOVING;
+use crate::service::Service;
 use crate::service::partition::{AnyError, READ_INTERVAL, has_changed};
-use crate::service::{Service, ServiceError};
+use crate::status::ApiError;
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
 use crate::system::clock::unix_time;
 
@@ -29,13 +28,13 @@ impl Service {
     pub(super) async fn change_definitions<T>(
         &self,
         scope: &Scope,
-        change: impl Future<Output = Result<T, ControlError>>,
-    ) -> Result<T, ControlError> {
+        change: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
         let _turn = self.shards.context.definitions.lock().await;
-        self.check_active()?;
+        self.require_active()?;
         if let Some(partition) = self.store().partition() {
             let announced = announce_definitions(partition).await;
-            announced.map_err(|_| ServiceError::StoreUnavailable)?;
+            announced.map_err(|_| ApiError::StoreUnavailable)?;
         }
         self.change_before_move(scope, change).await
     }
@@ -48,18 +47,18 @@ impl Service {
     pub(super) async fn change_before_move<T>(
         &self,
         scope: &Scope,
-        change: impl Future<Output = Result<T, ControlError>>,
-    ) -> Result<T, ControlError> {
+        change: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
         let Some(partition) = self.store().partition() else {
             return change.await;
         };
         let before = Arc::clone(&partition.known());
         self.check_definitions_present(scope)?;
         if !self.owns_any(scope) {
-            return Err(moving().into());
+            return Err(ApiError::PrefixMoving);
         }
         let result = change.await?;
-        let after = partition.read().await.map_err(|_| ServiceError::StoreUnavailable)?;
+        let after = partition.read().await.map_err(|_| ApiError::StoreUnavailable)?;
         let foreign_prefixes = |version: &AssignmentVersion| {
             let owners = version.assignment.owners(scope);
             let foreign =
@@ -67,20 +66,20 @@ impl Service {
             Vec::from_iter(foreign.map(|(prefix, _)| prefix.to_owned()))
         };
         if foreign_prefixes(&before) != foreign_prefixes(&after) {
-            return Err(moving().into());
+            return Err(ApiError::PrefixMoving);
         }
         Ok(result)
     }
 
     /// Fails while this partition owns keys in the scope whose definitions it has not copied yet.
-    pub(super) fn check_definitions_present(&self, scope: &Scope) -> Result<(), ServiceError> {
+    pub(super) fn check_definitions_present(&self, scope: &Scope) -> Result<(), ApiError> {
         let Some(partition) = self.store().partition() else {
             return Ok(());
         };
         let assignment = &partition.known().assignment;
         for (_, owner) in assignment.owners(scope) {
             if owner.partition == partition.name() && owner.definitions_at.is_some() {
-                return Err(moving());
+                return Err(ApiError::PrefixMoving);
             }
         }
         Ok(())
@@ -107,7 +106,7 @@ impl Service {
         let mut failures = 0_u32;
         while !self.shards.context.is_closed() {
             let known = Arc::clone(&partition.known());
-            if self.check_active().is_ok() && has_changed(settled.as_ref(), &known) {
+            if self.require_active().is_ok() && has_changed(settled.as_ref(), &known) {
                 match self.settle_definitions(partition, &known).await {
                     Ok(()) => {
                         settled = Some(known);
@@ -256,8 +255,4 @@ async fn announce_definitions(partition: &Partition) -> Result<(), DriverError> 
         Ok(())
     };
     partition.change(announce).await?
-}
-
-pub(super) fn moving() -> ServiceError {
-    ServiceError::limit(PREFIX_MOVING, 0)
 }

@@ -8,11 +8,9 @@ use ticketlock_core::job::Job;
 use ticketlock_core::types::LockSpec;
 
 use super::state::{Rules, Shard, ShardState};
-use crate::service::context::error::{LOCK_IN_DOUBT, PREFIX_MOVING, ServiceError};
+use crate::status::{ApiError, ErrorReason};
 use crate::store::journal::Partition;
 use crate::system::clock::unix_seconds;
-
-const SHARD_BUSY: &str = "SHARD_BUSY";
 
 /// Bound: further steps that may wait for their commit, for calls with [`Priority::High`].
 const RESERVED_STEPS: usize = 100_000;
@@ -31,14 +29,14 @@ impl Shard {
     /// Refuses a call if the shard is not open, or if too many steps wait for their commit.
     ///
     /// Bound: steps that wait for their commit. Detaches, heartbeats and timers ignore it.
-    pub(super) fn admit(&self, state: &mut ShardState, priority: Priority) -> Result<(), ServiceError> {
+    pub(super) fn admit(&self, state: &mut ShardState, priority: Priority) -> Result<(), ApiError> {
         let reserved = match priority {
             Priority::Normal => 0,
             Priority::High => RESERVED_STEPS,
         };
         let limit = self.context.limits.load().held_per_shard_max.saturating_add(reserved);
         if state.open()?.queue.steps.len() >= limit {
-            return Err(ServiceError::limit(SHARD_BUSY, limit));
+            return Err(ApiError::limit(ErrorReason::ShardBusy, limit));
         }
         Ok(())
     }
@@ -50,15 +48,15 @@ impl Shard {
         state: &mut ShardState,
         request: &LockRequest,
         job: Option<&Job>,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<(), ApiError> {
         let open = state.open()?;
         let limits = self.context.limits.load();
         let store = &self.context.store;
         if self.context.is_draining() {
-            return Err(ServiceError::Draining);
+            return Err(ApiError::Draining);
         }
         if open.rules.would_confirm_doubt(request) {
-            return Err(ServiceError::limit(LOCK_IN_DOUBT, 0));
+            return Err(ApiError::LockInDoubt);
         }
         // Each ticket of the client has a reference to this counter. This request and the counter itself have one, too.
         let tickets = match &request.client_tickets {
@@ -74,15 +72,15 @@ impl Shard {
         let refusal = if let Some(partition) = partition
             && !prepare_key(partition, spec, job, &mut open.rules)
         {
-            ServiceError::limit(PREFIX_MOVING, 0)
+            ApiError::PrefixMoving
         } else if store.is_full() {
-            ServiceError::StoreFull
+            ApiError::StoreFull
         } else if tickets >= limits.tickets_per_address_max {
-            ServiceError::limit("TOO_MANY_LOCKS", limits.tickets_per_address_max)
+            ApiError::limit(ErrorReason::TooManyLocks, limits.tickets_per_address_max)
         } else if open.queue.steps.len() >= limits.held_per_shard_max {
-            ServiceError::limit(SHARD_BUSY, limits.held_per_shard_max)
+            ApiError::limit(ErrorReason::ShardBusy, limits.held_per_shard_max)
         } else if store.is_overloaded(open.queue.output.changes.len()) {
-            ServiceError::limit(SHARD_BUSY, 0)
+            ApiError::StoreOverloaded
         } else {
             return Ok(());
         };
@@ -90,7 +88,7 @@ impl Shard {
             // A client that reconnects keeps its lock or its position, unless the key belongs to another partition.
             partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), &spec.key))
         } else {
-            let is_overload = matches!(refusal, ServiceError::LimitReached { reason: SHARD_BUSY, .. });
+            let is_overload = refusal.reason() == ErrorReason::ShardBusy.into();
             request.attach_only || (is_overload && spec.is_manual())
         };
         if is_admitted {

@@ -8,14 +8,14 @@ use ticketlock_core::output::Step;
 use ticketlock_core::record::{Change, Extra};
 use ticketlock_core::types::{StreamId, Time};
 
-use super::event_queue::{CallReply, EventQueue};
+use super::event_queue::{EventQueue, StreamItem};
 use super::watcher::HistoryPosition;
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 use crate::store::{CommitLimits, change_bytes, extra_bytes};
 use crate::system::clock::Clock;
 
 /// A reply that was released after its commit, with the position of the shard at that time.
-pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ServiceError>;
+pub(in crate::service) type CommittedReply<T> = Result<(T, HistoryPosition), ApiError>;
 
 pub(super) struct CommitContent {
     pub(super) changes: Vec<Change>,
@@ -45,11 +45,11 @@ impl AfterCommit {
     }
 
     /// Reports an error to the client that waits for the step, if there is one.
-    pub(super) fn fail(self, error: ServiceError) {
+    pub(super) fn fail(self, error: ApiError) {
         match self {
             Self::Reply(reply) => reply(Err(error)),
-            Self::ReportRefusal(queue, call) => queue.push_reply(call, CallReply::Refused(error)),
-            Self::ReportUnlock(queue, call) => queue.push_reply(call, CallReply::Unlock(Err(error))),
+            Self::ReportRefusal(queue, call) => queue.push_reply(call, StreamItem::Refused(error)),
+            Self::ReportUnlock(queue, call) => queue.push_reply(call, StreamItem::Unlock(Err(error))),
             Self::RemoveSubscriber(_) | Self::Nothing => {}
         }
     }

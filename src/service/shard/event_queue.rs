@@ -2,49 +2,63 @@
 //!
 //! Shards add items while they are locked, so this never blocks. The stream of the client takes all items at once.
 
-use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::UnlockReply;
 use ticketlock_core::output::{EffectDetails, Event, KeyView};
 use ticketlock_core::types::{Mode, TicketId};
 
-use crate::service::context::error::ServiceError;
+use crate::service::context::KeyState;
+use crate::status::{ApiError, ErrorReason};
 use crate::sync::{AtomicU64, AtomicUsize, Mutex, Ordering};
 
+/// An event of a ticket, with all that the rules have said about it.
+pub(crate) struct TicketEvent {
+    pub ticket: TicketId,
+    pub event: Event,
+    /// It is boxed because most events have none.
+    pub details: Option<Box<EffectDetails>>,
+}
+
+impl TicketEvent {
+    /// Returns why the request was refused, if the rules have named a cause.
+    pub(crate) fn cause(&self) -> Option<&Cause> {
+        self.details.as_ref()?.cause.as_deref()
+    }
+}
+
 /// An event of a lock, or the reply to a call of a session.
-#[derive(Debug)]
-pub enum SessionItem {
-    /// An event of a lock.
+pub(crate) enum StreamItem {
     Lock {
         shard: u32,
         mode: Mode,
-        ticket: TicketId,
-        event: Event,
+        update: TicketEvent,
         /// The number of the latest client message that the server had received when it sent the event. The lease
         /// counts from this message (T2).
         as_of: u64,
     },
-    Reply(CallReply),
-}
-
-/// The reply to a call on a session.
-#[derive(Debug)]
-pub enum CallReply {
     /// The lock request was refused or has failed. No events follow.
-    Refused(ServiceError),
+    Refused(ApiError),
     /// The server ends the lock, because of this error.
-    Ended(ServiceError),
-    Unlock(Result<UnlockReply, ServiceError>),
-    /// The new lease, or `None` if the lock is not held, and the number of the client message from which the lease
-    /// counts.
-    Renew(u64, Result<Option<Duration>, ServiceError>),
-    Get(Result<Box<(KeyView, Reservation)>, ServiceError>),
-    /// The requested page size, and the keys. There is one more key than requested if there is a next page.
-    List(usize, Result<Vec<KeyView>, ServiceError>, Reservation),
+    Ended(ApiError),
+    Unlock(Result<UnlockReply, ApiError>),
+    Renew {
+        /// The number of the client message from which the lease counts.
+        as_of: u64,
+        /// `None` if the lock is not held.
+        lease: Result<Option<Duration>, ApiError>,
+    },
+    Get(Result<Box<(KeyState, Reservation)>, ApiError>),
+    List {
+        page_size: usize,
+        /// There is one more key than `page_size` if there is a next page.
+        keys: Result<Vec<KeyView>, ApiError>,
+        reservation: Reservation,
+    },
     Heartbeat(HeartbeatResult),
     /// The server shuts down, and will end the streams after this time.
     Draining(Duration),
@@ -88,20 +102,16 @@ pub(in crate::service) struct EventQueue {
     on_full: OnFull,
 }
 
-/// The details of those events that have some, by their index in a list of items. [`SessionItem`] has no room for them.
-pub(in crate::service) type ItemDetails = BTreeMap<usize, EffectDetails>;
-
 #[derive(Default)]
 struct UnreadItems {
     /// Each item has the number of its call.
-    items: Vec<(u64, SessionItem)>,
-    details: ItemDetails,
+    items: Vec<(u64, StreamItem)>,
     /// Increases whenever the client has taken all items.
     round: u32,
     /// The number of events among `items`.
     events: usize,
     /// The server has stopped or is not active any more, so the client receives this error after the last item.
-    stop_error: Option<ServiceError>,
+    stop_error: Option<ApiError>,
     /// There were too many unread events. The locks of the client end, and it receives an error after the last item.
     is_full: bool,
     waker: Option<Waker>,
@@ -109,28 +119,17 @@ struct UnreadItems {
 
 impl UnreadItems {
     /// Returns the item at `position` if it is still unread, and is an event of the same lock and the same kind as
-    /// `event`.
+    /// `new`.
     #[inline]
-    fn replaceable(
-        &mut self,
-        position: ItemPosition,
-        call: u64,
-        ticket: TicketId,
-        event: &Event,
-    ) -> Option<&mut SessionItem> {
+    fn replaceable(&mut self, position: ItemPosition, call: u64, new: &TicketEvent) -> Option<&mut StreamItem> {
         if position.round != self.round {
             return None;
         }
         let (old_call, old_item) = self.items.get_mut(position.index as usize)?;
-        let SessionItem::Lock {
-            event: old_event,
-            ticket: old_ticket,
-            ..
-        } = &*old_item
-        else {
+        let StreamItem::Lock { update: old, .. } = &*old_item else {
             return None;
         };
-        if *old_call != call || *old_ticket != ticket || discriminant(old_event) != discriminant(event) {
+        if *old_call != call || old.ticket != new.ticket || discriminant(&old.event) != discriminant(&new.event) {
             return None;
         }
         Some(old_item)
@@ -180,21 +179,14 @@ impl EventQueue {
 
     /// Adds an event of the lock that was requested by `call`, or replaces the previous event of the same kind.
     #[inline]
-    pub(super) fn push_event(
-        self: &Arc<Self>,
-        call: u64,
-        latest: &mut LatestEvents,
-        item: SessionItem,
-        details: Option<&EffectDetails>,
-    ) {
-        let SessionItem::Lock { event, ticket, .. } = &item else {
+    pub(super) fn push_event(self: &Arc<Self>, call: u64, latest: &mut LatestEvents, item: StreamItem) {
+        let StreamItem::Lock { update, .. } = &item else {
             return;
         };
-        let position = latest.position_of(event);
+        let position = latest.position_of(&update.event);
         let mut unread = self.unread.lock();
-        if let Some(stale) = unread.replaceable(*position, call, *ticket, event) {
+        if let Some(stale) = unread.replaceable(*position, call, update) {
             *stale = item;
-            unread.details.remove(&(position.index as usize));
         } else {
             *position = ItemPosition {
                 round: unread.round,
@@ -202,9 +194,6 @@ impl EventQueue {
             };
             unread.items.push((call, item));
             unread.events += 1;
-        }
-        if let Some(details) = details {
-            unread.details.insert(position.index as usize, details.clone());
         }
         let has_become_full = unread.events > self.events_max && !unread.is_full;
         if has_become_full {
@@ -221,12 +210,12 @@ impl EventQueue {
     }
 
     #[inline]
-    pub(in crate::service) fn push_reply(&self, call: u64, reply: CallReply) {
-        self.change(|unread| unread.items.push((call, SessionItem::Reply(reply))));
+    pub(in crate::service) fn push_reply(&self, call: u64, reply: StreamItem) {
+        self.change(|unread| unread.items.push((call, reply)));
     }
 
     /// Ends the queue with an error. The client can still read all items.
-    pub(in crate::service) fn stop(&self, error: ServiceError) {
+    pub(in crate::service) fn stop(&self, error: ApiError) {
         self.change(|unread| unread.stop_error = Some(error));
     }
 
@@ -265,25 +254,25 @@ impl EventQueue {
         self.as_of.load(Ordering::Acquire)
     }
 
-    /// Moves all unread items into `items`, which must be empty, and replaces `details` with theirs. After an error,
-    /// there are no further items.
+    /// Moves all unread items into `items`, which must be empty. After an error, there are no further items.
     pub(in crate::service) fn poll(
         &self,
         context: &Context<'_>,
-        items: &mut Vec<(u64, SessionItem)>,
-        details: &mut ItemDetails,
-    ) -> Poll<Result<(), ServiceError>> {
+        items: &mut Vec<(u64, StreamItem)>,
+    ) -> Poll<Result<(), ApiError>> {
         let mut unread = self.unread.lock();
         if unread.items.is_empty() && unread.stop_error.is_none() && !unread.is_full {
             unread.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         std::mem::swap(&mut unread.items, items);
-        *details = std::mem::take(&mut unread.details);
         unread.round = unread.round.wrapping_add(1);
         unread.events = 0;
         if unread.is_full {
-            return Poll::Ready(Err(ServiceError::limit("OUTBOX_FULL", self.events_max * EVENT_BYTES)));
+            return Poll::Ready(Err(ApiError::limit(
+                ErrorReason::OutboxFull,
+                self.events_max * EVENT_BYTES,
+            )));
         }
         match &unread.stop_error {
             Some(error) => Poll::Ready(Err(error.clone())),
@@ -328,6 +317,6 @@ impl Drop for PendingHeartbeat {
         let mut result = std::mem::take(&mut *self.result.lock());
         result.not_renewed.sort_unstable();
         result.shorter.sort_unstable();
-        self.queue.push_reply(0, CallReply::Heartbeat(result));
+        self.queue.push_reply(0, StreamItem::Heartbeat(result));
     }
 }

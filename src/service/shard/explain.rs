@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::output::{KeyDetails, KeyView};
 use ticketlock_core::types::TicketId;
 
 use super::Shards;
 use super::reads::Reads;
 use super::wait_graph::{Cycle, KeyTickets, WaitGraph};
-use crate::service::context::error::ServiceError;
+use crate::service::context::KeyState;
+use crate::status::ApiError;
 
 /// Bound: keys in an explanation.
 const STEPS_MAX: usize = 100;
@@ -26,39 +26,25 @@ const DEADLOCK_TICKETS_MAX: usize = 10;
 /// The independent tasks of two programs often wait for each other's keys for a moment.
 const DEADLOCK_WAIT_MIN: Duration = Duration::from_secs(5);
 
-/// A key in an explanation.
-pub struct WaitStep {
-    pub view: KeyView,
-    /// The owner that waits for this key, and holds an earlier one. `None` for the first key.
-    pub owner: Option<Arc<str>>,
-    /// The number of keys between this one and the first.
-    pub depth: usize,
-}
-
 /// The keys that a request has to wait for.
 #[derive(Default)]
-pub struct Explanation {
+pub(crate) struct WaitChain {
     /// Each key comes after the one whose holder waits for it.
-    pub steps: Vec<WaitStep>,
+    pub links: Vec<WaitLink>,
     /// Keys whose holders wait for each other.
-    pub cycle: Vec<Arc<str>>,
+    pub cycle: Option<Cycle>,
 }
 
-/// The facts about an [`Explanation`] for which it has no room.
-#[derive(Default)]
-pub(crate) struct ExplanationDetails {
-    /// One for each step.
-    pub steps: Vec<StepDetails>,
-    pub is_cycle_guess: bool,
-}
-
-#[derive(Default)]
-pub(crate) struct StepDetails {
-    pub key: KeyDetails,
-    /// The ticket with which the owner of the step waits.
+pub(crate) struct WaitLink {
+    pub key: KeyState,
+    /// The owner that waits for this key, and holds an earlier one. `None` for the first key.
+    pub owner: Option<Arc<str>>,
+    /// The ticket with which that owner waits.
     pub ticket: Option<TicketId>,
     /// True if only the name of that owner links its wait to the previous key.
     pub is_guess: bool,
+    /// The number of keys between this one and the first.
+    pub depth: usize,
 }
 
 /// Follows the holders of `key` to all keys for which they wait. Leaves out keys that are not visible to the client.
@@ -66,12 +52,11 @@ pub(in crate::service) async fn explain(
     shards: &Shards,
     key: &str,
     is_visible: impl Fn(&str) -> bool,
-) -> Result<(Explanation, ExplanationDetails), ServiceError> {
-    let mut result = Explanation::default();
-    let mut details = ExplanationDetails::default();
+) -> Result<WaitChain, ApiError> {
     if !is_visible(key) {
-        return Ok((result, details));
+        return Ok(WaitChain::default());
     }
+
     let mut reads = Reads::default();
     let contended = contended_keys(shards, &mut reads, is_visible).await?;
     let first = reads.read(shards.for_key(key), |rules, _| match rules.scan_key(key) {
@@ -80,29 +65,26 @@ pub(in crate::service) async fn explain(
     });
     let first = first.await?;
     let graph = WaitGraph::new(&contended);
-    if let Some(cycle) = graph.cycles_from(std::slice::from_ref(&first)).into_iter().next() {
-        result.cycle = cycle.keys;
-        details.is_cycle_guess = cycle.is_guess;
-    }
+    let cycle = graph.cycles_from(std::slice::from_ref(&first)).into_iter().next();
+
+    let mut links = Vec::new();
     for visit in graph.chain_from(&first).into_iter().take(STEPS_MAX) {
         let read = reads.read(shards.for_key(&visit.key), |rules, now| {
-            let view = rules.get(&visit.key, WAITERS_SHOWN, None, now);
-            let mut key_details = rules.details_of_view(&view);
-            key_details.availability = shards.context.availability(&visit.key, key_details.availability);
-            (view, key_details)
+            shards.context.read_key(rules, &visit.key, WAITERS_SHOWN, None, now)
         });
-        let (view, key_details) = read.await?;
+        let key = read.await?;
         let (owner, ticket) = visit.waiter.unzip();
-        let depth = visit.depth;
-        result.steps.push(WaitStep { view, owner, depth });
-        details.steps.push(StepDetails {
-            key: key_details,
+        links.push(WaitLink {
+            key,
+            owner,
             ticket,
             is_guess: visit.is_guess,
+            depth: visit.depth,
         });
     }
+
     reads.confirm().await?;
-    Ok((result, details))
+    Ok(WaitChain { links, cycle })
 }
 
 /// Returns the visible keys for which somebody waits.
@@ -110,7 +92,7 @@ async fn contended_keys(
     shards: &Shards,
     reads: &mut Reads,
     is_visible: impl Fn(&str) -> bool,
-) -> Result<Vec<KeyTickets>, ServiceError> {
+) -> Result<Vec<KeyTickets>, ApiError> {
     let mut all = Vec::new();
     for shard in shards.iter() {
         let mut next = Some(0);
@@ -135,7 +117,7 @@ async fn contended_keys(
 
 /// Returns the cycles of keys whose holders have waited for each other for some time. It also sees requests that have
 /// not asked for a check.
-pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>, ServiceError> {
+pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>, ApiError> {
     let keys_max = DEADLOCK_KEYS_MAX / shards.iter().len();
     let mut reads = Reads::default();
     let mut keys = Vec::new();

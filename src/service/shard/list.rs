@@ -12,7 +12,7 @@ use ticketlock_core::output::KeyView;
 use super::reads::Reads;
 use super::state::Rules;
 use super::{Shard, Shards};
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 
 /// The minimum number of keys that are read from a shard at a time.
 const CHUNK_MIN: usize = 8;
@@ -64,7 +64,7 @@ impl ScanStep {
 }
 
 /// Returns one page of keys.
-pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> Result<Vec<KeyView>, ServiceError> {
+pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> Result<Vec<KeyView>, ApiError> {
     // Twice the average share of a shard, so that one read of each shard is usually enough.
     let chunk = 2 * query.limit / shards.iter().len().max(1);
     let chunk = chunk.max(CHUNK_MIN).min(query.limit.max(1));
@@ -107,7 +107,7 @@ pub(in crate::service) async fn most_contended(
     shards: &Shards,
     prefix: &str,
     limit: usize,
-) -> Result<Vec<Arc<str>>, ServiceError> {
+) -> Result<Vec<Arc<str>>, ApiError> {
     // The longest queues so far. The top is the one to drop first: it has the fewest waiters, and among those the last
     // key.
     let mut longest = BinaryHeap::new();
@@ -137,7 +137,7 @@ pub(in crate::service) async fn most_contended(
 pub(in crate::service) async fn scan(
     shards: &Shards,
     mut read: impl FnMut(&Rules, usize) -> ScanStep,
-) -> Result<(), ServiceError> {
+) -> Result<(), ApiError> {
     let mut reads = Reads::default();
     for shard in shards.iter() {
         for step in 0.. {
@@ -165,7 +165,7 @@ async fn fetch(
     query: &ListQuery<'_>,
     after: Option<&str>,
     chunk: usize,
-) -> Result<ShardKeys, ServiceError> {
+) -> Result<ShardKeys, ApiError> {
     let views = reads
         .read(shard, |rules, now| {
             rules.list(query.prefix, after, chunk, query.waiters_limit, now)

@@ -35,6 +35,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{EffectDetails, PendingRevoke, Step};
@@ -43,7 +44,7 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
 
 use crate::service::context::Context;
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 use crate::sync::oneshot;
 use crate::system::clock::unix_seconds;
 use commit_queue::{CommittedReply, QueuedStep};
@@ -52,10 +53,10 @@ use subscriber::Subscriber;
 
 pub(super) use admission::Priority;
 pub(super) use commit_queue::AfterCommit;
-pub use event_queue::{CallReply, HeartbeatResult, SessionItem};
-pub(super) use event_queue::{EventQueue, ItemDetails, PendingHeartbeat};
-pub use explain::Explanation;
-pub(crate) use explain::{ExplanationDetails, StepDetails};
+pub use event_queue::HeartbeatResult;
+pub(super) use event_queue::{EventQueue, PendingHeartbeat, Reservation};
+pub(crate) use event_queue::{StreamItem, TicketEvent};
+pub(crate) use explain::WaitChain;
 pub(in crate::service) use explain::{deadlocks, explain};
 pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
@@ -73,6 +74,19 @@ pub(super) const DETACHES_AT_ONCE: usize = 64;
 pub(super) struct LockAddress {
     pub(super) shard: u32,
     pub(super) stream: StreamId,
+}
+
+/// The reply to a request that must not wait, with all that the rules have said about it.
+pub(crate) struct Tried {
+    pub reply: TryReply,
+    pub details: Option<EffectDetails>,
+}
+
+impl Tried {
+    /// Returns why the request was refused, if the rules have named a cause.
+    pub(crate) fn cause(&self) -> Option<&Cause> {
+        self.details.as_ref()?.cause.as_deref()
+    }
 }
 
 /// All shards of a server.
@@ -117,7 +131,7 @@ impl Shard {
     pub(super) fn call(
         self: &Arc<Self>,
         command: impl Into<WithOptions<Command>>,
-        reply: impl FnOnce(Result<Reply, ServiceError>) + Send + 'static,
+        reply: impl FnOnce(Result<Reply, ApiError>) + Send + 'static,
     ) {
         let then = AfterCommit::reply(|result| reply(result.map(|(value, _position)| value)));
         self.execute(command.into(), then);
@@ -144,37 +158,35 @@ impl Shard {
     pub(super) async fn call_and_wait(
         self: &Arc<Self>,
         command: impl Into<WithOptions<Command>>,
-    ) -> Result<Reply, ServiceError> {
+    ) -> Result<Reply, ApiError> {
         let (sender, reply) = oneshot::channel();
         self.call(command, |result| drop(sender.send(result)));
-        reply.await.unwrap_or(Err(ServiceError::StoreUnavailable))
+        reply.await.unwrap_or(Err(ApiError::StoreUnavailable))
     }
 
     /// Lets `change` append a step, and returns its result after the commit.
     pub(super) async fn change_and_wait<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, ApiError> {
         self.admit_and_change(|state| self.admit(state, Priority::High), change)
             .await
     }
 
     /// Grants a lock at once, or refuses it.
-    pub(super) async fn try_lock(
-        self: &Arc<Self>,
-        request: &WithOptions<LockRequest>,
-    ) -> Result<(TryReply, Option<EffectDetails>), ServiceError> {
+    pub(super) async fn try_lock(self: &Arc<Self>, request: &WithOptions<LockRequest>) -> Result<Tried, ApiError> {
         let admit = |state: &mut ShardState| self.admit_lock(state, request, request.options.job.as_deref());
         let tried = self.admit_and_change(admit, |rules, now, steps| rules.try_with_details(request, now, steps));
-        tried.await?.map_err(ServiceError::Refused)
+        let (reply, details) = tried.await?.map_err(ApiError::Refused)?;
+        Ok(Tried { reply, details })
     }
 
     /// Lets `change` append a step if `admit` accepts the call. Returns the result of `change` after the commit.
     async fn admit_and_change<T>(
         self: &Arc<Self>,
-        admit: impl FnOnce(&mut ShardState) -> Result<(), ServiceError>,
+        admit: impl FnOnce(&mut ShardState) -> Result<(), ApiError>,
         change: impl FnOnce(&mut Rules, Time, &mut Step) -> T,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;
         let run = |rules: &mut Rules, now, steps: &mut Step| {
@@ -187,8 +199,8 @@ impl Shard {
             self.add_step(&mut state, run, AfterCommit::reply(|result| drop(sender.send(result))));
             self.advance(state);
         }
-        committed.await.unwrap_or(Err(ServiceError::StoreUnavailable))?;
-        value.ok_or(ServiceError::Bug)
+        committed.await.unwrap_or(Err(ApiError::StoreUnavailable))?;
+        value.ok_or(ApiError::Bug)
     }
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of
@@ -306,7 +318,7 @@ impl Shard {
         self: &Arc<Self>,
         priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
-        reply: impl FnOnce(Result<T, ServiceError>) + Send + 'static,
+        reply: impl FnOnce(Result<T, ApiError>) + Send + 'static,
     ) {
         let accepted = self.admit(&mut self.state.lock(), priority);
         match accepted {
@@ -320,10 +332,10 @@ impl Shard {
         self: &Arc<Self>,
         priority: Priority,
         read: impl FnOnce(&Rules, Time) -> T,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, ApiError> {
         let (sender, value) = oneshot::channel();
         self.read_for_client(priority, read, |result| drop(sender.send(result)));
-        value.await.unwrap_or(Err(ServiceError::StoreUnavailable))
+        value.await.unwrap_or(Err(ApiError::StoreUnavailable))
     }
 
     /// Calls `read` with the current state. `reply` is called as in [`call`](Self::call), after that state is
@@ -400,7 +412,7 @@ impl Shard {
             }
             Err(panic) => {
                 self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
-                then.fail(ServiceError::Bug);
+                then.fail(ApiError::Bug);
             }
         }
         self.record_grants(state);
@@ -429,7 +441,7 @@ impl Shard {
         match state.phase {
             ShardPhase::Open(_) => watcher.shard_opened(self.number),
             ShardPhase::Recovering { .. } => {}
-            ShardPhase::Closed => watcher.end(ServiceError::Draining),
+            ShardPhase::Closed => watcher.end(ApiError::Draining),
         }
         state.watchers.insert(watcher);
     }
@@ -439,7 +451,7 @@ impl Shard {
     }
 
     /// Ends the watches for whose prefix `ends` returns true.
-    pub(super) fn end_watches(&self, ends: impl Fn(&str) -> bool, error: &ServiceError) {
+    pub(super) fn end_watches(&self, ends: impl Fn(&str) -> bool, error: &ApiError) {
         let state = self.state.lock();
         for watcher in state.watchers.iter() {
             if ends(&watcher.prefix) {
@@ -456,7 +468,7 @@ impl Shard {
     }
 
     /// Returns the reason if the shard is not available.
-    pub(super) fn problem(&self) -> Option<ServiceError> {
+    pub(super) fn problem(&self) -> Option<ApiError> {
         match &self.state.lock().phase {
             ShardPhase::Recovering { error, .. } => Some(error.clone()),
             ShardPhase::Open(_) | ShardPhase::Closed => None,
@@ -464,7 +476,7 @@ impl Shard {
     }
 
     /// Returns what `read` finds now. That may not be committed yet, so it must not be sent to a client.
-    pub(super) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ServiceError> {
+    pub(super) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ApiError> {
         Ok(read(&self.state.lock().open()?.rules))
     }
 

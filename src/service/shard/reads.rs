@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ticketlock_core::types::Time;
 
 use super::state::{Rules, Shard};
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 use crate::sync::oneshot;
 
 /// Invariant: nothing that was read is sent before [`confirm`](Self::confirm) has succeeded (G1).
@@ -13,7 +13,7 @@ use crate::sync::oneshot;
 #[must_use]
 pub(super) struct Reads {
     /// For each read, the result of the commit of what it has found.
-    commits: Vec<oneshot::Receiver<Result<(), ServiceError>>>,
+    commits: Vec<oneshot::Receiver<Result<(), ApiError>>>,
 }
 
 impl Reads {
@@ -22,7 +22,7 @@ impl Reads {
         &mut self,
         shard: &Arc<Shard>,
         read: impl FnOnce(&Rules, Time) -> T,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, ApiError> {
         let (sender, committed) = oneshot::channel();
         let mut value = None;
         shard.read(
@@ -34,13 +34,13 @@ impl Reads {
             // The shard is not open and has replied with its error, which `confirm` returns.
             std::mem::take(self).confirm().await?;
         }
-        value.ok_or(ServiceError::Bug)
+        value.ok_or(ApiError::Bug)
     }
 
     /// Waits until all that was read is committed.
-    pub(super) async fn confirm(self) -> Result<(), ServiceError> {
+    pub(super) async fn confirm(self) -> Result<(), ApiError> {
         for committed in self.commits {
-            committed.await.unwrap_or(Err(ServiceError::StoreUnavailable))?;
+            committed.await.unwrap_or(Err(ApiError::StoreUnavailable))?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use super::commit_queue::{AfterCommit, CommitQueue};
 use super::state::{HighestSeen, OpenShard, Rules, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 use crate::store::{AcquiredShard, Role, StoreError};
 use crate::system::clock::{ManualEnd, unix_time};
 
@@ -61,8 +61,8 @@ impl Shard {
                 // The next attempt of a standby lasts until it is active. Meanwhile, its clients belong on the active
                 // server.
                 *reply = match self.context.store.role().map(|role| role.borrow().clone()) {
-                    Some(Role::Standby { active_address }) => ServiceError::NotActive(active_address),
-                    _ => ServiceError::from(&error),
+                    Some(Role::Standby { active_address }) => ApiError::NotActive(active_address),
+                    _ => ApiError::from(&error),
                 };
             }
             drop(state);
@@ -202,7 +202,7 @@ impl Shard {
             if let Some(detach) = detach {
                 self.apply(state, detach, AfterCommit::RemoveSubscriber(stream));
             } else if !has_ticket && let Some(subscriber) = state.subscribers.remove(&stream) {
-                subscriber.fail(ServiceError::StoreUnavailable);
+                subscriber.fail(ApiError::StoreUnavailable);
             }
         }
     }
@@ -213,15 +213,15 @@ impl Shard {
         let error = match failure {
             ShardFailure::Store(error) => {
                 observer.store_failed(self.number, error);
-                ServiceError::from(error)
+                ApiError::from(error)
             }
             ShardFailure::NotActive(error) => error.clone(),
             ShardFailure::Panic(message) => {
                 observer.panicked(self.number, message);
-                ServiceError::StoreUnavailable
+                ApiError::StoreUnavailable
             }
             // Not `Draining`, which means that nothing was changed. A commit in progress may still succeed.
-            ShardFailure::Closing => ServiceError::StoreUnavailable,
+            ShardFailure::Closing => ApiError::StoreUnavailable,
         };
         let recovering = ShardPhase::Recovering {
             since: self.context.clock.now(),
@@ -257,13 +257,11 @@ impl Shard {
     pub(in crate::service) fn drain(&self, keeps_tickets: bool) {
         let mut state = self.state.lock();
         state.keeps_tickets = keeps_tickets;
-        self.end_streams(&mut state, &ServiceError::Draining, |subscriber| {
-            !subscriber.is_holding()
-        });
+        self.end_streams(&mut state, &ApiError::Draining, |subscriber| !subscriber.is_holding());
     }
 
     /// Ends the streams that `ends` selects with an error. Their tickets are not detached.
-    fn end_streams(&self, state: &mut ShardState, error: &ServiceError, ends: impl Fn(&Subscriber) -> bool) {
+    fn end_streams(&self, state: &mut ShardState, error: &ApiError, ends: impl Fn(&Subscriber) -> bool) {
         let found = state.subscribers.iter().filter(|(_, subscriber)| ends(subscriber));
         let mut streams: Vec<StreamId> = found.map(|(stream, _)| *stream).collect();
         streams.sort_unstable();
@@ -276,7 +274,7 @@ impl Shard {
 
     /// Discards the state of the shard and ends all streams, because this server is not active. The shard is opened
     /// again when the server is active. The tickets are not detached, so the clients can continue on the active server.
-    pub(in crate::service) fn suspend(self: &Arc<Self>, error: &ServiceError) {
+    pub(in crate::service) fn suspend(self: &Arc<Self>, error: &ApiError) {
         let mut state = self.state.lock();
         self.fail(&mut state, &ShardFailure::NotActive(error.clone()));
         if let ShardPhase::Recovering { error: reply, .. } = &mut state.phase {
@@ -296,9 +294,9 @@ impl Shard {
     /// Ends all streams and watches.
     pub(in crate::service) fn stop_streams(&self) {
         let mut state = self.state.lock();
-        self.end_streams(&mut state, &ServiceError::Draining, |_| true);
+        self.end_streams(&mut state, &ApiError::Draining, |_| true);
         for watcher in state.watchers.iter() {
-            watcher.end(ServiceError::Draining);
+            watcher.end(ApiError::Draining);
         }
     }
 

@@ -7,10 +7,10 @@ use ticketlock_core::command::Reply;
 use ticketlock_core::output::{Effect, EffectDetails};
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
-use super::event_queue::CallReply;
+use super::event_queue::{StreamItem, TicketEvent};
 use super::state::{OpenShard, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
-use crate::service::context::error::ServiceError;
 use crate::service::context::observer::EndDetails;
+use crate::status::ApiError;
 
 impl Shard {
     /// Sends the events and replies of the first `count` steps, which must be committed, and removes them from the
@@ -33,7 +33,8 @@ impl Shard {
                     let Some(subscriber) = subscribers.get_mut(&stream) else {
                         return;
                     };
-                    let is_last = subscriber.send(self.number, ticket, event, details);
+                    let details = details.map(|details| Box::new(details.clone()));
+                    let is_last = subscriber.send(self.number, TicketEvent { ticket, event, details });
                     if is_last {
                         subscribers.remove(&stream);
                         self.notify_stream_ended();
@@ -60,15 +61,15 @@ impl Shard {
                 && let Err(panic) = catch_unwind(AssertUnwindSafe(release))
             {
                 self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
-                return then.fail(ServiceError::Bug);
+                return then.fail(ApiError::Bug);
             }
             match (then, reply) {
                 (AfterCommit::Reply(send_reply), reply) => send_reply(Ok((reply.unwrap_or_default(), *position))),
                 (then, Some(Reply::Lock(Err(refusal)) | Reply::Unlock(Err(refusal)))) => {
-                    then.fail(ServiceError::Refused(refusal))
+                    then.fail(ApiError::Refused(refusal))
                 }
                 (AfterCommit::ReportUnlock(client, call), Some(Reply::Unlock(Ok(reply)))) => {
-                    client.push_reply(call, CallReply::Unlock(Ok(reply)))
+                    client.push_reply(call, StreamItem::Unlock(Ok(reply)))
                 }
                 (AfterCommit::RemoveSubscriber(stream), _) => {
                     subscribers.remove(&stream);

@@ -12,7 +12,7 @@ use super::subscriber::Subscriber;
 use super::watcher::HistoryPosition;
 use super::watcher_index::WatcherIndex;
 use crate::service::context::Context;
-use crate::service::context::error::ServiceError;
+use crate::status::ApiError;
 use crate::store::StoreError;
 use crate::sync::{Mutex, Notify};
 
@@ -72,7 +72,7 @@ pub(super) enum ShardPhase {
     Recovering {
         since: Time,
         /// The reply to all commands until the shard is open.
-        error: ServiceError,
+        error: ApiError,
     },
     /// The service has been shut down.
     Closed,
@@ -88,11 +88,11 @@ pub(super) struct OpenShard {
 
 impl ShardState {
     /// Returns the open shard, or the error for commands while it is not open.
-    pub(super) fn open(&mut self) -> Result<&mut OpenShard, ServiceError> {
+    pub(super) fn open(&mut self) -> Result<&mut OpenShard, ApiError> {
         match &mut self.phase {
             ShardPhase::Open(open) => Ok(open),
             ShardPhase::Recovering { error, .. } => Err(error.clone()),
-            ShardPhase::Closed => Err(ServiceError::Draining),
+            ShardPhase::Closed => Err(ApiError::Draining),
         }
     }
 }
@@ -102,7 +102,7 @@ impl Shard {
         let state = ShardState {
             phase: ShardPhase::Recovering {
                 since: context.clock.now(),
-                error: ServiceError::StoreUnavailable,
+                error: ApiError::StoreUnavailable,
             },
             subscribers: HashMap::default(),
             watchers: WatcherIndex::default(),
@@ -128,7 +128,7 @@ pub(super) enum ShardFailure {
     /// A commit failed, or its result is unknown.
     Store(StoreError),
     /// Another server is active.
-    NotActive(ServiceError),
+    NotActive(ApiError),
     /// A panic occurred while a step was applied or released.
     Panic(String),
     /// The service is shut down.

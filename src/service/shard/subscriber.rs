@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ticketlock_core::command::{Command, LockRequest, Reattach};
 use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::{EffectDetails, Event};
+use ticketlock_core::output::Event;
 use ticketlock_core::types::{DetachCause, EventOptions, LockSpec, OnDisconnect, Stream, TicketId, Token};
 
-use super::event_queue::{CallReply, EventQueue, LatestEvents, SessionItem};
-use crate::service::context::error::ServiceError;
+use super::event_queue::{EventQueue, LatestEvents, StreamItem, TicketEvent};
 use crate::service::context::latest_requests::LatestRequestGuard;
+use crate::status::ApiError;
 
 pub(super) struct Subscriber {
     stream: Stream,
@@ -65,10 +65,10 @@ impl Subscriber {
 
     /// Sends an event to the client. Returns true if it is the last one of the stream.
     #[inline]
-    pub(super) fn send(&mut self, shard: u32, ticket: TicketId, event: Event, details: Option<&EffectDetails>) -> bool {
+    pub(super) fn send(&mut self, shard: u32, update: TicketEvent) -> bool {
         self.is_confirmed = true;
         let mut as_of = None;
-        match &event {
+        match &update.event {
             Event::Granted(granted) => {
                 self.hold = Some(SentHold {
                     token: granted.token,
@@ -79,15 +79,14 @@ impl Subscriber {
             Event::Queued(_) => self.hold = None,
             _ => {}
         }
-        let is_last = is_last(&event);
-        let item = SessionItem::Lock {
+        let is_last = is_last(&update.event);
+        let item = StreamItem::Lock {
             shard,
             mode: self.spec.mode,
-            ticket,
-            event,
+            update,
             as_of: as_of.unwrap_or_else(|| self.queue.as_of()),
         };
-        self.queue.push_event(self.call, &mut self.latest, item, details);
+        self.queue.push_event(self.call, &mut self.latest, item);
         is_last
     }
 
@@ -99,8 +98,8 @@ impl Subscriber {
     }
 
     /// Ends the stream with an error.
-    pub(super) fn fail(&self, error: ServiceError) {
-        self.queue.push_reply(self.call, CallReply::Ended(error));
+    pub(super) fn fail(&self, error: ApiError) {
+        self.queue.push_reply(self.call, StreamItem::Ended(error));
     }
 
     pub(super) fn belongs_to(&self, queue: &Arc<EventQueue>) -> bool {

@@ -14,8 +14,8 @@ use std::task::{Context, Waker};
 
 use ticketlock_core::output::{KeyEvent, KeyView};
 
-use crate::service::context::error::ServiceError;
 use crate::service::context::observer::EndDetails;
+use crate::status::ApiError;
 use crate::sync::Mutex;
 
 /// The number of keys per page of a snapshot.
@@ -75,7 +75,7 @@ struct WatcherState {
     /// The shards from which the next page of the snapshot must be requested.
     page_requests: BTreeSet<u32>,
     /// The error with which the watch ends after all events in `buffer`.
-    error: Option<ServiceError>,
+    error: Option<ApiError>,
     /// The error was returned, so there are no further events.
     has_ended: bool,
 }
@@ -105,7 +105,7 @@ enum SnapshotStage {
 /// The result of [`Watcher::poll`].
 pub(in crate::service) enum WatcherPoll {
     /// The next event, or `None` after the last one.
-    Item(Option<Result<DetailedWatchEvent, ServiceError>>),
+    Item(Option<Result<DetailedWatchEvent, ApiError>>),
     /// Request the next page of a snapshot from this shard, and pass it to [`Watcher::add_page`].
     RequestPage {
         shard: u32,
@@ -178,7 +178,7 @@ impl Watcher {
     }
 
     /// Ends the watch with an error, for example because the server shuts down.
-    pub(in crate::service) fn end(&self, error: ServiceError) {
+    pub(in crate::service) fn end(&self, error: ApiError) {
         let mut state = self.state.lock();
         state.error.get_or_insert(error);
         state.wake();

@@ -15,7 +15,8 @@ use ticketlock_core::types::DetachCause;
 use super::shard::{EventQueue, Shards};
 use crate::sync::DashMap;
 
-pub use lock::{LockItem, LockStream};
+pub use lock::LockStream;
+pub(crate) use lock::LockUpdate;
 pub use session::Session;
 pub use watch::WatchStream;
 

@@ -10,15 +10,15 @@ use std::task::{Context, Poll};
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{EffectDetails, Event};
+use ticketlock_core::output::Event;
 use ticketlock_core::types::{Stream, StreamId, StreamKind};
 
 use super::{DetachProbe, Sessions};
-use crate::service::context::error::ServiceError;
 use crate::service::shard::{
-    AfterCommit, CallReply, DETACHES_AT_ONCE, EventQueue, ItemDetails, ListQuery, LockAddress, PendingHeartbeat,
-    Priority, SessionItem, is_last, list,
+    AfterCommit, DETACHES_AT_ONCE, EventQueue, ListQuery, LockAddress, PendingHeartbeat, Priority, StreamItem, is_last,
+    list,
 };
+use crate::status::ApiError;
 use crate::store::shrink_if_sparse;
 
 /// The locks that a client holds or waits for over one stream.
@@ -26,8 +26,6 @@ pub struct Session {
     sessions: Arc<Sessions>,
     id: u64,
     queue: Arc<EventQueue>,
-    /// The details of the items that were polled last.
-    details: ItemDetails,
     /// The locks by the numbers of their calls.
     locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
     /// The number of locks that are held, according to the events that the client has read.
@@ -83,7 +81,6 @@ impl Session {
             sessions: Arc::clone(sessions),
             id,
             queue,
-            details: ItemDetails::new(),
             locks: HashMap::with_hasher(sessions.hasher.clone()),
             holding: 0,
             unanswered: 0,
@@ -110,14 +107,7 @@ impl Session {
         self.locks.len() - self.holding
     }
 
-    /// True if too many calls are waiting for their commit or their reply. No further ones should be executed until
-    /// then.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.must_wait(false)
-    }
-
-    /// As [`is_busy`](Self::is_busy), but with a higher limit if the session holds locks and `is_behind` with the
+    /// True if so many calls wait for their commit or their reply that no further one should be executed. The limit is higher if the session holds locks and `is_behind` with the
     /// messages of its client. Otherwise its heartbeats would wait behind all requests for new locks that it has not
     /// read yet.
     pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
@@ -137,10 +127,6 @@ impl Session {
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number
     /// of this call.
-    pub fn lock(&mut self, call: u64, request: LockRequest) {
-        self.lock_with_kind(StreamKind::Session, call, request.into());
-    }
-
     pub(crate) fn lock_with_kind(&mut self, kind: StreamKind, call: u64, mut request: WithOptions<LockRequest>) {
         let shards = &self.sessions.shards;
         let stream = StreamId(shards.context.next_id());
@@ -164,10 +150,6 @@ impl Session {
     }
 
     /// Unlocks a key or cancels a waiting request.
-    pub fn unlock(&mut self, call: u64, unlock: Unlock) {
-        self.unlock_with_options(call, unlock.into());
-    }
-
     pub(crate) fn unlock_with_options(&mut self, call: u64, unlock: WithOptions<Unlock>) {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
@@ -182,11 +164,11 @@ impl Session {
         let as_of = self.queue.as_of();
         let shard = self.sessions.shards.for_key(&renew.key);
         shard.call(Command::Renew(renew), move |reply| {
-            let result = reply.and_then(|reply| match reply {
+            let lease = reply.and_then(|reply| match reply {
                 Reply::Renew(left) => Ok(left),
-                _ => Err(ServiceError::Bug),
+                _ => Err(ApiError::Bug),
             });
-            queue.push_reply(call, CallReply::Renew(as_of, result));
+            queue.push_reply(call, StreamItem::Renew { as_of, lease });
         });
     }
 
@@ -234,12 +216,13 @@ impl Session {
     /// Reads the state of a key for an owner.
     pub fn get(&self, call: u64, key: &str, waiters_limit: usize, owner: &str) {
         let queue = Arc::clone(&self.queue);
+        let context = &self.sessions.shards.context;
         let read = |rules: &Rules, now| {
-            let view = rules.get(key, waiters_limit, Some(owner), now);
-            let reservation = self.queue.reserve(1 + view.holders.len() + view.waiters.len());
-            Box::new((view, reservation))
+            let state = context.read_key(rules, key, waiters_limit, Some(owner), now);
+            let tickets = state.view.holders.len() + state.view.waiters.len();
+            Box::new((state, self.queue.reserve(1 + tickets)))
         };
-        let reply = move |result| queue.push_reply(call, CallReply::Get(result));
+        let reply = move |result| queue.push_reply(call, StreamItem::Get(result));
         self.sessions
             .shards
             .for_key(key)
@@ -259,40 +242,33 @@ impl Session {
                 limit: limit + 1,
                 waiters_limit,
             };
-            let page = list(&shards, &query).await;
-            queue.push_reply(call, CallReply::List(limit, page, reservation));
+            let reply = StreamItem::List {
+                page_size: limit,
+                keys: list(&shards, &query).await,
+                reservation,
+            };
+            queue.push_reply(call, reply);
         });
     }
 
     /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the
     /// session.
-    pub fn poll_items(
+    pub(crate) fn poll_unread(
         &mut self,
         context: &Context<'_>,
-        items: &mut Vec<(u64, SessionItem)>,
-    ) -> Poll<Result<(), ServiceError>> {
-        let result = self.queue.poll(context, items, &mut self.details);
+        items: &mut Vec<(u64, StreamItem)>,
+    ) -> Poll<Result<(), ApiError>> {
+        let result = self.queue.poll(context, items);
         for (call, item) in items {
             match item {
-                SessionItem::Lock { event, .. } => self.on_event(*call, event),
-                SessionItem::Reply(CallReply::Refused(_) | CallReply::Ended(_)) => self.forget(*call),
-                SessionItem::Reply(CallReply::Unlock(_) | CallReply::Renew(..)) => self.unanswered -= 1,
-                SessionItem::Reply(_) => {}
+                StreamItem::Lock { update, .. } => self.on_event(*call, &update.event),
+                StreamItem::Refused(_) | StreamItem::Ended(_) => self.forget(*call),
+                StreamItem::Unlock(_) | StreamItem::Renew { .. } => self.unanswered -= 1,
+                StreamItem::Get(_) | StreamItem::List { .. } | StreamItem::Heartbeat(_) | StreamItem::Draining(_) => {}
             }
         }
         shrink_if_sparse(&mut self.locks);
         result
-    }
-
-    /// Returns the details of the item with this index among those that [`poll_items`](Self::poll_items) has returned
-    /// last.
-    #[inline]
-    pub(crate) fn take_details(&mut self, index: usize) -> Option<EffectDetails> {
-        if self.details.is_empty() {
-            None
-        } else {
-            self.details.remove(&index)
-        }
     }
 
     /// Updates the counts of held locks and unanswered calls for an event that the client reads.

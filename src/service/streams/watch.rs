@@ -1,20 +1,17 @@
 //! The stream of a watch of keys. It requests the next page of a snapshot only when the client has read the previous
 //! events.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::service::context::error::ServiceError;
-use crate::service::shard::{
-    DetailedWatchEvent, SNAPSHOT_PAGE_KEYS, Shards, WatchEvent, Watcher, WatcherPoll, count_of,
-};
+use crate::service::shard::{DetailedWatchEvent, SNAPSHOT_PAGE_KEYS, Shards, Watcher, WatcherPoll, count_of};
+use crate::status::ApiError;
 
 /// Bound: waiters per key in a snapshot.
 const WAITERS_MAX: usize = 100;
 
-/// The events of a watch of keys. It ends with [`ServiceError::Draining`] when the server shuts down.
+/// The events of a watch of keys. It ends with the error `Draining` when the server shuts down.
 pub struct WatchStream {
     shards: Arc<Shards>,
     watcher: Arc<Watcher>,
@@ -37,19 +34,11 @@ impl WatchStream {
         }
     }
 
-    /// Waits for the next event. Returns `None` after the last one.
-    pub async fn next(&mut self) -> Option<Result<WatchEvent, ServiceError>> {
-        poll_fn(|context| self.poll_event(context)).await
-    }
-
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<WatchEvent, ServiceError>>> {
-        self.poll_detailed(context).map_ok(|detailed| detailed.event)
-    }
-
-    pub(crate) fn poll_detailed(
+    /// Returns the next event, or `None` after the last one.
+    pub(crate) fn poll_event(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<DetailedWatchEvent, ServiceError>>> {
+    ) -> Poll<Option<Result<DetailedWatchEvent, ApiError>>> {
         loop {
             if let Some(pause) = &mut self.pause
                 && pause.as_mut().poll(context).is_ready()
@@ -92,14 +81,6 @@ impl WatchStream {
         if next_read > clock.now() {
             self.pause = Some(Box::pin(async move { clock.sleep_until(next_read).await }));
         }
-    }
-}
-
-impl futures_core::Stream for WatchStream {
-    type Item = Result<WatchEvent, ServiceError>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_event(context)
     }
 }
 

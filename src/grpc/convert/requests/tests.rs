@@ -201,9 +201,9 @@ fn jobs() {
         (large_sequence, "sequence", "9007199254740991"),
     ] {
         let error = lock_with_options(request.clone(), &limits).expect_err(field);
-        assert_eq!(error.reason, Reason::InvalidJob);
+        assert_eq!(error.reason(), Reason::InvalidJob);
         assert_eq!(
-            error.metadata,
+            error.metadata(),
             [("field", field.to_owned()), ("limit", limit.to_owned())]
         );
         let failure = lock_request(request, &limits).expect_err(field);

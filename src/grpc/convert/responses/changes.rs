@@ -9,16 +9,10 @@ use ticketlock_proto::v1;
 use super::fields::{FIELD_OVERHEAD_BYTES, address, duration_field, lost, metadata, mode, outcome, permits, timestamp};
 use super::jobs;
 use super::keys::lock_info;
-use super::refusals::refused_because;
+use super::refusals::refusal;
 use crate::access::Caller;
-use crate::service::{DetailedWatchEvent, EndDetails, History, HistoryEvent, Recorded, WatchEvent, WatchKind};
+use crate::service::{DetailedWatchEvent, EndDetails, History, HistoryEvent, Recorded, WatchKind};
 use crate::store::{ExplainedTicket, PastTicket};
-
-#[must_use]
-pub fn watch_response(event: WatchEvent, bytes_max: usize) -> v1::WatchLocksResponse {
-    let details = EndDetails::default();
-    detailed_watch_response(DetailedWatchEvent { event, details }, bytes_max)
-}
 
 pub(in crate::grpc) fn detailed_watch_response(
     detailed: DetailedWatchEvent,
@@ -56,7 +50,22 @@ fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
         KeyEventKind::Left { .. } => v1::LockEventKind::Left,
         KeyEventKind::Withdrawn => v1::LockEventKind::Withdrawn,
     };
-    let mut event = v1::LockEvent {
+
+    let mut reported = None;
+    let mut loss = None;
+    let mut refused = None;
+    match &key_event.kind {
+        KeyEventKind::Released { outcome: stated, .. } => reported = Some(outcome(stated.clone())),
+        KeyEventKind::Lost { reason, .. } => loss = Some(lost(key_event.token.unwrap_or_default(), reason)),
+        KeyEventKind::Left { reason, by } => {
+            // Only clients that may inspect the key receive its events, but a deadlock contains other keys.
+            let by = by.clone().filter(|by| !matches!(by, Obstacle::Deadlock(_)));
+            refused = Some(refusal(*reason, by, details.cause.as_deref(), &Caller::default()));
+        }
+        KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
+    }
+
+    v1::LockEvent {
         kind: kind.into(),
         key: key_event.spec.key.to_string(),
         owner: key_event.spec.owner.to_string(),
@@ -68,38 +77,13 @@ fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
         metadata: metadata(&key_event.spec.metadata),
         address: address(&key_event.spec),
         stopped: details.is_stopped,
-        ..v1::LockEvent::default()
-    };
-    match &key_event.kind {
-        KeyEventKind::Released { outcome: reported, .. } => event.outcome = Some(outcome(reported.clone())),
-        KeyEventKind::Lost { reason, .. } => event.lost = Some(lost(key_event.token.unwrap_or_default(), reason)),
-        KeyEventKind::Left { reason, by } => {
-            // Only clients that may inspect the key receive its events, but a deadlock contains other keys.
-            let by = by.clone().filter(|by| !matches!(by, Obstacle::Deadlock(_)));
-            event.refused = Some(refused_because(
-                *reason,
-                by,
-                details.cause.as_deref(),
-                &Caller::default(),
-            ));
-        }
-        KeyEventKind::Queued | KeyEventKind::Granted { .. } | KeyEventKind::Withdrawn => {}
+        outcome: reported,
+        lost: loss,
+        refused,
     }
-    event
 }
 
 /// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
-#[must_use]
-pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
-    let events = past.into_iter().map(ExplainedTicket::from).map(HistoryEvent::from);
-    let without_jobs = History {
-        events: events.collect(),
-        ..History::default()
-    };
-    full_history(without_jobs, bytes_max)
-}
-
-/// As [`history`], with the causes of refusals and the records of jobs.
 pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::GetHistoryResponse {
     let mut has_more = history.has_more;
     let mut events = Vec::new();
@@ -120,6 +104,17 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
         events,
         scope: None,
     }
+}
+
+/// As [`full_history`], for ends that have no further details, such as lost locks.
+#[must_use]
+pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
+    let events = past.into_iter().map(ExplainedTicket::from).map(HistoryEvent::from);
+    let without_jobs = History {
+        events: events.collect(),
+        ..History::default()
+    };
+    full_history(without_jobs, bytes_max)
 }
 
 /// Converts a hold or a wait that has ended into the event that a watch has received at its end.
@@ -145,16 +140,17 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         token: past.token,
         waiters: 0,
     };
-    let mut converted = v1::PastEvent {
+
+    let (run, skipped) = match recorded {
+        Some(Recorded::Run(run)) => (Some(jobs::recorded_run(&run)), None),
+        Some(Recorded::Skip(skip)) => (None, Some(jobs::skip(&skip))),
+        None => (None, None),
+    };
+    v1::PastEvent {
         time: Some(timestamp(past.unix_seconds)),
         lasted: duration_field(held),
         event: Some(key_change(&event, &details)),
-        ..v1::PastEvent::default()
-    };
-    match recorded {
-        Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run)),
-        Some(Recorded::Skip(skip)) => converted.skipped = Some(jobs::skip(&skip)),
-        None => {}
+        run,
+        skipped,
     }
-    converted
 }

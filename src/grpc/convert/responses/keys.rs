@@ -1,27 +1,83 @@
-//! Converts the state of a key, with its holders and waiters.
+//! Converts the state of a key, with its holders, its waiters and its pool.
 
 use prost::Message as _;
-use ticketlock_core::output::{HolderView, KeyView, WaiterView};
+use ticketlock_core::output::{HolderView, KeyView, MemberView, PoolView, WaiterView};
 use ticketlock_proto::v1;
 
-use super::fields::{address, duration_field, metadata, mode, outcome, permits};
+use super::control::{availability, freeze, promotion};
+use super::fields::{address, duration_field, list_bytes, metadata, mode, outcome, permits};
+use super::jobs;
+use crate::service::KeyState;
 
-/// Converts the state of a key into a message of at most `bytes_max`. If it is too long, it first leaves out the last
-/// waiters, and then the latest holders. `waiters_total` and `holders_total` always contain the full numbers.
+/// Reserved in a reply for the name of a member.
+const MEMBER_BYTES: usize = 80;
+
+/// Converts a key of a list or a snapshot into a message of at most `bytes_max`. If it is too long, it first leaves out
+/// the last waiters, and then the latest holders. `waiters_total` and `holders_total` always contain the full numbers.
 #[must_use]
 pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
-    let mut info = v1::LockInfo {
+    let holders = view.holders.iter().map(holder).collect();
+    shortened(tickets_of_key(&view, holders), bytes_max)
+}
+
+/// As [`lock_info`], for a read of a single key, which tells more. The promotions get at most a quarter of `bytes_max`,
+/// and the names of members at most half.
+pub(in crate::grpc) fn key_state(state: &KeyState, bytes_max: usize) -> v1::LockInfo {
+    let details = state.details();
+    let holders = holders_with_members(state, bytes_max / 2);
+    let mut promotions = Vec::from_iter(details.promotions.iter().map(|promoted| promotion(promoted)));
+    while list_bytes(&promotions) > bytes_max / 4 {
+        promotions.truncate(promotions.len() / 2);
+    }
+
+    let info = v1::LockInfo {
+        freeze: details.freeze.as_ref().map(freeze).map(Box::new),
+        promotions,
+        has_pool: details.pool.is_some(),
+        availability: availability(details.availability).into(),
+        jobs: jobs::record(&details.jobs).map(Box::new),
+        ..tickets_of_key(&state.view, holders)
+    };
+    shortened(info, bytes_max)
+}
+
+/// Converts the holders of a key. Each names its first member, and all of them as far as `bytes_left` allows.
+fn holders_with_members(state: &KeyState, mut bytes_left: usize) -> Vec<v1::Holder> {
+    let mut names_of_holders = state.details().members.iter().map(|(_token, names)| names.as_slice());
+    let mut holders = Vec::new();
+    for view in &state.view.holders {
+        let names = names_of_holders.next().unwrap_or_default();
+        let mut members = Vec::new();
+        if let Some(left) = bytes_left.checked_sub((names.len() + 1) * MEMBER_BYTES) {
+            members.extend(names.iter().map(ToString::to_string));
+            bytes_left = left;
+        }
+        holders.push(v1::Holder {
+            member: names.first().map(ToString::to_string).unwrap_or_default(),
+            members,
+            ..holder(view)
+        });
+    }
+    holders
+}
+
+/// Returns the fields that all reads of a key have.
+fn tickets_of_key(view: &KeyView, holders: Vec<v1::Holder>) -> v1::LockInfo {
+    v1::LockInfo {
         key: view.key.to_string(),
         holders_total: view.holders_total,
-        holders: view.holders.into_iter().map(holder).collect(),
-        waiters: view.waiters.into_iter().map(waiter).collect(),
+        holders,
+        waiters: view.waiters.iter().map(waiter).collect(),
         waiters_total: view.waiters_total,
         capacity: view.capacity.unwrap_or_default(),
         lock_delay_left: view.lock_delay_left.and_then(duration_field),
         lock_delay_token: view.lock_delay_token.unwrap_or_default().0,
-        pending_outcome: view.pending_outcome.map(outcome),
+        pending_outcome: view.pending_outcome.clone().map(outcome),
         ..v1::LockInfo::default()
-    };
+    }
+}
+
+fn shortened(mut info: v1::LockInfo, bytes_max: usize) -> v1::LockInfo {
     while info.encoded_len() > bytes_max && !info.waiters.is_empty() {
         info.waiters.truncate(info.waiters.len() / 2);
     }
@@ -31,7 +87,7 @@ pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
     info
 }
 
-pub(in crate::grpc) fn holder(view: HolderView) -> v1::Holder {
+pub(in crate::grpc) fn holder(view: &HolderView) -> v1::Holder {
     v1::Holder {
         owner: view.spec.owner.to_string(),
         ticket: view.ticket.0,
@@ -51,7 +107,7 @@ pub(in crate::grpc) fn holder(view: HolderView) -> v1::Holder {
     }
 }
 
-pub(in crate::grpc) fn waiter(view: WaiterView) -> v1::Waiter {
+pub(in crate::grpc) fn waiter(view: &WaiterView) -> v1::Waiter {
     v1::Waiter {
         owner: view.spec.owner.to_string(),
         ticket: view.ticket.0,
@@ -62,5 +118,50 @@ pub(in crate::grpc) fn waiter(view: WaiterView) -> v1::Waiter {
         connected: view.connected,
         metadata: metadata(&view.spec.metadata),
         address: address(&view.spec),
+    }
+}
+
+pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
+    let pool = &view.pool;
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    v1::Pool {
+        key: pool.key.to_string(),
+        capacity: count(pool.present_members().count()),
+        is_numbered: pool.is_numbered,
+        free_total: count(view.free),
+        out_total: count(pool.members.iter().filter(|member| member.out.is_some()).count()),
+        holders_total: view.key.holders_total,
+        waiters_total: view.key.waiters_total,
+        members: view.members.into_iter().map(member).collect(),
+        members_total: count(view.members_total),
+        by: pool.notice.by.to_string(),
+        reason: pool.notice.reason.to_string(),
+        waiters: view
+            .key
+            .waiters
+            .iter()
+            .map(|waiter| waiter.spec.owner.to_string())
+            .collect(),
+        freeze: view.freeze.as_ref().map(freeze),
+        available_total: count(view.available),
+        availability: availability(view.availability).into(),
+    }
+}
+
+pub(in crate::grpc) fn member(view: MemberView) -> v1::PoolMember {
+    let name = view.member.name.to_string();
+    v1::PoolMember {
+        slot: view.member.slot,
+        is_blocked: view.is_taken && view.holder.is_none(),
+        holder: view.holder.map(|holder_view| v1::Holder {
+            member: name.clone(),
+            ..holder(&holder_view)
+        }),
+        name,
+        out: view.member.out.map(|notice| v1::Operator {
+            by: notice.by.to_string(),
+            message: notice.reason.to_string(),
+        }),
+        is_removed: view.member.is_removed,
     }
 }

@@ -10,51 +10,61 @@ use ticketlock_proto::v1;
 
 use super::fields::proto_duration;
 use super::keys::{holder, waiter};
-use super::{details, jobs};
+use super::{control, jobs};
 use crate::access::{Caller, Permission};
 use crate::system::clock::rfc3339;
 
-/// Returns a refusal. Clients that may not inspect the key do not see the owner and the metadata of others.
-#[must_use]
-pub fn refused(reason: RefusedReason, obstacle: Option<Obstacle>, caller: &Caller) -> v1::Refused {
-    refused_because(reason, obstacle, None, caller)
-}
-
-/// As [`refused`]. If the rules have named a cause, the message is derived from that. Clients that do not know its
-/// fields show the text of the obstacle.
-pub(in crate::grpc) fn refused_because(
+/// Returns a refusal, as far as the client may see it. If the rules have named a cause, the message is derived from
+/// that. Clients that do not know its fields show the text of the obstacle.
+pub(in crate::grpc) fn refusal(
     reason: RefusedReason,
     obstacle: Option<Obstacle>,
     cause: Option<&Cause>,
     caller: &Caller,
 ) -> v1::Refused {
-    let mut refused = v1::Refused {
-        reason: refused_reason(reason).into(),
-        ..v1::Refused::default()
-    };
+    let reason = refused_reason(reason).into();
     match cause {
         Some(Cause::Done(winner)) => {
-            let mut summary = jobs::winner(winner);
-            if caller.check(Permission::Inspect, &winner.key).is_err() {
-                summary.owner.clear();
+            let summary = match caller.check(Permission::Inspect, &winner.key) {
+                Ok(()) => jobs::winner(winner),
+                Err(_) => v1::JobSummary {
+                    owner: String::new(),
+                    ..jobs::winner(winner)
+                },
+            };
+            v1::Refused {
+                reason: v1::RefusedReason::AlreadyDone.into(),
+                winner: Some(Box::new(summary)),
+                ..v1::Refused::default()
             }
-            refused.set_reason(v1::RefusedReason::AlreadyDone);
-            refused.winner = Some(Box::new(summary));
         }
-        Some(Cause::Replaced(winner)) => {
-            refused.obstacle = Some(operator(&winner.owner, jobs::describe_winner(winner)));
-            refused.winner = Some(Box::new(jobs::winner(winner)));
-        }
-        Some(Cause::Cancelled(notice)) => refused.obstacle = Some(operator(&notice.by, notice.reason.to_string())),
+        Some(Cause::Replaced(winner)) => v1::Refused {
+            reason,
+            obstacle: Some(operator(&winner.owner, jobs::describe_winner(winner))),
+            winner: Some(Box::new(jobs::winner(winner))),
+            ..v1::Refused::default()
+        },
+        Some(Cause::Cancelled(notice)) => v1::Refused {
+            reason,
+            obstacle: Some(operator(&notice.by, notice.reason.to_string())),
+            ..v1::Refused::default()
+        },
         Some(Cause::Frozen(freeze)) => {
             let end = rfc3339((freeze.unix_time + freeze.duration).as_secs());
             let message = format!("frozen until {end}: {}", freeze.notice.reason);
-            refused.obstacle = Some(operator(&freeze.notice.by, message));
-            refused.freeze = Some(Box::new(details::stored_freeze(freeze)));
+            v1::Refused {
+                reason,
+                obstacle: Some(operator(&freeze.notice.by, message)),
+                freeze: Some(Box::new(control::stored_freeze(freeze))),
+                ..v1::Refused::default()
+            }
         }
-        _ => refused.obstacle = obstacle.map(|obstacle| visible_obstacle(obstacle, caller)),
+        _ => v1::Refused {
+            reason,
+            obstacle: obstacle.map(|obstacle| visible_obstacle(obstacle, caller)),
+            ..v1::Refused::default()
+        },
     }
-    refused
 }
 
 fn operator(by: &str, message: String) -> v1::Obstacle {
@@ -71,15 +81,15 @@ fn visible_obstacle(obstacle: Obstacle, caller: &Caller) -> v1::Obstacle {
         Obstacle::Holder(view) if is_hidden(&view.spec) => Kind::Holder(v1::Holder {
             owner: String::new(),
             metadata: HashMap::new(),
-            ..holder(view)
+            ..holder(&view)
         }),
         Obstacle::Waiter(view) if is_hidden(&view.spec) => Kind::Waiter(v1::Waiter {
             owner: String::new(),
             metadata: HashMap::new(),
-            ..waiter(view)
+            ..waiter(&view)
         }),
-        Obstacle::Holder(view) => Kind::Holder(holder(view)),
-        Obstacle::Waiter(view) => Kind::Waiter(waiter(view)),
+        Obstacle::Holder(view) => Kind::Holder(holder(&view)),
+        Obstacle::Waiter(view) => Kind::Waiter(waiter(&view)),
         Obstacle::LockDelay { left } => Kind::LockDelayLeft(proto_duration(left)),
         Obstacle::Operator { by, message } => return operator(&by, message.to_string()),
         Obstacle::Deadlock(cycle) => Kind::Deadlock(deadlock(&cycle, caller)),

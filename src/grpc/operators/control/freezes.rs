@@ -9,7 +9,7 @@ use tonic::Request;
 
 use super::{FEW_MAX, PAGE_MAX, StatedAction};
 use crate::access::Action;
-use crate::grpc::convert::responses::details;
+use crate::grpc::convert::responses;
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::check_prefix;
@@ -45,9 +45,9 @@ impl OperatorApi {
         // If this read fails, the response is sent anyway, because the operator must learn that the freeze applies.
         let keys = service.frozen_keys(&scope).await.ok();
         Ok(v1::FreezeResponse {
-            freeze: Some(details::freeze(&frozen.added)),
+            freeze: Some(responses::freeze(&frozen.added)),
             scope: self.partitions_of(&scope),
-            replaced: frozen.replaced.as_ref().map(details::freeze),
+            replaced: frozen.replaced.as_ref().map(responses::freeze),
             covered: keys.map(|keys| self.covered_keys(request, &scope, &keys)),
         })
     }
@@ -105,7 +105,7 @@ impl OperatorApi {
         let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
         Ok(v1::ThawResponse {
             thawed: thawed.is_found,
-            remaining: thawed.remaining.iter().take(FEW_MAX).map(details::freeze).collect(),
+            remaining: thawed.remaining.iter().take(FEW_MAX).map(responses::freeze).collect(),
             scope: self.partitions_of(&scope),
             waiters_total: thawed.waiters,
             keys_total: thawed.keys,
@@ -124,7 +124,7 @@ impl OperatorApi {
         let all = service.freezes(&scope).await?;
         let page = all.iter().skip(fields.offset as usize).take(PAGE_MAX);
         Ok(v1::ListFreezesResponse {
-            freezes: self.shortened(page.map(details::freeze).collect()),
+            freezes: self.shortened(page.map(responses::freeze).collect()),
             total: u32::try_from(all.len()).unwrap_or(u32::MAX),
             scope: self.partitions_of(&scope),
         })

@@ -10,13 +10,12 @@ use tonic::Request;
 
 use super::{FEW_MAX, PAGE_MAX, StatedAction};
 use crate::access::{Action, Permission};
-use crate::grpc::convert::responses::details;
+use crate::grpc::convert::responses;
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{check_key, check_prefix};
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::OperatorApi;
-use crate::service::control::ControlError;
 use crate::status::ApiError;
 
 /// Bound: members on the page of one pool.
@@ -45,7 +44,7 @@ impl OperatorApi {
             .change_pool(&scope.prefix, change, |index, _| index < FEW_MAX);
         let pool = operation.finish(changed.await, |_| json!({ "set": true }))?;
         Ok(v1::SetPoolResponse {
-            pool: pool.map(details::pool),
+            pool: pool.map(responses::pool),
         })
     }
 
@@ -81,7 +80,7 @@ impl OperatorApi {
         let pool = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
         let member = pool.flatten().and_then(|mut pool| pool.members.pop());
         Ok(v1::SetMemberResponse {
-            member: member.map(details::member),
+            member: member.map(responses::member),
         })
     }
 
@@ -119,7 +118,7 @@ impl OperatorApi {
         let first = request.get_ref().offset as usize;
         let page = first..first.saturating_add(MEMBERS_PAGE_MAX);
         let view = service.pool(&key, |index, _| page.contains(&index)).await?;
-        let mut pool = view.map(details::pool);
+        let mut pool = view.map(responses::pool);
         if let Some(pool) = &mut pool {
             pool.members = self.shortened(std::mem::take(&mut pool.members));
         }
@@ -139,7 +138,7 @@ impl OperatorApi {
         let reads = Vec::from_iter(page.map(|key| service.pool(key, |index, _| index < FEW_MAX)));
         let views = try_join_all(reads).await?;
         Ok(v1::ListPoolsResponse {
-            pools: self.shortened(views.into_iter().flatten().map(details::pool).collect()),
+            pools: self.shortened(views.into_iter().flatten().map(responses::pool).collect()),
             total: u32::try_from(keys.len()).unwrap_or(u32::MAX),
             scope: scope::of_prefix(service, &prefix),
         })
@@ -147,9 +146,9 @@ impl OperatorApi {
 }
 
 /// Returns `None` instead of the error for a pool or a member that does not exist, because the response reports that.
-fn if_found<T>(result: Result<T, ControlError>) -> Result<Option<T>, ApiError> {
+fn if_found<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match result {
-        Err(ControlError::Pool(PoolRefusal::NoPool | PoolRefusal::NoMember)) => Ok(None),
+        Err(ApiError::Pool(PoolRefusal::NoPool | PoolRefusal::NoMember)) => Ok(None),
         result => Ok(Some(result?)),
     }
 }

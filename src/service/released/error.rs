@@ -1,0 +1,123 @@
+//! The released form of the errors of the service.
+
+use std::sync::Arc;
+
+use ticketlock_core::command::Refusal;
+
+use crate::status::{ApiError, ErrorReason, Failure, Reason};
+use crate::store::StoreError;
+
+/// The error of a call to the service.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceError {
+    /// The lock rules refuse the request. Nothing was changed.
+    #[error("the request was refused: {0:?}")]
+    Refused(Refusal),
+    /// The server is shutting down. Nothing was changed. The request can be repeated later, or on another server.
+    #[error("{}", ApiError::Draining)]
+    Draining,
+    /// Another server is active. Nothing was changed. The request can be repeated there.
+    #[error("{}", ApiError::NotActive(Arc::clone(.0)))]
+    NotActive(Arc<str>),
+    /// The store is unavailable, or the result of a commit is unknown. The request may have been carried out. It can be
+    /// repeated safely with the same request id.
+    #[error("{}", ApiError::StoreUnavailable)]
+    StoreUnavailable,
+    /// The store has no space for new locks. Nothing was changed.
+    #[error("{}", ApiError::StoreFull)]
+    StoreFull,
+    /// The server has a bug: an invariant was violated.
+    #[error("{}", ApiError::Bug)]
+    Bug,
+    /// The stored records of the shard cannot be read.
+    #[error("{}", ApiError::Corrupt)]
+    Corrupt,
+    /// A limit of the service is reached. Nothing was changed.
+    #[error("{reason}: the limit of {limit} is reached")]
+    LimitReached {
+        /// The reason in the `ErrorInfo` of the gRPC status.
+        reason: &'static str,
+        /// Zero if the limit is not a fixed number.
+        limit: u64,
+    },
+}
+
+impl ServiceError {
+    pub(super) fn of(error: ApiError) -> Self {
+        match error {
+            ApiError::Refused(refusal) => Self::Refused(refusal),
+            ApiError::Draining => Self::Draining,
+            ApiError::NotActive(address) => Self::NotActive(address),
+            ApiError::StoreUnavailable => Self::StoreUnavailable,
+            ApiError::StoreFull => Self::StoreFull,
+            ApiError::Bug => Self::Bug,
+            ApiError::Corrupt => Self::Corrupt,
+            ApiError::LimitReached { reason, limit } => Self::LimitReached {
+                reason: reason.name(),
+                limit,
+            },
+            ApiError::StoreOverloaded | ApiError::PrefixMoving | ApiError::LockInDoubt => Self::LimitReached {
+                reason: error.reason().name(),
+                limit: 0,
+            },
+            // No released call validates a message, or changes a freeze or a pool.
+            ApiError::Pool(_) | ApiError::Described { .. } => Self::Bug,
+        }
+    }
+}
+
+impl From<&StoreError> for ServiceError {
+    fn from(error: &StoreError) -> Self {
+        Self::of(error.into())
+    }
+}
+
+impl From<ServiceError> for Failure {
+    fn from(error: ServiceError) -> Self {
+        let error = match error {
+            ServiceError::Refused(refusal) => ApiError::Refused(refusal),
+            ServiceError::Draining => ApiError::Draining,
+            ServiceError::NotActive(address) => ApiError::NotActive(address),
+            ServiceError::StoreUnavailable => ApiError::StoreUnavailable,
+            ServiceError::StoreFull => ApiError::StoreFull,
+            ServiceError::Bug => ApiError::Bug,
+            ServiceError::Corrupt => ApiError::Corrupt,
+            ServiceError::LimitReached { reason, limit } => limit_reached(reason, limit),
+        };
+        error.into_released()
+    }
+}
+
+/// Returns the error with the reason `name`. An unknown name counts as `OVERLOADED`.
+fn limit_reached(name: &str, limit: u64) -> ApiError {
+    match Reason::from_name(name).unwrap_or(ErrorReason::Overloaded.into()) {
+        Reason::PrefixMoving => ApiError::PrefixMoving,
+        Reason::LockInDoubt => ApiError::LockInDoubt,
+        Reason::Released(ErrorReason::ShardBusy) if limit == 0 => ApiError::StoreOverloaded,
+        reason => ApiError::LimitReached {
+            reason: reason.released(),
+            limit,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: applications get the names and limits that they match on, and can hand them back without a loss.
+    #[test]
+    fn typed_reasons_keep_their_released_form() {
+        for (error, reason, limit) in [
+            (ApiError::PrefixMoving, "PREFIX_MOVING", 0),
+            (ApiError::LockInDoubt, "LOCK_IN_DOUBT", 0),
+            (ApiError::StoreOverloaded, "SHARD_BUSY", 0),
+            (ApiError::limit(ErrorReason::ShardBusy, 7), "SHARD_BUSY", 7),
+            (ApiError::limit(ErrorReason::OutboxFull, 9), "OUTBOX_FULL", 9),
+        ] {
+            let released = ServiceError::of(error.clone());
+            assert_eq!(released, ServiceError::LimitReached { reason, limit });
+            assert_eq!(Failure::from(released), error.into_released());
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The released forms of the items of sessions, lock streams and watches.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_core::Stream;
+use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
+use ticketlock_core::output::{Event, KeyView};
+use ticketlock_core::types::{Mode, StreamKind, TicketId};
+
+use super::error::ServiceError;
+use crate::service::shard::{HeartbeatResult, Reservation, StreamItem, TicketEvent, WatchEvent};
+use crate::service::streams::{LockStream, LockUpdate, Session, WatchStream};
+
+/// An event of a lock, or the reply to a call of a session.
+#[derive(Debug)]
+pub enum SessionItem {
+    /// An event of a lock.
+    Lock {
+        shard: u32,
+        mode: Mode,
+        ticket: TicketId,
+        event: Event,
+        /// The number of the latest client message that the server had received when it sent the event. The lease
+        /// counts from this message (T2).
+        as_of: u64,
+    },
+    Reply(CallReply),
+}
+
+/// The reply to a call on a session.
+#[derive(Debug)]
+pub enum CallReply {
+    /// The lock request was refused or has failed. No events follow.
+    Refused(ServiceError),
+    /// The server ends the lock, because of this error.
+    Ended(ServiceError),
+    Unlock(Result<UnlockReply, ServiceError>),
+    /// The new lease, or `None` if the lock is not held, and the number of the client message from which the lease
+    /// counts.
+    Renew(u64, Result<Option<Duration>, ServiceError>),
+    Get(Result<Box<(KeyView, Reservation)>, ServiceError>),
+    /// The requested page size, and the keys. There is one more key than requested if there is a next page.
+    List(usize, Result<Vec<KeyView>, ServiceError>, Reservation),
+    Heartbeat(HeartbeatResult),
+    /// The server shuts down, and will end the streams after this time.
+    Draining(Duration),
+}
+
+/// An item of a lock stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LockItem {
+    Event {
+        ticket: TicketId,
+        event: Event,
+    },
+    /// The server is shutting down.
+    Draining {
+        /// The time until this stream ends.
+        left: Duration,
+    },
+}
+
+impl SessionItem {
+    fn of(item: StreamItem) -> Self {
+        Self::Reply(match item {
+            StreamItem::Lock {
+                shard,
+                mode,
+                update,
+                as_of,
+            } => {
+                return Self::Lock {
+                    shard,
+                    mode,
+                    ticket: update.ticket,
+                    event: update.event,
+                    as_of,
+                };
+            }
+            StreamItem::Refused(error) => CallReply::Refused(ServiceError::of(error)),
+            StreamItem::Ended(error) => CallReply::Ended(ServiceError::of(error)),
+            StreamItem::Unlock(reply) => CallReply::Unlock(reply.map_err(ServiceError::of)),
+            StreamItem::Renew { as_of, lease } => CallReply::Renew(as_of, lease.map_err(ServiceError::of)),
+            StreamItem::Get(Ok(read)) => {
+                let (state, reservation) = *read;
+                CallReply::Get(Ok(Box::new((state.view, reservation))))
+            }
+            StreamItem::Get(Err(error)) => CallReply::Get(Err(ServiceError::of(error))),
+            StreamItem::List {
+                page_size,
+                keys,
+                reservation,
+            } => CallReply::List(page_size, keys.map_err(ServiceError::of), reservation),
+            StreamItem::Heartbeat(result) => CallReply::Heartbeat(result),
+            StreamItem::Draining(left) => CallReply::Draining(left),
+        })
+    }
+}
+
+impl LockItem {
+    fn of(update: LockUpdate) -> Self {
+        match update {
+            LockUpdate::Event(TicketEvent { ticket, event, .. }) => Self::Event { ticket, event },
+            LockUpdate::Draining(left) => Self::Draining { left },
+        }
+    }
+}
+
+impl Session {
+    /// True if too many calls are waiting for their commit or their reply. No further ones should be executed until
+    /// then.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.must_wait(false)
+    }
+
+    /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number
+    /// of this call.
+    pub fn lock(&mut self, call: u64, request: LockRequest) {
+        self.lock_with_kind(StreamKind::Session, call, request.into());
+    }
+
+    /// Unlocks a key or cancels a waiting request.
+    pub fn unlock(&mut self, call: u64, unlock: Unlock) {
+        self.unlock_with_options(call, unlock.into());
+    }
+
+    /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the
+    /// session.
+    pub fn poll_items(
+        &mut self,
+        context: &Context<'_>,
+        items: &mut Vec<(u64, SessionItem)>,
+    ) -> Poll<Result<(), ServiceError>> {
+        let mut unread = Vec::new();
+        let result = self.poll_unread(context, &mut unread);
+        items.extend(unread.into_iter().map(|(call, item)| (call, SessionItem::of(item))));
+        result.map_err(ServiceError::of)
+    }
+}
+
+impl LockStream {
+    /// Waits for the next item. Returns `None` after the last one.
+    pub async fn next(&mut self) -> Option<Result<LockItem, ServiceError>> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+}
+
+impl Stream for LockStream {
+    type Item = Result<LockItem, ServiceError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = self.get_mut().poll_update(context);
+        next.map_ok(LockItem::of).map_err(ServiceError::of)
+    }
+}
+
+impl WatchStream {
+    /// Waits for the next event. Returns `None` after the last one.
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, ServiceError>> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<WatchEvent, ServiceError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = self.get_mut().poll_event(context);
+        next.map_ok(|detailed| detailed.event).map_err(ServiceError::of)
+    }
+}

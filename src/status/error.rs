@@ -1,0 +1,211 @@
+//! The error of a call, from the shard that causes it to the status that reports it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_core::command::Refusal;
+use ticketlock_core::control::{POOL_TEXT_BYTES_MAX, PoolRefusal};
+
+use super::failure::Failure;
+use super::reason::{ErrorReason, Reason};
+use crate::store::StoreError;
+
+/// An error with a later reason repeats it in this entry of its metadata when it leaves the crate, as a status or as a
+/// [`Failure`].
+const REASON_METADATA: &str = "reason";
+
+/// Why a call has failed. Its text is the message for users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ApiError {
+    /// The lock rules refuse the request.
+    #[error("{}", Failure::from(*.0).message)]
+    Refused(Refusal),
+    /// The lock rules refuse the change of a pool.
+    #[error("{}", describe_pool_refusal(*.0))]
+    Pool(PoolRefusal),
+    #[error("the server is shutting down")]
+    Draining,
+    /// Contains the address of the active server, which is empty if it is unknown.
+    #[error("this server is a standby; the active server is {}", if .0.is_empty() { "unknown" } else { &**.0 })]
+    NotActive(Arc<str>),
+    /// The result of a commit can be unknown, so the request may have been carried out.
+    #[error("the store is unavailable")]
+    StoreUnavailable,
+    #[error("the store of the server is full, so it accepts no new locks; existing locks can be renewed and released")]
+    StoreFull,
+    /// So many changes wait for the store that further ones would delay renewals.
+    #[error("{}", ErrorReason::ShardBusy.description())]
+    StoreOverloaded,
+    #[error("the key is being moved to another partition, and takes no new locks until its holders have finished")]
+    PrefixMoving,
+    #[error(
+        "after a crash, the server cannot tell if this lock was released; try again when its holder has renewed it, or \
+         its lease has ended"
+    )]
+    LockInDoubt,
+    #[error("internal error: the server has a bug, see its log")]
+    Bug,
+    #[error("the stored records of the shard cannot be read")]
+    Corrupt,
+    #[error("{} The limit is {limit}.", .reason.description())]
+    LimitReached { reason: ErrorReason, limit: u64 },
+    /// An error whose message is written where it occurs, such as that of an invalid field.
+    #[error("{message}")]
+    Described {
+        reason: Reason,
+        message: String,
+        metadata: Vec<(&'static str, String)>,
+    },
+}
+
+impl ApiError {
+    /// Creates an error without metadata.
+    pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self::Described {
+            reason,
+            message: message.into(),
+            metadata: Vec::new(),
+        }
+    }
+
+    /// Adds an entry to the metadata.
+    pub(crate) fn with(self, name: &'static str, value: impl ToString) -> Self {
+        let mut metadata = self.metadata();
+        metadata.push((name, value.to_string()));
+        Self::Described {
+            reason: self.reason(),
+            message: self.to_string(),
+            metadata,
+        }
+    }
+
+    pub(crate) fn limit(reason: ErrorReason, limit: usize) -> Self {
+        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        Self::LimitReached { reason, limit }
+    }
+
+    /// Creates an error for a field with an invalid value.
+    pub(crate) fn field(reason: Reason, field: &'static str, problem: impl std::fmt::Display) -> Self {
+        Self::new(reason, format!("{field}: {problem}")).with("field", field)
+    }
+
+    /// Creates the error for a key whose prefix belongs to another partition, which has servers at these addresses.
+    pub(crate) fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
+        let endpoints = addresses.join(",");
+        let message = match endpoints.as_str() {
+            "" => format!(
+                "{key:?} belongs to the partition {partition}, but no server has partition={partition} in --store"
+            ),
+            _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
+        };
+        Self::new(Reason::WrongPartition, message)
+            .with("partition", partition)
+            .with("endpoints", endpoints)
+            .with("prefix", prefix)
+    }
+
+    /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it,
+    /// and so learn which of them are still allowed.
+    pub(crate) fn rules_changed(denied: &Failure) -> Self {
+        let message = format!("the rules have changed, so the session ends: {}", denied.message);
+        Self::new(Reason::RulesChanged, message)
+    }
+
+    pub(crate) fn reason(&self) -> Reason {
+        match self {
+            Self::Refused(refusal) => Failure::from(*refusal).reason.into(),
+            Self::Pool(PoolRefusal::InUse) => Reason::PoolInUse,
+            Self::Pool(_) => Reason::InvalidPool,
+            Self::Draining => ErrorReason::Draining.into(),
+            Self::NotActive(_) => ErrorReason::NotActive.into(),
+            Self::StoreUnavailable => ErrorReason::StoreUnavailable.into(),
+            Self::StoreFull => ErrorReason::StoreFull.into(),
+            Self::StoreOverloaded => ErrorReason::ShardBusy.into(),
+            Self::PrefixMoving => Reason::PrefixMoving,
+            Self::LockInDoubt => Reason::LockInDoubt,
+            Self::Bug => ErrorReason::Bug.into(),
+            Self::Corrupt => ErrorReason::Corrupt.into(),
+            Self::LimitReached { reason, .. } => Reason::Released(*reason),
+            Self::Described { reason, .. } => *reason,
+        }
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.reason().released().retry_after()
+    }
+
+    /// Returns the metadata that clients receive.
+    pub(crate) fn sent_metadata(&self) -> HashMap<String, String> {
+        let entries = self.metadata_with_reason().into_iter();
+        entries.map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// Converts the error for a public function that has to return a [`Failure`]. A later reason becomes the nearest
+    /// released one. This is not a `From` conversion, so that `?` cannot replace a reason by accident.
+    pub(crate) fn into_released(self) -> Failure {
+        Failure {
+            reason: self.reason().released(),
+            message: self.to_string(),
+            metadata: self.metadata_with_reason(),
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> Vec<(&'static str, String)> {
+        match self {
+            Self::Refused(refusal) => Failure::from(*refusal).metadata,
+            Self::NotActive(address) => vec![("active_server", address.to_string())],
+            Self::LimitReached { reason, limit } => {
+                vec![("limit", limit.to_string()), ("limit_name", reason.name().to_owned())]
+            }
+            Self::Described { metadata, .. } => metadata.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn metadata_with_reason(&self) -> Vec<(&'static str, String)> {
+        let mut metadata = self.metadata();
+        let reason = self.reason();
+        if reason.is_later() {
+            metadata.insert(0, (REASON_METADATA, reason.name().to_owned()));
+        }
+        metadata
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> Self {
+        // An application can hand back a result of `into_released`, and its clients must get the same status as those
+        // of the server.
+        let entry = failure.metadata.iter().find(|(name, _)| *name == REASON_METADATA);
+        let original_reason = entry.and_then(|(_, name)| Reason::from_name(name));
+        Self::Described {
+            reason: original_reason.unwrap_or(failure.reason.into()),
+            message: failure.message,
+            metadata: failure.metadata,
+        }
+    }
+}
+
+impl From<&StoreError> for ApiError {
+    fn from(error: &StoreError) -> Self {
+        match error {
+            StoreError::NotActive => Self::NotActive("".into()),
+            StoreError::Corrupt(_) => Self::Corrupt,
+            StoreError::Fenced | StoreError::Unavailable(_) | StoreError::Unknown(_) => Self::StoreUnavailable,
+        }
+    }
+}
+
+fn describe_pool_refusal(refusal: PoolRefusal) -> String {
+    match refusal {
+        PoolRefusal::InUse => String::from(
+            "the pool is in use, so it can neither be removed nor change between names and a capacity. Try again when \
+             nobody holds or waits for its permits",
+        ),
+        _ => format!(
+            "the names of the members, and the reasons of those that are out, would exceed {POOL_TEXT_BYTES_MAX} \
+             bytes; use shorter ones"
+        ),
+    }
+}

@@ -1,0 +1,28 @@
+//! The counters and logs for applications that only have the released types. The server must not use these functions.
+
+use ticketlock_core::types::{Mode, RefusedReason};
+
+use super::{RefusedCall, Telemetry};
+use crate::status::ErrorReason;
+
+impl Telemetry {
+    /// Logs a rejected request, unless there are too many of them.
+    pub fn log_refusal(&self, client: &str, reason: &str, message: &str) {
+        let call = RefusedCall {
+            client,
+            identity: None,
+            name: None,
+        };
+        self.log_refused_call(&call, reason, message);
+    }
+
+    /// Counts an error by its reason.
+    pub fn count_failure(&self, reason: ErrorReason) {
+        self.count_error(reason.into());
+    }
+
+    /// Counts a lock request that ended without a grant.
+    pub fn count_refusal(&self, mode: Mode, reason: RefusedReason) {
+        self.count_refusal_because(mode, reason, None);
+    }
+}
