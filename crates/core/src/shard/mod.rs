@@ -155,6 +155,7 @@
 mod invariants;
 mod operators;
 mod reads;
+mod released;
 mod rules;
 pub mod scan;
 mod state;
@@ -296,12 +297,7 @@ impl Shard {
         self.add_step(now, steps, |shard, step| shard.run_command(command, step))
     }
 
-    /// As [`Shard::apply_into`] with [`Command::Lock`], for a request that is not boxed.
-    pub fn lock_into(&mut self, request: &LockRequest, now: Time, steps: &mut Step) -> Reply {
-        self.lock_with_options(&request.clone().into(), now, steps)
-    }
-
-    /// As [`Shard::lock_into`], for a request with options.
+    /// As [`Shard::apply_with_options`] with [`Command::Lock`], for a request that is not boxed.
     pub fn lock_with_options(&mut self, request: &WithOptions<LockRequest>, now: Time, steps: &mut Step) -> Reply {
         self.add_step(now, steps, |shard, step| Reply::Lock(shard.lock(request, step)))
     }

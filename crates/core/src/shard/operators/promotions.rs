@@ -19,19 +19,8 @@ impl Shard {
     /// Moves a waiting ticket to the front of its queue, where no freeze applies to it. Returns its promotion, also if
     /// it holds the lock after an earlier one, and `None` if it does not wait for this key. The step is appended as by
     /// [`Shard::apply_into`].
-    pub fn promote(
-        &mut self,
-        key: &str,
-        ticket: TicketId,
-        notice: Notice,
-        now: Time,
-        steps: &mut Step,
-    ) -> Option<Arc<Promotion>> {
-        let promoted = self.promote_and_report(key, ticket, notice, false, now, steps)?;
-        Some(promoted.promotion)
-    }
-
-    /// As [`Shard::promote`], but also returns the overtaken tickets. With `skips_overtaken`, the operator removes them
+    ///
+    /// It also returns the overtaken tickets. With `skips_overtaken`, the operator removes them
     /// in the same step.
     pub fn promote_and_report(
         &mut self,

@@ -75,14 +75,8 @@ impl Shard {
     }
 
     /// Returns the duration of the longest current hold and of the longest current wait among the keys with these
-    /// indexes, or zero if there are none. Manual holds and the waits for frozen keys do not count. Returns `None`
-    /// after the last index, so that the caller can process a few keys at a time.
-    #[must_use]
-    pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
-        self.longest_hold_and_wait_of(indexes, |_| true, now)
-    }
-
-    /// As [`Shard::longest_hold_and_wait`], for the keys that `counts` selects.
+    /// indexes that `counts` selects, or zero if there are none. Manual holds and the waits for frozen keys do not
+    /// count. Returns `None` after the last index, so that the caller can process a few keys at a time.
     #[must_use]
     pub fn longest_hold_and_wait_of(
         &self,

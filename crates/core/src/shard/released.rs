@@ -1,0 +1,71 @@
+//! The calls of earlier releases that others with more arguments or results have replaced in the server.
+
+use alloc::sync::Arc;
+use core::ops::Range;
+use core::time::Duration;
+
+use crate::command::{LockRequest, Reply};
+use crate::control::{Notice, Promotion};
+use crate::output::Step;
+use crate::shard::Shard;
+use crate::types::{TicketId, Time};
+
+impl Shard {
+    /// As [`Shard::apply_into`] with [`Command::Lock`](crate::Command::Lock), for a request that is not boxed.
+    pub fn lock_into(&mut self, request: &LockRequest, now: Time, steps: &mut Step) -> Reply {
+        self.lock_with_options(&request.clone().into(), now, steps)
+    }
+
+    /// As [`Shard::promote_and_report`], but it only returns the promotion, and removes no tickets.
+    pub fn promote(
+        &mut self,
+        key: &str,
+        ticket: TicketId,
+        notice: Notice,
+        now: Time,
+        steps: &mut Step,
+    ) -> Option<Arc<Promotion>> {
+        let promoted = self.promote_and_report(key, ticket, notice, false, now, steps)?;
+        Some(promoted.promotion)
+    }
+
+    /// As [`Shard::longest_hold_and_wait_of`], for all keys.
+    #[must_use]
+    pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {
+        self.longest_hold_and_wait_of(indexes, |_| true, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::record::Records;
+    use crate::types::{LockSpec, OnDisconnect};
+
+    #[test]
+    fn the_released_calls_lock_promote_and_measure() {
+        let mut shard = Shard::recover(Config::default(), Records::default(), Time(0));
+        let mut steps = Step::default();
+        let [_, _, last] = ["ann", "bob", "eve"].map(|owner| {
+            let spec = LockSpec {
+                on_disconnect: OnDisconnect::Lease,
+                ..LockSpec::exclusive("k", owner)
+            };
+            shard.lock_into(&LockRequest::new(spec, Duration::from_secs(30)), Time(0), &mut steps)
+        });
+        let Reply::Lock(Ok(Some(ticket))) = last else {
+            panic!("a ticket was expected, not {last:?}")
+        };
+
+        let promotion = shard.promote("k", ticket, Notice::new("operator", "hotfix"), Time(0), &mut steps);
+        assert_eq!(promotion.map(|promotion| promotion.ticket), Some(ticket));
+        assert_eq!(shard.get("k", 10, None, Time(0)).waiters_total, 2);
+
+        let second = Duration::from_secs(1);
+        assert_eq!(
+            shard.longest_hold_and_wait(0..10, Time(0).after(second)),
+            Some((second, second))
+        );
+    }
+}
