@@ -1,7 +1,9 @@
 //! Tests of `ControlService`: what streams see, its limits, and its audit records. `tests/python/test_operators.py` has its permissions.
 
+mod failed_commits;
 mod freezes;
 mod pools;
+mod reads;
 
 use test_support::calls::{self, expect_error, granted, lock, request};
 use test_support::server::{config, start_server};

@@ -7,6 +7,7 @@ use test_support::faulty_store::{Faults, FaultyStore};
 use test_support::store_contract::{acquire, check_store};
 use ticketlock::service::{Clock, IdSource};
 use ticketlock::store::{MemoryStore, Store, StoreError, file};
+use ticketlock_core::record::Extra;
 use ticketlock_core::sharding::ShardCount;
 
 fn new_memory_store() -> MemoryStore {
@@ -44,6 +45,30 @@ async fn faulty_store_with_late_results_passes_contract() {
     let faults = Faults::default();
     faults.defer_results();
     check_store(async || FaultyStore::new(new_memory_store(), faults.clone())).await;
+}
+
+async fn check_store_that_drops(is_dropped: fn(&Extra) -> bool) {
+    let faults = Faults::default();
+    faults.drop_extras(is_dropped);
+    check_store(async || FaultyStore::new(new_memory_store(), faults.clone())).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "the store must keep each record")]
+async fn a_store_that_drops_a_freeze_fails_the_contract() {
+    check_store_that_drops(|extra| matches!(extra, Extra::PutFreeze(..))).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "the store must keep each record")]
+async fn a_store_that_drops_a_pool_fails_the_contract() {
+    check_store_that_drops(|extra| matches!(extra, Extra::PutPool(..))).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "the store must keep each record")]
+async fn a_store_that_drops_a_run_fails_the_contract() {
+    check_store_that_drops(|extra| matches!(extra, Extra::PutRun(..))).await;
 }
 
 /// The counter starts at `unix_seconds * 2^20`, so that a later process assigns greater numbers.

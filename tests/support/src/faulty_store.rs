@@ -1,18 +1,22 @@
 //! A store for tests, which wraps another store and simulates failures on demand.
 //!
-//! A test uses [`Faults`] to delay commits until it releases them (those of different shards in any order), or to let the next
-//! commits or shard acquisitions fail. A failed commit can be refused, or its result can be unknown, whether it was written or
-//! not. Without faults, the store behaves like the wrapped one.
+//! A test uses [`Faults`] to delay commits until it releases them (those of different shards in any order), or to let
+//! the next commits or shard acquisitions fail. A failed commit can be refused, or its result can be unknown, whether
+//! it was written or not. Without faults, the store behaves like the wrapped one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ticketlock::store::journal::Partition;
 use ticketlock::store::{
-    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
+    AcquiredShard, BoxFuture, CommitCallback, CommitLimits, ExplainedTicket, HistoryQuery, MemoryStore, PastTicket,
+    Role, Store, StoreError, StoreUsage,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::record::{Change, Records};
+use ticketlock_core::record::{Change, Extra, Records, ShardExtras};
+use ticketlock_core::types::TicketId;
 
 /// Wraps a store, and simulates the failures that are set by [`Faults`].
 pub struct FaultyStore<S> {
@@ -60,6 +64,8 @@ struct FaultPlan {
     /// Shard acquisitions return no records, and the mark of a new store.
     forgets_records: bool,
     loses_options: bool,
+    /// Selects the extras that commits leave out.
+    drops_extra: Option<fn(&Extra) -> bool>,
     commits_seen: u64,
     acquires_seen: u64,
 }
@@ -71,6 +77,32 @@ impl<S: Store> FaultyStore<S> {
             inner: Arc::new(inner),
             faults,
         }
+    }
+
+    /// Lets `write` pass a commit to the wrapped store, as the faults allow.
+    fn commit_with_faults(
+        &self,
+        shard: u32,
+        mut extras: Extras,
+        callback: CommitCallback,
+        write: impl FnOnce(&S, Extras, CommitCallback) + Send + 'static,
+    ) {
+        if !extras.is_empty()
+            && let Some(is_dropped) = self.faults.plan.lock().drops_extra
+        {
+            extras.retain(|(_, extra)| !is_dropped(extra));
+        }
+
+        let inner = Arc::clone(&self.inner);
+        let commit = move |fault| match fault {
+            None => write(&inner, extras, callback),
+            Some(fault @ Fault::UnknownApplied) => {
+                let hidden = CommitCallback::new(move |_| callback.report(Err(error_of(fault))));
+                write(&inner, extras, hidden);
+            }
+            Some(fault) => callback.report(Err(error_of(fault))),
+        };
+        self.faults.run_commit(shard, Box::new(commit));
     }
 }
 
@@ -134,6 +166,11 @@ impl Faults {
     /// Makes the store say that it keeps no options of requests.
     pub fn lose_options(&self) {
         self.plan.lock().loses_options = true;
+    }
+
+    /// From now on, commits report a success without storing the extras that `is_dropped` selects.
+    pub fn drop_extras(&self, is_dropped: fn(&Extra) -> bool) {
+        self.plan.lock().drops_extra = Some(is_dropped);
     }
 
     /// Sets the result of [`Store::is_full`].
@@ -207,6 +244,13 @@ impl Faults {
 /// A function that executes a commit. It fails if a fault is passed.
 type HeldCommit = Box<dyn FnOnce(Option<Fault>) + Send>;
 
+/// The extras of a commit, each with the index of its change.
+type Extras = Vec<(usize, Extra)>;
+
+#[deny(
+    clippy::missing_trait_methods,
+    reason = "a default would hide what the wrapped store does"
+)]
 impl<S: Store> Store for FaultyStore<S> {
     fn store_id(&self) -> [u8; 16] {
         self.inner.store_id()
@@ -233,7 +277,7 @@ impl<S: Store> Store for FaultyStore<S> {
     }
 
     fn can_keep(&self, options: &RequestOptions) -> bool {
-        !self.faults.plan.lock().loses_options && options.fit_into_records()
+        !self.faults.plan.lock().loses_options && self.inner.can_keep(options)
     }
 
     fn acquire_shard(&self, shard: u32) -> BoxFuture<'_, Result<AcquiredShard, StoreError>> {
@@ -259,16 +303,89 @@ impl<S: Store> Store for FaultyStore<S> {
     }
 
     fn commit(&self, shard: u32, epoch: u64, changes: Vec<Change>, callback: CommitCallback) {
-        let inner = Arc::clone(&self.inner);
-        let commit = move |fault| match fault {
-            None => inner.commit(shard, epoch, changes, callback),
-            Some(fault @ Fault::UnknownApplied) => {
-                let hidden = CommitCallback::new(move |_| callback.report(Err(error_of(fault))));
-                inner.commit(shard, epoch, changes, hidden);
-            }
-            Some(fault) => callback.report(Err(error_of(fault))),
-        };
-        self.faults.run_commit(shard, Box::new(commit));
+        self.commit_with_faults(shard, Vec::new(), callback, move |inner, _, callback| {
+            inner.commit(shard, epoch, changes, callback);
+        });
+    }
+
+    fn commit_with_extras(
+        &self,
+        shard: u32,
+        epoch: u64,
+        changes: Vec<Change>,
+        extras: Extras,
+        callback: CommitCallback,
+    ) {
+        self.commit_with_faults(shard, extras, callback, move |inner, extras, callback| {
+            inner.commit_with_extras(shard, epoch, changes, extras, callback);
+        });
+    }
+
+    fn commit_unsynced(&self, shard: u32, epoch: u64, changes: Vec<Change>, extras: Extras, callback: CommitCallback) {
+        self.commit_with_faults(shard, extras, callback, move |inner, extras, callback| {
+            inner.commit_unsynced(shard, epoch, changes, extras, callback);
+        });
+    }
+
+    fn take_extras(&self, shard: u32) -> Option<ShardExtras> {
+        let extras = self.inner.take_extras(shard)?;
+        if self.faults.plan.lock().forgets_records {
+            return Some(ShardExtras::default());
+        }
+        Some(extras)
+    }
+
+    /// A shard would commit to the memory store directly, without the faults.
+    fn as_memory(&self) -> Option<&MemoryStore> {
+        None
+    }
+
+    fn take_ages(&self, shard: u32) -> Vec<(TicketId, Duration)> {
+        self.inner.take_ages(shard)
+    }
+
+    fn keeps_definitions(&self) -> bool {
+        self.inner.keeps_definitions()
+    }
+
+    fn is_overloaded(&self, unsent: usize) -> bool {
+        self.inner.is_overloaded(unsent)
+    }
+
+    fn usage(&self) -> StoreUsage {
+        self.inner.usage()
+    }
+
+    fn partition(&self) -> Option<&Partition> {
+        self.inner.partition()
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.inner.problem()
+    }
+
+    fn set_access_digest(&self, digest: u64) {
+        self.inner.set_access_digest(digest);
+    }
+
+    fn unsynced_lease_max(&self) -> Option<Duration> {
+        self.inner.unsynced_lease_max()
+    }
+
+    fn lost_lease_max(&self) -> Option<Duration> {
+        self.inner.lost_lease_max()
+    }
+
+    fn end_doubt(&self) {
+        self.inner.end_doubt();
+    }
+
+    fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
+        self.inner.explained_history(query)
+    }
+
+    fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
+        self.inner.backup()
     }
 
     fn keeps_commit_order(&self) -> bool {

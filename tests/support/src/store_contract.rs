@@ -1,5 +1,7 @@
 //! The tests that all stores must pass. `tests/stores` and `tests/databases` run them for each store.
 
+mod extras;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,12 +28,13 @@ pub async fn check_store<S: Store>(new_store: impl AsyncFn() -> S) {
     ended_tickets_are_the_history_of_their_keys(&new_store().await).await;
     a_closed_store_has_completed_all_commits(&new_store().await).await;
     limits_are_sufficient_for_one_command(&new_store().await);
+    extras::check(&new_store).await;
 }
 
-/// Commits changes and waits for the result.
+/// Commits changes with the call that the server uses, and waits for the result.
 async fn commit(store: &impl Store, shard: u32, epoch: u64, changes: Vec<Change>) -> Result<(), StoreError> {
     let (callback, result) = CommitCallback::channel();
-    store.commit(shard, epoch, changes, callback);
+    store.commit_with_extras(shard, epoch, changes, Vec::new(), callback);
     result.await
 }
 
