@@ -20,6 +20,7 @@ mod operators;
 mod overload;
 mod proxied;
 mod reflection;
+mod released;
 mod removed_rules;
 mod session;
 mod site;

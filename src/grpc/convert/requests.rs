@@ -39,8 +39,8 @@ pub(in crate::grpc) fn lock_with_options(
     take_lock(owner, &mut request, limits)
 }
 
-/// As [`lock_with_options`], with an owner that is already validated. Only takes the metadata out of the message, so that a session can
-/// reuse the rest.
+/// As [`lock_with_options`], with an owner that is already validated. Only takes the metadata out of the message, so
+/// that a session can reuse the rest.
 pub(in crate::grpc) fn take_lock(
     owner: Arc<str>,
     request: &mut v1::LockRequest,
@@ -128,8 +128,8 @@ pub(in crate::grpc) fn unlock_with_options(
     take_unlock(owner, &mut request, limits)
 }
 
-/// As [`unlock_with_options`], with an owner that is already validated. Only takes the outcome out of the message, so that a session can
-/// reuse the rest.
+/// As [`unlock_with_options`], with an owner that is already validated. Only takes the outcome out of the message, so
+/// that a session can reuse the rest.
 pub(in crate::grpc) fn take_unlock(
     owner: Arc<str>,
     request: &mut v1::UnlockRequest,

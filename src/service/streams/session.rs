@@ -107,9 +107,9 @@ impl Session {
         self.locks.len() - self.holding
     }
 
-    /// True if so many calls wait for their commit or their reply that no further one should be executed. The limit is higher if the session holds locks and `is_behind` with the
-    /// messages of its client. Otherwise its heartbeats would wait behind all requests for new locks that it has not
-    /// read yet.
+    /// True if so many calls wait for their commit or their reply that no further one should be executed. The limit is
+    /// higher if the session holds locks and `is_behind` with the messages of its client. Otherwise its heartbeats
+    /// would wait behind all requests for new locks that it has not read yet.
     pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
         let limit = if is_behind && self.holding > 0 {
             CATCHING_UP_MAX
