@@ -117,6 +117,7 @@ impl Embedded {
         failed: impl Future<Output = String> + Send + 'static,
     ) -> Result<Self, EmbeddedError> {
         let server = Server::start(store, config, ids).await?;
+
         let (connect, connections) = mpsc::unbounded_channel();
         let (stop, mut stop_requested) = watch::channel(false);
         let (done, stopped) = watch::channel(false);
@@ -134,6 +135,7 @@ impl Embedded {
             }
             done.send_replace(true);
         });
+
         let control = Arc::new(ServerControl { stop, stopped });
         let keeps_running = Arc::clone(&control);
         let dial: Dial = Arc::new(move |_, _| {

@@ -71,6 +71,7 @@ impl HttpServer {
     ) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = listener.into_std()?;
+
         let state = HttpState {
             service,
             telemetry,
@@ -84,6 +85,7 @@ impl HttpServer {
             .route("/readyz", get(readiness))
             .fallback(move |request| async move { redirect(&request, has_tls, api_port) })
             .with_state(state);
+
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = async move {
             let listener = TcpListener::from_std(listener)?;
@@ -94,6 +96,7 @@ impl HttpServer {
                 () = accept(listener, router, clock) => Ok(()),
             }
         };
+
         let run = move || {
             let result: io::Result<()> = runtime.block_on(serve);
             if let Err(error) = result {
@@ -110,6 +113,7 @@ async fn accept(listener: TcpListener, router: Router, clock: Clock) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
     let mut connections: VecDeque<AbortHandle> = VecDeque::new();
+
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -119,12 +123,14 @@ async fn accept(listener: TcpListener, router: Router, clock: Clock) {
                 continue;
             }
         };
+
         connections.retain(|connection| !connection.is_finished());
         if connections.len() >= CONNECTIONS_MAX
             && let Some(oldest) = connections.pop_front()
         {
             oldest.abort();
         }
+
         let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
         // Errors only concern this client.
         let connection = tokio::spawn(async move { drop(connection.await) });

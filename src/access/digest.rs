@@ -19,6 +19,7 @@ pub(super) fn of(tokens: &HashMap<String, Token>, rules: &[Rule]) -> u64 {
         let expires = token.expires.map(|seconds| seconds.to_string()).unwrap_or_default();
         entries.insert(["token".to_owned(), token.identity.to_string(), hash.clone(), expires]);
     }
+
     for rule in rules {
         for allowed in &rule.allow {
             let permission = format!("{allowed:?}").to_lowercase();
@@ -30,6 +31,7 @@ pub(super) fn of(tokens: &HashMap<String, Token>, rules: &[Rule]) -> u64 {
             ]);
         }
     }
+
     let mut context = Context::new(&SHA256);
     for field in entries.iter().flatten() {
         context.update(&(field.len() as u64).to_be_bytes());

@@ -33,6 +33,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     let at = |span: std::ops::Range<usize>, problem: &str| format!("line {}: {problem}", line_at(text, span.start));
     let file: AccessFile =
         toml::from_str(text).map_err(|error| at(error.span().unwrap_or_default(), &without_values(error.message())))?;
+
     let mut tokens = HashMap::new();
     for TokenEntry {
         sha256,
@@ -57,6 +58,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
             Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| at(stated.span(), problem))?),
             None => None,
         };
+
         let token = Token {
             identity: name.into(),
             expires,
@@ -68,10 +70,12 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
             ));
         }
     }
+
     check_rules(&file.rule, &tokens, |rule, problem| warn(at(rule.span(), problem)));
     if file.rule.is_empty() {
         warn("there is no [[rule]], so all requests for locks are refused".to_owned());
     }
+
     let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
     let digest = digest::of(&tokens, &rules);
     Ok(AccessRules { tokens, rules, digest })
@@ -84,6 +88,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         .map(|token| &*token.identity)
         .chain([ANONYMOUS, EVERYBODY])
         .collect();
+
     for rule in rules {
         let Rule {
             identity,

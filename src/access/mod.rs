@@ -355,6 +355,7 @@ impl Caller {
     pub(crate) fn prefix_permissions(&self) -> Vec<PrefixPermission> {
         /// Bound: prefixes of each permission.
         const PREFIXES_MAX: usize = 100;
+
         if self.is_unrestricted() {
             return vec![PrefixPermission {
                 name: "inspect",
@@ -364,6 +365,7 @@ impl Caller {
         let Ok(Some(CurrentRules { caller, rules })) = self.current_rules() else {
             return Vec::new();
         };
+
         let mut found = Vec::new();
         let mut add = |name: &'static str, allowed: Allowed| {
             let prefixes = BTreeSet::from_iter(rules.prefixes(caller, allowed));
@@ -372,6 +374,7 @@ impl Caller {
                 found.push(PrefixPermission { name, prefix });
             }
         };
+
         add("inspect", Allowed::Inspect);
         if self.has_identity() {
             for action in Action::ALL {
@@ -399,6 +402,7 @@ impl Caller {
         if allowed.clone().any(|allowed| prefix.starts_with(allowed)) {
             return Ok(());
         }
+
         let name = match permission {
             Allowed::Pool => "change the pool".to_owned(),
             other => format!("{other:?}").to_lowercase(),

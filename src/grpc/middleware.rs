@@ -98,11 +98,13 @@ where
         let started = self.telemetry.now();
         let telemetry = Arc::clone(&self.telemetry);
         let unread_max = self.locks.limits().unread_bytes_per_address_max;
+
         let client = connection.as_ref().map(|RequestConnection(connection)| &**connection);
         if let Some(failure) = client.and_then(Connection::refusal) {
             // Clients only try another connection after this code.
             return self.refuse(request, client, failure, Code::Unavailable);
         }
+
         let caller = match identify(self.access.as_ref(), &request, rpc) {
             Ok(caller) => caller,
             Err(failure) => {
@@ -111,12 +113,14 @@ where
             }
         };
         request.extensions_mut().insert(caller.clone());
+
         if let Some(RequestConnection(connection)) = &connection {
             request = request.map(|body| match rpc {
                 Rpc::Session => limit_session(body, connection, &self.locks.limits()),
                 _ => Body::new(LimitedRequest::new(body, Arc::clone(connection), unread_max)),
             });
         }
+
         // Calls without a label of their own are logged with their path.
         let other_call = match rpc {
             Rpc::Other => Some(request.uri().clone()),
@@ -124,11 +128,13 @@ where
         };
         let deadline = Deadline::of(request.headers(), self.locks.clock(), &telemetry);
         let responding = self.inner.call(request);
+
         Box::pin(async move {
             let response = match deadline {
                 Some(deadline) => deadline.limit(responding).await?,
                 None => responding.await?,
             };
+
             let log_refusal = |reason: &str, message: &str| {
                 let client = match &connection {
                     Some(RequestConnection(connection)) => connection.address(),
@@ -144,6 +150,7 @@ where
             if let Some(HttpRefusal { reason, message }) = response.extensions().get::<HttpRefusal>() {
                 log_refusal(reason, message);
             }
+
             let error = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
             let Some(status) = error else {
                 telemetry.record_request(rpc, Code::Ok, started);
@@ -153,6 +160,7 @@ where
                 let limit = |body| Body::new(LimitedBody::new(body, connection, telemetry, unread_max, caller));
                 return Ok(response.map(limit));
             };
+
             let (code, response) = add_missing_reason(&telemetry, rpc, &status, response);
             telemetry.record_request(rpc, code, started);
             let reason = response
@@ -184,11 +192,13 @@ impl<S> ObservedService<S> {
         };
         telemetry.log_refused_call(&call, failure.reason.name(), &failure.message);
         telemetry.record_request(rpc, code, telemetry.now());
+
         let status = telemetry.failure_status(failure);
         // `code` can differ from the usual code of the reason.
         let details = status.details().to_vec().into();
         let metadata = status.metadata().clone();
         let status = Status::with_details_and_metadata(code, status.message(), details, metadata);
+
         Box::pin(async {
             if is_grpc(request.headers()) {
                 return Ok(status.into_http());

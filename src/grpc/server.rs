@@ -133,11 +133,13 @@ impl Server {
             .map(Access::load)
             .transpose()
             .map_err(ServeError::Access)?;
+
         let clock = Clock::new();
         let telemetry = Telemetry::new(clock, config.metrics);
         let observer = Arc::clone(&telemetry);
         let started = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await;
         let service = started.map_err(|error| ServiceError::from(&error))?;
+
         let totals = service.totals();
         let holders: u64 = totals.iter().map(|shard| shard.holders).sum();
         let waiters: u64 = totals.iter().map(|shard| shard.waiters).sum();
@@ -150,6 +152,7 @@ impl Server {
                 "locks recovered; their clients can reconnect"
             );
         }
+
         Ok(Self {
             service,
             telemetry,
@@ -385,6 +388,7 @@ impl Server {
         let bytes_max = self.service.config().limits.request_bytes_max;
         let health = tonic_health::server::HealthService::from_health_reporter(health.clone());
         let health = tonic_health::pb::health_server::HealthServer::new(health).max_decoding_message_size(bytes_max);
+
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(ticketlock_proto::FILE_DESCRIPTOR_SET)
@@ -394,6 +398,7 @@ impl Server {
         };
         let reflection_v1 = reflection().build_v1()?.max_decoding_message_size(bytes_max);
         let reflection_v1alpha = reflection().build_v1alpha()?.max_decoding_message_size(bytes_max);
+
         let grpc = operators
             .add_service(locks)
             .add_service(health)
@@ -425,6 +430,7 @@ impl Server {
                 clock.sleep(HEALTH_INTERVAL).await;
             }
         };
+
         let reload_access = async {
             if let Some(access) = &self.access {
                 access.reload_changes(clock).await;
@@ -441,11 +447,13 @@ impl Server {
                 clock.sleep(HEALTH_INTERVAL).await;
             }
         };
+
         let reload_certificate = async {
             if let Some(tls) = &self.tls {
                 tls.reload_changes(clock).await;
             }
         };
+
         tokio::join!(
             health_checks,
             connections.close_silent(),
@@ -486,8 +494,10 @@ impl Server {
             accepts_locks: false,
         };
         set_health(health, stopping).await;
+
         self.service.shutdown(timeout - timeout / CLOSING_DIVISOR).await;
         stop.send_replace(true);
+
         // Order: do not wait longer than this for clients that keep their connection open (hyper #4170).
         let half = end.since(clock.now()) / 2;
         tokio::select! {
@@ -495,6 +505,7 @@ impl Server {
             () = connections.until_all_closed() => return,
             () = clock.sleep(half) => {}
         }
+
         connections.close_all();
         tokio::select! {
             biased;

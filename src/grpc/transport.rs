@@ -98,6 +98,7 @@ impl Transport {
             },
             None => ClientIo::Plain(io),
         };
+
         let refused = Arc::new(Notify::new());
         let respond = |request| Box::pin(self.respond(request, connection.clone(), Arc::clone(&refused)));
         let http = http_settings(self.service.config(), task);
@@ -110,6 +111,7 @@ impl Transport {
             () = self.until_replaced() => {}
             () = self.until_stopped() => {}
         }
+
         // Open streams continue, so this is no disconnect. A load balancer chooses a server again for the client's next
         // connection.
         serving.as_mut().graceful_shutdown();
@@ -127,6 +129,7 @@ impl Transport {
         let RequestConnection(client) = &connection;
         let is_over_limit = client.refusal().is_some();
         request.extensions_mut().insert(connection);
+
         // The name of this call in version 0.1. A method in the .proto file would break implementations of the service.
         if request.uri().path() == "/ticketlock.v1.AdminService/GetServerInfo" {
             *request.uri_mut() = Uri::from_static("/ticketlock.v1.LockService/GetServerInfo");
@@ -137,6 +140,7 @@ impl Transport {
             Some(locks) if is_for_locks => locks.clone().call(request.map(Body::new)),
             _ => self.routes.clone().call(request.map(Body::new)),
         };
+
         async move {
             let mut response = responding.await?;
             let reason = response.headers().get(REASON_TRAILER);

@@ -47,6 +47,7 @@ pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Val
         let Err(error) = DynamicMessage::deserialize(message.clone(), &alone) else {
             continue;
         };
+
         let field = message.get_field_by_name(name);
         let field = field.or_else(|| message.get_field_by_json_name(name));
         let library_problem = || ticketlock_input::without_values(&error.to_string());
@@ -72,6 +73,7 @@ pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Val
             }
             _ => library_problem(),
         };
+
         return Some(InvalidField {
             name: name.clone(),
             problem,

@@ -298,6 +298,7 @@ impl HttpApi {
         let method = method.ok_or_else(|| Status::unimplemented("this server does not support the call"))?;
         let (mut parts, body) = request.into_parts();
         let malformed = |error: String| Problem::from(Status::invalid_argument(error));
+
         let mut fields = Map::new();
         let Query(query): Query<HashMap<String, String>> =
             Query::try_from_uri(&parts.uri).map_err(|error| malformed(error.to_string()))?;
@@ -313,6 +314,7 @@ impl HttpApi {
             };
             fields.insert(name, value);
         }
+
         let bytes_max = if call == "SetPool" {
             POOL_BODY_BYTES_MAX
         } else {
@@ -321,6 +323,7 @@ impl HttpApi {
         let body = axum::body::to_bytes(body, bytes_max).await;
         let body = body.map_err(|_| Problem::too_large(bytes_max))?;
         fields.extend(parse_body(&body).map_err(malformed)?);
+
         convert_uuid(&mut fields);
         if call == "Lock" && delivery == Delivery::Result && !fields.contains_key("onDisconnect") {
             fields
@@ -332,6 +335,7 @@ impl HttpApi {
         }
         let fields = Value::Object(fields);
         let message = to_message(&method, &fields)?;
+
         parts.extensions.insert(FromHttpApi);
         parts.headers.remove(header::CONTENT_LENGTH);
         // The extensions contain the connection and the identity of the client.

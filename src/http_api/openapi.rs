@@ -31,11 +31,13 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
         paths.insert(route.path.replace("{*", "{"), json!({ name: operation(route, method) }));
         add_schema(&method.output(), Direction::Response, &mut schemas);
     }
+
     // A message that occurs in both directions is described as a request, which requires fewer fields.
     for method in ROUTES.iter().filter_map(|route| find_method(types, route.call)) {
         add_schema(&method.input(), Direction::Request, &mut schemas);
     }
     schemas.insert("Problem".to_owned(), problem_schema());
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -74,6 +76,7 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
             },
         },
     });
+
     if has_events && content_type == "application/json" {
         operation["responses"]["200"]["content"]["text/event-stream"] =
             json!({ "schema": reference(&method.output()) });
@@ -88,6 +91,7 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
         });
         operation["responses"]["409"] = refused;
     }
+
     if route.method == MethodFilter::POST {
         let schema = json!({ "schema": reference(&method.input()), "example": example(&method.input()) });
         operation["requestBody"] = json!({ "required": true, "content": { "application/json": schema } });
@@ -174,6 +178,7 @@ fn add_schema(message: &MessageDescriptor, direction: Direction, schemas: &mut M
             add_schema(&inner, direction, schemas);
         }
     }
+
     let schema = json!({
         "type": "object",
         "description": comment(&message.parent_file(), message.path()),
@@ -192,6 +197,7 @@ fn field_schema(field: &FieldDescriptor) -> Value {
     if field.is_map() {
         return json!({ "type": "object", "additionalProperties": { "type": "string" } });
     }
+
     let schema = match field.kind() {
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::String => json!({ "type": "string" }),
@@ -210,6 +216,7 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         Kind::Message(message) => reference(&message),
         _ => json!({ "type": "number" }),
     };
+
     if field.is_list() {
         json!({ "type": "array", "items": schema })
     } else {

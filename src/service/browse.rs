@@ -106,6 +106,7 @@ impl Service {
                 };
                 return ScanStep::more(keys.len());
             }
+
             if let Some(walk) = &mut walk {
                 return listing.walk_folders(query, rules, walk);
             }
@@ -115,6 +116,7 @@ impl Service {
                 None => ScanStep::last(0),
             }
         });
+
         scan.await?;
         Ok(listing)
     }
@@ -141,6 +143,7 @@ impl Listing {
         let Some(last) = keys.last().map(|key| key.name().to_string()) else {
             return ScanStep::last(0);
         };
+
         let mut row_names: Vec<&str> = keys
             .iter()
             .map(|key| query.folder_of(key.name()).unwrap_or(key.name()))
@@ -158,6 +161,7 @@ impl Listing {
                 walk.after = Some(last);
             }
         }
+
         ScanStep {
             compared: self.add(query, keys),
             has_more: walk.rows < query.rows,
@@ -237,6 +241,7 @@ impl BrowseQuery<'_> {
             let order = (row_rank, &*row.name).cmp(&(rank, name));
             if self.is_reversed { order.reverse() } else { order }
         };
+
         if rows.len() >= self.rows && rows.back().is_some_and(|last| compare(last).is_lt()) {
             return;
         }
@@ -254,6 +259,7 @@ impl BrowseQuery<'_> {
                 at
             }
         };
+
         if let Some(row) = rows.get_mut(at) {
             row.counts.add(key);
         }

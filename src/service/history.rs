@@ -86,6 +86,7 @@ impl Service {
                 .recent_ends(filter.key.clone(), Arc::clone(&filter.prefix), limit)
                 .await?;
         }
+
         let recent_tickets = BTreeSet::from_iter(recent.iter().map(|ended| ended.past.ticket));
         let find = |rules: &Rules| self.find_records(rules, filter, &recent_tickets);
         let found = match &filter.key {
@@ -95,6 +96,7 @@ impl Service {
         let may_lack_runs = found.iter().any(|of_shard| of_shard.may_lack_runs);
         let work = found.iter().map(|of_shard| of_shard.searched / 16).sum();
         self.pace_reads(work).await;
+
         let records = found.into_iter().flat_map(|of_shard| of_shard.records);
         let mut events = self.merge(recent, records);
         events.retain(|event| event.is_failure() || !filter.only_failures);
@@ -120,6 +122,7 @@ impl Service {
                 by_ticket.insert((recorded.ticket(), Arc::clone(recorded.key())), recorded);
             }
         }
+
         // Order: the store has the ends of a shard in their true order, so none gets a position before that of an
         // earlier one.
         let mut latest_positions: HashMap<u32, Position> = HashMap::new();
@@ -139,6 +142,7 @@ impl Service {
             *latest = position.max(*latest);
             events.push((*latest, event));
         }
+
         for recorded in by_ticket.into_values() {
             events.push((recorded.position(), HistoryEvent::from(recorded)));
         }

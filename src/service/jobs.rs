@@ -61,6 +61,7 @@ impl Service {
             total += of_shard.total;
         }
         self.pace_reads(total / 8).await;
+
         jobs.sort_by_key(|job| job.rank);
         let histories = jobs.iter().take(limit).map(|job| History {
             events: job

@@ -95,6 +95,7 @@ impl Service {
         let boot_id = ids.draw_id();
         let context = Arc::new(Context::new(store, config, options, clock, ids, observer));
         let shards = Arc::new(Shards::new(Arc::clone(&context)));
+
         for shard in shards.iter() {
             if context.is_shared {
                 // Waits until this server is active.
@@ -107,6 +108,7 @@ impl Service {
                 return Err(error);
             }
         }
+
         for shard in shards.iter() {
             context.spawn(Arc::clone(shard).run_timer());
         }
@@ -117,6 +119,7 @@ impl Service {
         if context.store.is_persistent() {
             context.spawn(standby::send_heartbeats(Arc::clone(&shards)));
         }
+
         let service = Self {
             sessions,
             shards,
@@ -183,6 +186,7 @@ impl Service {
             }
             replies.push(reply);
         }
+
         let mut leases = Vec::with_capacity(replies.len());
         for reply in replies {
             match reply.await.unwrap_or(Err(ApiError::StoreUnavailable))? {

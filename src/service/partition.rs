@@ -26,6 +26,7 @@ impl Service {
         let Some(partition) = self.store().partition() else {
             return;
         };
+
         // The latest version for which watches were ended and moves were logged.
         let mut handled: Option<Arc<AssignmentVersion>> = None;
         // The latest version for which the shards were searched for the keys of other partitions.
@@ -50,6 +51,7 @@ impl Service {
                     }
                 }
             }
+
             let known = Arc::clone(&partition.known());
             if has_changed(handled.as_ref(), &known) {
                 self.end_moved_watches(partition.name(), &known.assignment);
@@ -58,12 +60,14 @@ impl Service {
                 warn_if_idle(partition.name(), earlier, &known.assignment);
                 handled = Some(Arc::clone(&known));
             }
+
             if is_active && has_changed(searched.as_ref(), &known) {
                 let ended = self.end_foreign_locks(partition).await;
                 if ended.is_ok() {
                     searched = Some(Arc::clone(&known));
                 }
             }
+
             self.clock().sleep(READ_INTERVAL).await;
         }
     }
@@ -117,12 +121,14 @@ impl Service {
         if self.require_active().is_err() {
             return Ok(());
         }
+
         let mut next = known.assignment.clone();
         let (ending, remaining): (BTreeSet<_>, _) = next
             .run_transfers
             .into_iter()
             .partition(|transfer| transfer.to == own && transfer.from == first.from);
         next.run_transfers = remaining;
+
         let is_transferred = |key: &str| ending.iter().any(|transfer| key.starts_with(&transfer.prefix));
         let mut runs = Vec::new();
         for extra in partition.extras_of(&first.from).await? {
@@ -133,6 +139,7 @@ impl Service {
                 runs.push(run);
             }
         }
+
         let shard_of = |run: &Arc<Run>| self.shards().shard_of(&run.spec.key);
         runs.sort_by_cached_key(|run| (shard_of(run), run.token));
         for of_shard in runs.chunk_by(|one, other| shard_of(one) == shard_of(other)) {
@@ -144,6 +151,7 @@ impl Service {
                     .await?;
             }
         }
+
         partition.replace(&known, next).await?;
         Ok(())
     }
@@ -165,12 +173,14 @@ impl Service {
             views
         });
         let views = found.await?.concat();
+
         let Some(first) = views.first() else { return Ok(()) };
         tracing::warn!(
             keys = views.len(),
             first = &*first.key,
             "this partition has locks on keys that belong to another one, which can grant them again; they are not renewed"
         );
+
         let by: Arc<str> = "server".into();
         let message: Arc<str> = "the key belongs to another partition".into();
         for view in views {
@@ -207,6 +217,7 @@ impl Service {
             if owner.partition != partition.name() {
                 continue;
             }
+
             let usages = self.read_shards(|_, rules, _| PrefixUsage {
                 is_in_use: read.assignment.is_in_use(prefix, rules),
                 last_number: rules.last_number(),
@@ -215,11 +226,13 @@ impl Service {
             if usages.iter().any(|usage| usage.is_in_use) {
                 continue;
             }
+
             if let Some(last_token) = usages.iter().map(|usage| usage.last_number).max() {
                 next.hand_over(prefix, last_token);
                 moved.push((prefix, target));
             }
         }
+
         if !moved.is_empty() {
             partition.replace(&read, next).await?;
         }
@@ -273,6 +286,7 @@ fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
             );
         }
     }
+
     let Some(earlier) = earlier else { return };
     for (prefix, before) in &earlier.prefixes {
         if before.moving_to.is_some()

@@ -67,11 +67,13 @@ impl Service {
                     let deadline = shard.find_due_revokes(&mut due);
                     next = next.min(deadline);
                 }
+
                 let attempts: Vec<F> = due.into_iter().map(&end_hold).collect();
                 let have_ended = futures_util::future::join_all(attempts).await;
                 if have_ended.contains(&false) {
                     next = next.min(context.clock.now().after(RETRY_PAUSE));
                 }
+
                 tokio::select! {
                     biased;
                     _ = closed.wait_for(|closed| *closed) => return,

@@ -22,6 +22,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     if context.draining.swap(true, Ordering::SeqCst) {
         return until_closed(shards).await;
     }
+
     let now = context.clock.now();
     let keeps_tickets = context.store.is_persistent();
     let mut streams_timeout = timeout - timeout / RESERVED_PART;
@@ -30,6 +31,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     }
     let streams_end = now.after(streams_timeout);
     let end = now.after(timeout);
+
     sessions.for_each(|queue| queue.push_reply(0, StreamItem::Draining(streams_timeout)));
     for shard in shards.iter() {
         shard.drain(keeps_tickets);
@@ -38,10 +40,12 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
         .clock
         .run_until(streams_end, until_streams_have_ended(shards))
         .await;
+
     for shard in shards.iter() {
         shard.stop_streams();
     }
     sessions.for_each(|queue| queue.stop(ApiError::Draining));
+
     let committed = async {
         for shard in shards.iter() {
             shard.until_committed().await;

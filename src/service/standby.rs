@@ -35,6 +35,7 @@ pub(super) async fn follow_role(shards: Arc<Shards>, sessions: Arc<Sessions>, mu
                 sessions.for_each(|queue| queue.stop(error.clone()));
             }
         }
+
         tokio::select! {
             biased;
             _ = closed.wait_for(|closed| *closed) => return,

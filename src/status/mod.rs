@@ -70,6 +70,7 @@ mod tests {
                 "{reason:?}: another reason has the same name"
             );
             assert_eq!(ErrorReason::from_name(reason.name()), Some(reason));
+
             let status = Status::from(Failure::new(reason, "text").with("limit", 5));
             assert_eq!(status.code(), reason.code(), "{reason:?}");
             assert_ne!(status.code(), Code::Ok, "{reason:?}");
@@ -77,6 +78,7 @@ mod tests {
             let info = details.error_info().expect("ErrorInfo");
             assert_eq!((info.reason.as_str(), info.domain.as_str()), (reason.name(), DOMAIN));
             assert_eq!(info.metadata.get("limit").map(String::as_str), Some("5"));
+
             let trailer = status
                 .metadata()
                 .get(REASON_TRAILER)
@@ -179,6 +181,7 @@ mod tests {
                 limit: 1,
             },
         ];
+
         let errors = refusals.into_iter().map(ServiceError::Refused).chain(failures);
         let reasons: Vec<ErrorReason> = errors.map(|error| Failure::from(error).reason).collect();
         assert_eq!(

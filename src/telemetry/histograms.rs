@@ -35,6 +35,7 @@ impl Histograms {
         let pairs = metric.labels.iter().zip(values);
         let labels: Vec<String> = pairs.map(|(name, value)| format!("{name}=\"{value}\"")).collect();
         let labels = labels.join(",");
+
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let place = (metric.name, &labels);
         let found = all.binary_search_by(|series| (series.metric.name, &series.labels).cmp(&place));

@@ -135,6 +135,7 @@ pub fn init(filter: LogFilter, format: LogFormat) -> Result<Log, LoggingError> {
     let layer = fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(move || writer.clone());
+
     let (filter, handle) = reload::Layer::new(filter.0);
     let registry = tracing_subscriber::registry().with(filter);
     let result = match format {
@@ -142,8 +143,10 @@ pub fn init(filter: LogFilter, format: LogFormat) -> Result<Log, LoggingError> {
         LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
     };
     result.map_err(|_| LoggingError::Twice)?;
+
     // The default hook writes to standard error, which may block.
     std::panic::set_hook(Box::new(|panic| tracing::error!(%panic, "a thread panicked")));
+
     std::thread::Builder::new().name("log".to_owned()).spawn(move || {
         while let Ok(Some(line)) = lines.recv() {
             let line = printable_line(&String::from_utf8_lossy(&line));
@@ -152,6 +155,7 @@ pub fn init(filter: LogFilter, format: LogFormat) -> Result<Log, LoggingError> {
         }
         let _ = done.send(());
     })?;
+
     Ok(Log {
         queue,
         written,

@@ -118,6 +118,7 @@ impl Telemetry {
         recorder
             .gauge(&names::BUILD_INFO, &[env!("CARGO_PKG_VERSION")])
             .set(1.0);
+
         Arc::new(Self {
             is_enabled,
             clock,
@@ -321,6 +322,7 @@ impl Telemetry {
         recorder
             .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
             .set(1.0);
+
         for key in &service.options().monitored_jobs {
             if let Some(times) = service.job_times(key) {
                 recorder
@@ -331,6 +333,7 @@ impl Telemetry {
                     .set(gauge_value(times.failure));
             }
         }
+
         let moving = recorder.gauge(&names::MOVING_PREFIXES, &[]);
         let Some(partition) = store.partition() else {
             return recorder.render();
@@ -361,6 +364,7 @@ impl Telemetry {
             let counter = self.recorder.counter(&names::ACQUISITIONS, &[mode, "granted"]);
             counter.absolute(series.granted.load(Ordering::Relaxed));
         }
+
         let mut keys = 0;
         let mut holders = 0;
         let mut waiters = 0;
@@ -379,6 +383,7 @@ impl Telemetry {
         self.recorder.gauge(&names::KEYS, &[]).set(gauge_value(keys));
         self.recorder.gauge(&names::HOLDERS, &[]).set(gauge_value(holders));
         self.recorder.gauge(&names::WAITERS, &[]).set(gauge_value(waiters));
+
         self.recorder
             .gauge(&names::READY, &[])
             .set(if service.ready().is_ok() { 1.0 } else { 0.0 });
@@ -386,6 +391,7 @@ impl Telemetry {
         self.recorder
             .gauge(&names::ACTIVE, &[])
             .set(if is_active { 1.0 } else { 0.0 });
+
         let (held, waited) = service.longest_hold_and_wait();
         self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(held.as_secs_f64());
         self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(waited.as_secs_f64());
@@ -402,9 +408,11 @@ impl Telemetry {
         self.recorder
             .gauge(&names::GRANTS_PAUSED, &[])
             .set(paused_for.as_secs_f64());
+
         let dropped = logging::dropped_lines();
         self.recorder.counter(&names::LOG_LINES_DROPPED, &[]).absolute(dropped);
         self.recorder.collect_process();
+
         let store = service.store();
         let accepts = if store.is_full() { 0.0 } else { 1.0 };
         self.recorder.gauge(&names::ACCEPTS_NEW_LOCKS, &[]).set(accepts);

@@ -55,6 +55,7 @@ impl Observer for Telemetry {
             OutcomeStatus::Unspecified | OutcomeStatus::Lost => "unspecified",
         };
         self.recorder.counter(&names::RUNS, &[outcome]).increment(1);
+
         if outcome == "failure" && self.losses_log.admits(self.clock.now()) {
             let key = &*run.spec.key;
             let owner = &*run.spec.owner;
@@ -237,6 +238,7 @@ fn log_key_event(key_event: &KeyEvent, cause: Option<&Cause>) {
     let ticket = key_event.ticket.0;
     let mode = mode_label(key_event.spec.mode);
     let token = key_event.token.unwrap_or_default().0;
+
     match &key_event.kind {
         KeyEventKind::Queued => debug!(key, owner, mode, ticket, waiters, "lock queued"),
         KeyEventKind::Granted { waited, .. } => {

@@ -49,6 +49,7 @@ impl Recorder {
                 self.counter(&names::ACQUISITIONS, &[mode, outcome]).increment(0);
             }
         }
+
         for reason in ["expired", "disconnected", "revoked", "max_hold", "not_acked"] {
             self.counter(&names::LOSSES, &[reason]).increment(0);
         }
@@ -64,6 +65,7 @@ impl Recorder {
         ] {
             self.counter(&names::UNLOCKS, &[outcome]).increment(0);
         }
+
         for kind in ["fenced", "unavailable", "unknown", "corrupt"] {
             self.counter(&names::STORE_FAILURES, &[kind]).increment(0);
         }

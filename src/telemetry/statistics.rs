@@ -114,6 +114,7 @@ impl Statistics {
             } if self.take_from_budget(*waited) => (*waited, None, Outcome::default()),
             _ => return,
         };
+
         // A grant ends a wait, which is recorded without a token.
         let token = match event.kind {
             KeyEventKind::Granted { .. } => None,
@@ -266,6 +267,7 @@ impl KeyStatistics {
             }),
             _ => None,
         };
+
         // The rank gains one point for each doubling of the typical length, and one for each day by which the last hold
         // is more recent. A key that was held more than once gains ten points, as if its holds were a thousand times as
         // long.
@@ -310,6 +312,7 @@ mod tests {
             &hold("deploy", 4, 3_600_000, Some(LostReason::Expired)),
             EndDetails::default(),
         );
+
         for ticket in 0..30_000 {
             statistics.add(
                 &hold(&format!("once/{ticket}"), ticket, 7_200_000, None),
@@ -324,6 +327,7 @@ mod tests {
                 EndDetails::default(),
             );
         }
+
         let median = Duration::from_secs(60);
         let limit = Duration::from_secs(180);
         assert_eq!(

@@ -47,9 +47,11 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
         let problem = format!("{count} names, the limit is {MEMBERS_MAX}");
         return Err(invalid_pool("members", &problem));
     }
+
     if has_capacity {
         return Ok(PoolChange::Capacity(capacity, notice));
     }
+
     let mut names = Vec::new();
     let mut seen = HashSet::with_hasher(foldhash::fast::FixedState::default());
     for name in &request.members {

@@ -64,12 +64,14 @@ pub(in crate::grpc) fn take_lock(
         metadata: metadata(&mut request.metadata, limits)?,
         client: None,
     };
+
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
     options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
     if let Some(stated) = &request.enclosing {
         options.enclosing = Some(enclosing(stated, limits)?);
     }
+
     let request = command::LockRequest {
         spec: Arc::new(spec),
         attach_number: attach.number,
@@ -145,10 +147,12 @@ pub(in crate::grpc) fn take_unlock(
         (0, Some(_)) => None,
         (token, _) => Some(Token(number_in_range("fencing_token", token)?)),
     };
+
     let mut options = RequestOptions::default();
     options.is_abandoned = request.abandoned;
     options.is_max_hold_reached = request.max_hold_reached;
     options.is_stopped = request.stopped;
+
     let stated_outcome = match request.outcome.take() {
         // The outcome of an abandoned lock is only meant for older servers.
         Some(stated) if !request.abandoned => stated,
@@ -219,6 +223,7 @@ pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failur
             "not a page token of this server",
         )
     };
+
     if value.is_empty() {
         return Ok(None);
     }
@@ -228,6 +233,7 @@ pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failur
     {
         return Err(refuse());
     }
+
     let mut bytes = Vec::new();
     for at in (0..value.len()).step_by(2) {
         let digits = value.get(at..at + 2).ok_or_else(refuse)?;

@@ -259,6 +259,7 @@ impl LockApi {
             None => calls::check_prefix(&self.service, &caller, &prefix)?,
         }
         let limit = requests::result_limit("limit", request.limit, limits.page_default, &limits)?;
+
         let scope = match key {
             Some(_) => scope::of_own_key(&self.service),
             None => scope::of_prefix(&self.service, &prefix),
@@ -266,6 +267,7 @@ impl LockApi {
         let scope_bytes = scope
             .as_ref()
             .map_or(0, |scope| scope.encoded_len() + FIELD_OVERHEAD_BYTES);
+
         let filter = HistoryFilter {
             key,
             prefix,
@@ -274,6 +276,7 @@ impl LockApi {
             only_runs: request.only_runs,
         };
         let history = self.service.full_history(&filter).await?;
+
         let bytes_max = limits
             .reply_bytes_max
             .saturating_sub(scope_bytes + FIELD_OVERHEAD_BYTES);
@@ -312,6 +315,7 @@ impl LockApi {
         let waiters_limit = waiters_limit.min(WAITERS_PER_READ / limit.max(1));
         let reply_bytes_max = self.service.limits().reply_bytes_max;
         let mut bytes_left = reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
+
         let mut page = self.empty_page(prefix);
         let contended = self.service.longest_queues(prefix, limit).await?;
         for keys in contended.chunks(KEYS_PER_READ_MAX) {
@@ -343,11 +347,13 @@ impl LockApi {
         if request.most_contended {
             return self.read_most_contended(&prefix, page_size, waiters_limit).await;
         }
+
         let mut after = requests::page_token(&request.page_token, limits)?;
         let bytes_max = limits.reply_bytes_max.saturating_sub(REPLY_OVERHEAD_BYTES);
         let keys_per_read = (WAITERS_PER_READ / waiters_limit.max(1)).clamp(1, KEYS_PER_READ_MAX);
         let mut page = self.empty_page(&prefix);
         let mut bytes = 0;
+
         loop {
             // One more key than requested shows that there is a next page.
             let wanted = (page_size + 1 - page.locks.len()).min(keys_per_read);
@@ -356,6 +362,7 @@ impl LockApi {
                 .list_keys(&prefix, after.as_deref(), wanted, waiters_limit)
                 .await?;
             let is_last_read = views.len() < wanted;
+
             for state in views {
                 let info = responses::lock_info(state, bytes_max);
                 bytes += info.encoded_len() + FIELD_OVERHEAD_BYTES;
@@ -366,6 +373,7 @@ impl LockApi {
                 after = Some(info.key.clone());
                 page.locks.push(info);
             }
+
             if is_last_read {
                 return Ok(page);
             }

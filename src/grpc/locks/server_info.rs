@@ -20,6 +20,7 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         Some(Role::Standby { active_address }) => Some(active_address.to_string()),
         _ => None,
     };
+
     v1::GetServerInfoResponse {
         active: active_server.is_none(),
         active_server: active_server.unwrap_or_default(),

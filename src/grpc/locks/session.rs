@@ -78,6 +78,7 @@ impl SessionResponses {
         let turn_end = now.after(TURN_MAX);
         let is_behind = now > self.unread_since.after(BEHIND_AFTER);
         self.unread_since = self.unread_since.min(now);
+
         while self.steps < STEPS_PER_TURN && protocol.buffer.is_below_limit() && !protocol.session.must_wait(is_behind)
         {
             // Reading the clock takes time, too, so only every eighth step does it.
@@ -86,6 +87,7 @@ impl SessionResponses {
                 break;
             }
             self.steps += 1;
+
             if let Some(executed) = reader.execute_next(|call| protocol.handle_call(call, &limits)) {
                 executed?;
                 continue;
@@ -99,6 +101,7 @@ impl SessionResponses {
                 }
             }
         }
+
         self.steps += protocol.session.renew_next(STEPS_PER_TURN);
         Ok(())
     }
@@ -131,6 +134,7 @@ impl Stream for SessionResponses {
         if this.steps >= STEPS_PER_TURN {
             return this.end_turn(context);
         }
+
         if let Err(status) = this.protocol.check_access(context) {
             this.has_ended = true;
             return Poll::Ready(Some(Err(status)));
@@ -138,6 +142,7 @@ impl Stream for SessionResponses {
         if let Err(failure) = this.read_requests(context) {
             return this.end(Some(failure.into()));
         }
+
         let collected = this.protocol.collect_events(context);
         if let Some(message) = this.protocol.buffer.take_message(this.reader.last_received) {
             if !this.protocol.buffer.is_empty() {
@@ -145,6 +150,7 @@ impl Stream for SessionResponses {
             }
             return Poll::Ready(Some(Ok(message)));
         }
+
         if collected.is_err() || this.reader.is_closed {
             return this.end(collected.err());
         }

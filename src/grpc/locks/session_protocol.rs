@@ -174,6 +174,7 @@ impl Protocol {
         let Some(identity) = &self.identity else {
             return Err(Failure::new(ErrorReason::Bug, "a call was received before Hello").into());
         };
+
         match call {
             Some(Call::Lock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
@@ -188,6 +189,7 @@ impl Protocol {
                 }
                 self.session.lock_with_kind(StreamKind::Session, id, request);
             }
+
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
                 if request.outcome_if_detached {
@@ -198,6 +200,7 @@ impl Protocol {
                 calls::admit_unlock(&self.service, &self.caller, &unlock)?;
                 self.session.unlock_with_options(id, unlock);
             }
+
             Some(Call::Renew(item)) => {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
                 calls::admit_renewal(&self.service, &self.caller, &renewal)?;
@@ -209,10 +212,12 @@ impl Protocol {
                     }
                 }
             }
+
             Some(Call::Get(request)) => {
                 let waiters = calls::admit_get(&self.service, &self.caller, request, limits)?;
                 self.session.get(id, &request.key, waiters, &identity.owner);
             }
+
             Some(Call::List(request)) if request.most_contended => {
                 let problem = "not supported on a session, use the call ListLocks";
                 return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem).into());
@@ -231,6 +236,7 @@ impl Protocol {
                 self.session
                     .list(id, prefix, after.map(Arc::from), page_size, waiters_limit);
             }
+
             None => {
                 let problem = "missing, or not supported by this server";
                 return Err(Failure::field(ErrorReason::InvalidSession, "calls.call", problem).into());

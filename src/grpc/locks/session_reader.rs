@@ -61,6 +61,7 @@ impl RequestReader {
             self.is_closed = true;
             return Poll::Ready(Ok(None));
         };
+
         let invalid = |field, problem| Poll::Ready(Err(Failure::field(ErrorReason::InvalidSession, field, problem)));
         let expected = self.last_received + 1;
         if message.number != expected {
@@ -70,6 +71,7 @@ impl RequestReader {
         if count > calls_max {
             return invalid("calls", format!("{count} calls, the limit is {calls_max} in a message"));
         }
+
         self.last_received = message.number;
         self.executed = 0;
         let calls = std::mem::take(&mut message.calls);

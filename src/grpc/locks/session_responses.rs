@@ -145,10 +145,12 @@ impl ResponseBuffer {
         if self.is_empty() {
             return None;
         }
+
         self.last_number += 1;
         let mut message = std::mem::take(&mut self.message);
         message.number = self.last_number;
         message.seen = seen;
+
         self.bytes = 0;
         self.has_other_content = false;
         while let Some(next) = self.overflow.pop_front() {
@@ -159,6 +161,7 @@ impl ResponseBuffer {
             self.bytes += next.bytes;
             self.message.events.push(next.event);
         }
+
         if self.overflow.is_empty() {
             if let Some(done) = self.delayed_heartbeat.take() {
                 self.message_mut().heartbeat = Some(done);

@@ -170,6 +170,7 @@ impl CountedStream {
             ticket_state: TicketState::None,
             access: None,
         };
+
         let limit = limits
             .streams_per_connection_max
             .saturating_sub(limits.streams_reserved);
@@ -178,6 +179,7 @@ impl CountedStream {
             let text = format!("the limit of {limit} long-lived streams on one connection is reached");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
+
         stream.set_ticket_state(ticket_state);
         Ok(stream)
     }

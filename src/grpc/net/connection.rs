@@ -158,6 +158,7 @@ impl Connections {
                 return None;
             }
         }
+
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         // A refused connection does not count for its address.
         let usage = match usage {
@@ -168,6 +169,7 @@ impl Connections {
             exceeded,
             ..Connection::new(peer, usage, self.keepalive_timeout / 2, self.clock)
         });
+
         let set = if exceeded.is_some() { &self.refused } else { &self.open };
         set.insert(number, Arc::clone(&connection));
         self.telemetry.set_connections(self.open.len());
@@ -416,6 +418,7 @@ impl AsyncRead for TrackedIo {
         let connection = &this.connection;
         let filled = buffer.filled().len();
         let room = buffer.remaining();
+
         match Pin::new(&mut this.inner).poll_read(context, buffer) {
             Poll::Ready(Ok(())) => {
                 let received = buffer.filled().len() - filled;

@@ -27,6 +27,7 @@ pub(in crate::grpc) fn is_from_other_site<B>(request: &Request<B>) -> bool {
     let Some((scheme, origin)) = origin.to_str().ok().and_then(|origin| origin.split_once("://")) else {
         return true;
     };
+
     // The page belongs to this server if its origin is one of the names under which the request has arrived.
     let items = |name| {
         let values = headers
@@ -44,6 +45,7 @@ pub(in crate::grpc) fn is_from_other_site<B>(request: &Request<B>) -> bool {
         .chain(authority)
         .chain(items(FORWARDED_HOST))
         .chain(forwarded);
+
     let default_port = if scheme == "https" { ":443" } else { ":80" };
     let origin = origin.trim_end_matches(default_port);
     !hosts.any(|host| host.trim_end_matches(default_port).eq_ignore_ascii_case(origin))

@@ -31,6 +31,7 @@ pub(in crate::grpc) fn limit_session(mut body: Body, connection: &Arc<Connection
     if connection.session_count().load(Ordering::SeqCst) < UNCOUNTED_SESSIONS {
         return body;
     }
+
     let buffer = Arc::new(Mutex::new(RequestBuffer {
         connection: Arc::clone(connection),
         unread: BytesMut::new(),
@@ -38,6 +39,7 @@ pub(in crate::grpc) fn limit_session(mut body: Body, connection: &Arc<Connection
         end: None,
         waker: None,
     }));
+
     let shared = Arc::clone(&buffer);
     let address_max = limits.unread_bytes_per_address_max;
     let reader = tokio::spawn(async move {
@@ -46,6 +48,7 @@ pub(in crate::grpc) fn limit_session(mut body: Body, connection: &Arc<Connection
             shared.lock().push(frame, address_max);
         }
     });
+
     Body::new(BufferedRequests {
         buffer,
         reader: reader.abort_handle(),

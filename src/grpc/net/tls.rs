@@ -118,6 +118,7 @@ fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
     if let Some(problem) = pem::find_expired(&files.certificate, &certificates) {
         tracing::warn!("clients may refuse this server: {problem}");
     }
+
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let config = match &files.client_ca {
         None => config.with_no_client_auth(),
@@ -132,6 +133,7 @@ fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
             config.with_client_cert_verifier(verifier)
         }
     };
+
     let mut config = config.with_single_cert(certificates, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))

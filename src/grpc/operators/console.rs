@@ -40,6 +40,7 @@ impl OperatorApi {
             Some(address) if may_know_address => address.to_string(),
             _ => String::new(),
         };
+
         let permissions = caller.prefix_permissions().into_iter();
         v1::GetServerSummaryResponse {
             name: service.options().name.clone(),
@@ -72,6 +73,7 @@ impl OperatorApi {
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
         let offset = offset(fields.offset)?;
         check_prefix(service, &sources.caller, &prefix)?;
+
         let query = BrowseQuery {
             prefix: &prefix,
             search: &fields.search,
@@ -86,6 +88,7 @@ impl OperatorApi {
             total,
             is_partial,
         } = service.browse(&query).await?;
+
         let rows = found.iter().skip(offset).take(ROWS_MAX).map(|row| async {
             let row = if row.is_folder {
                 WireRow::Folder(folder(&row.name, row.counts))
@@ -96,6 +99,7 @@ impl OperatorApi {
         });
         let rows = try_join_all(Vec::from_iter(rows)).await?;
         let rows = self.shortened(rows);
+
         let end = offset + rows.len();
         let next_offset = if end < found.len() { end } else { 0 };
         let mut response = v1::BrowseLocksResponse {
@@ -107,6 +111,7 @@ impl OperatorApi {
             are_counts_exact: !is_partial,
             scope: scope::of_prefix(service, &prefix),
         };
+
         if !fields.search.is_empty() && offset == 0 {
             self.add_matches(&mut response, &prefix, &fields.search).await?;
         }
@@ -144,6 +149,7 @@ impl OperatorApi {
         let offset = offset(fields.offset)?;
         let sources = self.sources(request);
         check_prefix(service, &sources.caller, &prefix)?;
+
         let ((histories, total), in_use) = tokio::try_join!(
             biased;
             service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX),
@@ -151,18 +157,21 @@ impl OperatorApi {
         )?;
         let jobs = histories.into_iter().skip(offset).map(job_runs).collect();
         let jobs = with_present_state(jobs, &in_use, &sources).await?;
+
         let mut response = v1::ListJobsResponse {
             jobs: self.shortened(jobs),
             current: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
             scope: scope::of_prefix(service, &prefix),
         };
+
         if offset == 0 {
             let reads = Vec::from_iter(in_use.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
             let current = try_join_all(reads).await?;
             response.current = with_present_state(current, &in_use, &sources).await?;
             response.current.retain(|job| job.now.is_some());
         }
+
         while !self.fits(&response) && !response.current.is_empty() {
             response.current.pop();
         }

@@ -94,6 +94,7 @@ impl OperatorApi {
             self.authorize_prefix(request, Action::Cancel, &scope.prefix, &fields.by)?;
             described = json!({ "key": fields.key, "ticket": ticket.0, "skip_overtaken": true });
         }
+
         let operation = self.record(request, "Promote", &notice, described)?;
         let promoted = self
             .admin
@@ -106,6 +107,7 @@ impl OperatorApi {
         let Some(promoted) = promoted else {
             return Ok(v1::PromoteResponse::default());
         };
+
         let mut overtaken = Vec::from_iter(promoted.overtaken.iter().map(responses::waiter));
         if !self.may_inspect(request, &scope.prefix) {
             for waiter in &mut overtaken {

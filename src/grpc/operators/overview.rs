@@ -61,11 +61,13 @@ impl ReportSources<'_> {
         let prefix = requests::prefix(&request.prefix, &limits)?;
         check_prefix(self.service, &self.caller, &prefix)?;
         let after = requests::page_token(&request.page_token, &limits)?;
+
         let shards = self.survey(&prefix).await?;
         let surveys = || shards.iter().map(|shard| &shard.survey);
         let mut manual: Vec<_> = surveys().flat_map(|survey| &survey.manual).collect();
         manual.sort_unstable();
         manual.dedup();
+
         let (unusual, manual, longest_holds, longest_waits, page) = tokio::try_join!(
             biased;
             self.summaries(longest(shards.iter().flat_map(|shard| &shard.unusual))),
@@ -86,6 +88,7 @@ impl ReportSources<'_> {
             .freezes(&Scope::new(&*prefix, false))
             .await
             .unwrap_or_default();
+
         // The activity is only measured for the whole server.
         let mut activity = Vec::new();
         if prefix.is_empty() {
@@ -94,6 +97,7 @@ impl ReportSources<'_> {
         let losses_since = unix_seconds().saturating_sub(LOSS_SECONDS);
         let mut losses = self.telemetry.statistics.losses(&prefix, losses_since);
         losses.truncate(ROWS_MAX);
+
         let response = v1::GetOverviewResponse {
             viewer: Some(self.viewer(&prefix)),
             holders_total: surveys().map(|survey| survey.totals.holders).sum(),
@@ -212,6 +216,7 @@ impl ReportSources<'_> {
             (Some(holder), Some(usual)) => !holder.spec.stored_options().is_manual && holder.held > usual.limit,
             _ => false,
         };
+
         let permits = view
             .holders
             .iter()
@@ -237,6 +242,7 @@ impl ReportSources<'_> {
         let limits = self.service.limits();
         let key = requests::key(key, &limits)?;
         check_key(self.service, &self.caller, Permission::Inspect, &key)?;
+
         let (mut state, revokes) = tokio::try_join!(
             biased;
             self.service.read_key(&key, TICKETS_MAX, None),
@@ -244,6 +250,7 @@ impl ReportSources<'_> {
         )?;
         let tickets = state.view.holders.len() + state.view.waiters.len();
         self.service.pace_reads(tickets).await;
+
         // The history also has the waits without a grant, older runs, and short holds that the statistics have left
         // out.
         let filter = HistoryFilter {
@@ -261,6 +268,7 @@ impl ReportSources<'_> {
             }
         }
         let past = self.telemetry.statistics.read(&key, Clone::clone).unwrap_or_default();
+
         let summary = self.summary(&state);
         state.view.holders.truncate(TICKETS_MAX);
         let mut report = v1::GetKeyReportResponse {
@@ -275,6 +283,7 @@ impl ReportSources<'_> {
                 .map(|pending| self.revoke(pending))
                 .collect(),
         };
+
         let bytes_left = limits
             .reply_bytes_max
             .saturating_sub(REPLY_OVERHEAD_BYTES + report.encoded_len());
@@ -331,6 +340,7 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
         }
         rows /= 2;
     }
+
     if read_keys > rows
         && let Some(last) = response.keys.last()
     {

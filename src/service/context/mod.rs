@@ -107,6 +107,7 @@ impl Context {
             bound,
             end: clock.now().after(bound),
         });
+
         Self {
             is_shared,
             unsynced_lease_max: store.unsynced_lease_max(),

@@ -57,6 +57,7 @@ impl Service {
             let start = unix_time();
             freeze.unix_time = start;
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
+
             let edited = self.edit_freezes(|all| {
                 // After a move, the scope can have several parts. That of another operator is named first, and then the
                 // longest.
@@ -72,12 +73,14 @@ impl Service {
                     }
                     _ => {}
                 }
+
                 all.retain(|active| !active.freeze.belongs_to(scope));
                 all.push(added.clone());
                 Ok(Frozen { added, replaced })
             });
             edited.await?
         };
+
         self.change_definitions(scope, work).await
     }
 

@@ -56,6 +56,7 @@ fn find_keys(rules: &Rules, scope: &Scope) -> FrozenKeys {
     let in_use = rules.scan_in_order(&scope.prefix, None, keys_max);
     let runs = rules.runs_below(&scope.prefix).take(keys_max);
     let with_runs = Vec::from_iter(runs.filter_map(|runs| Some(&runs.first()?.spec.key)));
+
     let mut found = FrozenKeys {
         is_partial: in_use.len().max(with_runs.len()) == KEYS_MAX,
         ..FrozenKeys::default()
@@ -63,6 +64,7 @@ fn find_keys(rules: &Rules, scope: &Scope) -> FrozenKeys {
     let with_pools = rules.pools().map(|pool| &pool.key);
     let names = in_use.iter().map(KeyRef::name).chain(with_runs).chain(with_pools);
     found.known = names.filter(|key| scope.contains(key)).cloned().collect();
+
     for key in in_use.iter().filter(|key| scope.contains(key.name())) {
         if key.holders().any(|(spec, _)| !spec.is_manual()) {
             found.held.insert(Arc::clone(key.name()));

@@ -124,6 +124,7 @@ impl Service {
         if present_size.is_some_and(|present_size| present_size >= size) {
             return Ok(());
         }
+
         let mut all = PoolUsage {
             pools: 1,
             members: size,
@@ -139,6 +140,7 @@ impl Service {
                 }
             })?;
         }
+
         let has_room = all.pools <= POOLS_MAX && all.members <= MEMBERS_TOTAL_MAX;
         let has_few = own.pools <= DEFINITIONS_ASSURED && own.members <= MEMBERS_MAX;
         if !has_room && !has_few {

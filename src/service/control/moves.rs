@@ -52,12 +52,15 @@ impl Service {
         let Some(partition) = self.store().partition() else {
             return change.await;
         };
+
         let before = Arc::clone(&partition.known());
         self.check_definitions_present(scope)?;
         if !self.owns_any(scope) {
             return Err(ApiError::PrefixMoving);
         }
+
         let result = change.await?;
+
         let after = partition.read().await.map_err(|_| ApiError::StoreUnavailable)?;
         let foreign_prefixes = |version: &AssignmentVersion| {
             let owners = version.assignment.owners(scope);
@@ -101,6 +104,7 @@ impl Service {
         let Some(partition) = self.store().partition() else {
             return;
         };
+
         // The latest version for which all definitions were copied and deleted.
         let mut settled: Option<Arc<AssignmentVersion>> = None;
         let mut failures = 0_u32;
@@ -121,6 +125,7 @@ impl Service {
                     }
                 }
             }
+
             let pause = if failures == 0 {
                 READ_INTERVAL / 4
             } else {
@@ -145,6 +150,7 @@ impl Service {
             let extras = partition.extras_of(source).await?;
             incoming.add(extras, source, own, assignment);
         }
+
         let _turn = self.shards.context.definitions.lock().await;
         let has_freezes = self.shards.get(0).peek(|rules| rules.freezes().len() > 0)?;
         let mut pool_keys = Vec::new();
@@ -154,6 +160,7 @@ impl Service {
         if sources.is_empty() && pool_keys.is_empty() && !has_freezes {
             return Ok(());
         }
+
         if !assignment.has_definitions {
             // A restore or an earlier version has replaced the assignment.
             return Ok(announce_definitions(partition).await?);
@@ -163,6 +170,7 @@ impl Service {
         if !Arc::ptr_eq(&partition.read().await?, known) {
             return Err(DriverError::Taken.into());
         }
+
         let is_kept = |scope: &Scope| assignment.owners(scope).any(|(_, owner)| owner.keeper() == own);
         pool_keys.retain(|key| !is_kept(&Scope::new(Arc::clone(key), true)));
         pool_keys.sort_unstable();
@@ -178,6 +186,7 @@ impl Service {
             changed.await.map(drop)
         });
         futures_util::future::try_join_all(Vec::from_iter(changes)).await?;
+
         let unix_time = unix_time();
         let now = self.clock().now();
         let edited = self.edit_freezes(|all| {
@@ -187,6 +196,7 @@ impl Service {
             }
         });
         edited.await?;
+
         if !sources.is_empty() {
             let mut next = assignment.clone();
             next.end_definition_transfers(own);
@@ -205,6 +215,7 @@ impl Incoming {
             let moved = owners.filter(|(_, owner)| owner.partition == own && owner.keeper() == source);
             Vec::from_iter(moved.map(|(prefix, _)| prefix.to_owned()))
         };
+
         for extra in extras {
             match extra {
                 Extra::PutPool(_, pool) => {

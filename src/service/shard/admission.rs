@@ -58,6 +58,7 @@ impl Shard {
         if open.rules.would_confirm_doubt(request) {
             return Err(ApiError::LockInDoubt);
         }
+
         // Each ticket of the client has a reference to this counter. This request and the counter itself have one, too.
         let tickets = match &request.client_tickets {
             Some(counter) => Arc::strong_count(counter).saturating_sub(2),
@@ -67,6 +68,7 @@ impl Shard {
             // The record of a skipped job has the time, also if the shard has no other jobs.
             open.rules.set_unix_seconds(unix_seconds());
         }
+
         let spec = &*request.spec;
         let partition = store.partition();
         let refusal = if let Some(partition) = partition
@@ -84,6 +86,7 @@ impl Shard {
         } else {
             return Ok(());
         };
+
         let is_admitted = if open.rules.has_ticket(spec) {
             // A client that reconnects keeps its lock or its position, unless the key belongs to another partition.
             partition.is_none_or(|partition| partition.known().assignment.owns(partition.name(), &spec.key))

@@ -33,6 +33,7 @@ impl Shard {
         let queue = &mut open.queue;
         let steps = queue.steps.len();
         let changes = queue.output.changes.len();
+
         if changes == 0 && queue.waiting_syncs == 0 && !self.context.is_shared {
             // Steps without changes only wait for earlier ones. With a shared store, they need a commit, too, because
             // another server may have taken over (J1).

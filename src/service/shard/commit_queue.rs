@@ -138,9 +138,11 @@ impl CommitQueue {
             size.add_step(step.changes, bytes);
             self.in_progress.add_step(step.changes, bytes);
         }
+
         if size.steps == 0 {
             return None;
         }
+
         let (changes, extras) = self.output.take_changes(size.changes);
         self.commits.push_back(Commit {
             number,

@@ -183,6 +183,7 @@ impl EventQueue {
         let StreamItem::Lock { update, .. } = &item else {
             return;
         };
+
         let position = latest.position_of(&update.event);
         let mut unread = self.unread.lock();
         if let Some(stale) = unread.replaceable(*position, call, update) {
@@ -195,10 +196,12 @@ impl EventQueue {
             unread.items.push((call, item));
             unread.events += 1;
         }
+
         let has_become_full = unread.events > self.events_max && !unread.is_full;
         if has_become_full {
             unread.is_full = true;
         }
+
         let waker = unread.waker.take();
         drop(unread);
         if let Some(waker) = waker {

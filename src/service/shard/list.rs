@@ -68,6 +68,7 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
     // Twice the average share of a shard, so that one read of each shard is usually enough.
     let chunk = 2 * query.limit / shards.iter().len().max(1);
     let chunk = chunk.max(CHUNK_MIN).min(query.limit.max(1));
+
     let mut sources = Vec::new();
     let mut reads = Reads::default();
     // The next key of each source, with its index in `sources`. The smallest key is on top.
@@ -79,6 +80,7 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
         }
         sources.push((shard, source));
     }
+
     let mut page = Vec::new();
     while page.len() < query.limit {
         let Some(Reverse((key, index))) = heads.pop() else {
@@ -90,6 +92,7 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
         if let Some(view) = source.views.pop_front() {
             page.push(view);
         }
+
         if source.views.is_empty() && source.has_more {
             *source = fetch(&mut reads, shard, query, Some(&key), chunk).await?;
         }
@@ -97,6 +100,7 @@ pub(in crate::service) async fn list(shards: &Shards, query: &ListQuery<'_>) -> 
             heads.push(Reverse((Arc::clone(&next.key), index)));
         }
     }
+
     shards.context.pace_reads(count_of(&page)).await;
     reads.confirm().await?;
     Ok(page)
@@ -119,6 +123,7 @@ pub(in crate::service) async fn most_contended(
             let (keys, next_cursor) = read.await?;
             next = next_cursor;
             shards.context.pace_reads(keys.len() / KEYS_PER_READ).await;
+
             for (waiters, key) in keys.into_iter().filter(|(_, key)| key.starts_with(prefix)) {
                 longest.push(Reverse((waiters, Reverse(key))));
                 if longest.len() > limit {
@@ -127,6 +132,7 @@ pub(in crate::service) async fn most_contended(
             }
         }
     }
+
     reads.confirm().await?;
     let sorted = longest.into_sorted_vec().into_iter();
     Ok(sorted.map(|Reverse((_, Reverse(key)))| key).collect())

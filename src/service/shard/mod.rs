@@ -218,6 +218,7 @@ impl Shard {
         if let Err(error) = self.admit_lock(&mut state, request, request.options.job.as_deref()) {
             return then.fail(error);
         }
+
         let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_with_options(request, now, steps);
         if let Some(&Reply::Lock(Ok(ticket))) = self.add_step(&mut state, lock, then) {
             subscriber.ticket = ticket;
@@ -298,6 +299,7 @@ impl Shard {
         if renewals.is_empty() {
             return;
         }
+
         let reply = move |result: CommittedReply<Reply>| {
             let mut leases = match result {
                 Ok((Reply::Heartbeat(leases), _)) => leases.into_iter(),
@@ -391,6 +393,7 @@ impl Shard {
                 return None;
             }
         };
+
         // Order: the clock is read while the shard is locked, so the rules never see a time before that of an earlier
         // step.
         let now = self.context.clock.now();
@@ -398,6 +401,7 @@ impl Shard {
         if rules.has_jobs() {
             rules.set_unix_seconds(unix_seconds());
         }
+
         match catch_unwind(AssertUnwindSafe(|| Some(run(rules, now, &mut queue.output)))) {
             Ok(reply) => {
                 let changes = queue.output.changes.len() - changes_before;
@@ -415,6 +419,7 @@ impl Shard {
                 then.fail(ApiError::Bug);
             }
         }
+
         self.record_grants(state);
         // After a panic, the shard is not open.
         let open = state.open().ok()?;

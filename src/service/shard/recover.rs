@@ -54,6 +54,7 @@ impl Shard {
             let Err(error) = self.acquire_and_open().await else {
                 return;
             };
+
             failures = failures.saturating_add(1);
             let mut state = self.state.lock();
             state.failures = failures;
@@ -66,6 +67,7 @@ impl Shard {
                 };
             }
             drop(state);
+
             // A standby that is shut down closes its store while its shards wait for it. This is no failure.
             if !self.context.is_draining() {
                 self.context.observer.store_failed(self.number, &error);
@@ -91,6 +93,7 @@ impl Shard {
             return Ok(());
         };
         self.check_records(&mut state, &mut acquired)?;
+
         let now = self.context.clock.now();
         let mut config = self.context.config.core.clone();
         config.hash_seed = self.context.ids.draw();
@@ -103,6 +106,7 @@ impl Shard {
             self.context.observer.panicked(self.number, &message);
             StoreError::Unknown(format!("a panic occurred while the shard was recovered: {message}"))
         })?;
+
         for (ticket, age) in self.context.store.take_ages(self.number) {
             rules.set_age(ticket, age);
         }
@@ -114,12 +118,14 @@ impl Shard {
         let extras = self.context.store.take_extras(self.number).unwrap_or(earlier);
         rules.restore_extras(extras, unix_time());
         rules.restore_manual_ends(time_left_by_wall_clock);
+
         if let Some(bound) = self.context.unsynced_lease_max {
             rules.set_unsynced_lease_max(bound);
         }
         if let Some(pause) = *self.context.pause.lock() {
             rules.pause_after_loss(pause.bound, pause.end);
         }
+
         for run in rules.runs_below("").flatten() {
             self.context.note_run(run);
         }
@@ -136,6 +142,7 @@ impl Shard {
                 tracing::warn!(prefix, "a freeze ends, because the wall clock has passed its end");
             }
         }
+
         state.phase = ShardPhase::Open(Box::new(OpenShard {
             rules,
             position: HistoryPosition {
@@ -149,6 +156,7 @@ impl Shard {
         for watcher in state.watchers.iter() {
             watcher.shard_opened(self.number);
         }
+
         self.context
             .observer
             .opened(self.number, acquired.epoch, now.since(since));
@@ -223,6 +231,7 @@ impl Shard {
             // Not `Draining`, which means that nothing was changed. A commit in progress may still succeed.
             ShardFailure::Closing => ApiError::StoreUnavailable,
         };
+
         let recovering = ShardPhase::Recovering {
             since: self.context.clock.now(),
             error: error.clone(),
@@ -231,11 +240,13 @@ impl Shard {
             return;
         };
         state.failures = state.failures.saturating_add(1);
+
         for pending in open.rules.pending_revokes() {
             let mut extras = TicketExtras::default();
             extras.revoke = Some(pending.revoke.clone());
             state.earlier_extras.tickets.push((pending.ticket, extras));
         }
+
         for watcher in state.watchers.iter() {
             watcher.shard_closed(self.number);
         }
@@ -245,6 +256,7 @@ impl Shard {
         for step in open.queue.steps {
             step.then.fail(error.clone());
         }
+
         if matches!(failure, ShardFailure::Closing) {
             state.phase = ShardPhase::Closed;
         } else {

@@ -24,10 +24,12 @@ impl Shard {
         } = &mut **open;
         let subscribers = &mut state.subscribers;
         let watchers = &state.watchers;
+
         for _ in 0..count {
             let Some(QueuedStep { reply, then, .. }) = queue.steps.pop_front() else {
                 break;
             };
+
             let send = |effect, details: Option<&EffectDetails>| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let Some(subscriber) = subscribers.get_mut(&stream) else {
@@ -55,6 +57,7 @@ impl Shard {
                     }
                 }
             };
+
             let release = || rules.release_with_details(&mut queue.output, || self.context.clock.now(), send);
             // A read has no reply of the rules, and no events.
             if reply.is_some()
@@ -63,6 +66,7 @@ impl Shard {
                 self.fail(state, &ShardFailure::Panic(panic_message(&*panic)));
                 return then.fail(ApiError::Bug);
             }
+
             match (then, reply) {
                 (AfterCommit::Reply(send_reply), reply) => send_reply(Ok((reply.unwrap_or_default(), *position))),
                 (then, Some(Reply::Lock(Err(refusal)) | Reply::Unlock(Err(refusal)))) => {
@@ -78,6 +82,7 @@ impl Shard {
                 _ => {}
             }
         }
+
         // Frees the memory of a burst.
         if queue.steps.is_empty() && queue.steps.capacity() > 64 {
             *queue = CommitQueue::default();

@@ -64,12 +64,14 @@ impl KeyTickets {
             requested_at: waiter.requested_at(),
             enclosing: waiter.enclosing().cloned(),
         });
+
         let is_frozen = rules.freeze_of(key.name()).is_some();
         let has_other_room = match key.holders().next().map(|(spec, _)| spec.mode) {
             None | Some(Mode::Exclusive) => false,
             Some(Mode::Shared) => is_frozen,
             Some(Mode::Permits { .. }) => is_frozen || key.holders_total() > 1,
         };
+
         Self {
             key: Arc::clone(key.name()),
             holders: holders.collect(),
@@ -233,6 +235,7 @@ impl<'a> WaitGraph<'a> {
                 }
                 continue;
             }
+
             if depth >= DEPTH_MAX || !search.seen.insert(Arc::clone(&next.key)) {
                 continue;
             }
@@ -244,6 +247,7 @@ impl<'a> WaitGraph<'a> {
                 depth,
                 is_guess: wait.is_some_and(|wait| wait.is_guess),
             });
+
             for wait in self.waits_of_holders(next, evidence) {
                 to_visit.push((wait.key, Some(wait), depth + 1));
             }

@@ -197,6 +197,7 @@ impl Watcher {
         if progress.snapshot_number != snapshot_number {
             return;
         }
+
         let is_first = matches!(progress.stage, SnapshotStage::Requested);
         // Only a full page can be followed by another one.
         let last_key = match views.last() {
@@ -209,6 +210,7 @@ impl Watcher {
             Some(key) => SnapshotStage::Reading(Arc::clone(key)),
             None => SnapshotStage::Complete,
         };
+
         if resync {
             state.push(shard, position, WatchKind::Resync);
         }
@@ -236,6 +238,7 @@ impl Watcher {
             state.has_ended = true;
             return WatcherPoll::Item(Some(Err(error)));
         }
+
         while may_read && let Some(shard) = state.page_requests.pop_first() {
             let Some(progress) = state.progress(shard) else {
                 continue;
@@ -251,6 +254,7 @@ impl Watcher {
                 after,
             };
         }
+
         state.waker = Some(context.waker().clone());
         WatcherPoll::Pending
     }

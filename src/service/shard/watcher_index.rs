@@ -83,12 +83,14 @@ mod tests {
         for watcher in &watchers {
             index.insert(watcher);
         }
+
         for key in prefixes.iter().copied().chain(["abcd", "ab/éy", "ac", "c", "ab/d/e"]) {
             let mut found: Vec<u64> = index.watching(key).map(|it| it.id).collect();
             found.sort_unstable();
             let matches = watchers.iter().filter(|it| key.starts_with(&*it.prefix));
             assert_eq!(found, matches.map(|it| it.id).collect::<Vec<_>>(), "{key}");
         }
+
         for watcher in &watchers {
             index.remove(watcher);
         }

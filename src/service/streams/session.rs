@@ -75,6 +75,7 @@ impl Session {
             });
         };
         let queue = EventQueue::new(context.limits.load().outbox_bytes_max, Arc::new(on_full));
+
         let id = context.next_id();
         sessions.open.insert(id, Arc::clone(&queue));
         Self {

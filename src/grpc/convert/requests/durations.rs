@@ -79,6 +79,7 @@ pub(super) fn duration_in_range(
         ),
     };
     let refuse = |problem: String| Err(Failure::field(reason, field, format!("{problem}, {}", limit())));
+
     let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) = (u64::try_from(value.seconds), u32::try_from(value.nanos)) else {
         let seconds = value.seconds as f64 + f64::from(value.nanos) / 1e9;
         return refuse(format!("{seconds} s is not a valid duration"));

@@ -33,6 +33,7 @@ pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> 
     let refuse = |field: &'static str, problem: String| {
         Err(Failure::field(ErrorReason::InvalidPermits, field, problem).with("limit", limits.permits_max))
     };
+
     let mode = match v1::LockMode::try_from(value) {
         Ok(v1::LockMode::Unspecified | v1::LockMode::Exclusive | v1::LockMode::ExclusiveJob) => Mode::Exclusive,
         Ok(v1::LockMode::Shared) => Mode::Shared,
@@ -44,6 +45,7 @@ pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> 
         Ok(v1::LockMode::Permits) => Mode::Permits { permits, capacity },
         Err(_) => return Err(unknown(ErrorReason::InvalidMode, "mode", value)),
     };
+
     if let Mode::Permits { .. } = mode {
         if capacity > limits.permits_max {
             return refuse("capacity", format!("{capacity}, must be 1 to {}", limits.permits_max));
@@ -191,6 +193,7 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
         }
         Err(_) => return Err(unknown(ErrorReason::InvalidOutcome, "outcome.status", value.status)),
     };
+
     if value.note.len() > limits.note_bytes_max {
         let problem = format!(
             "{} bytes, the limit is {} bytes",
@@ -200,6 +203,7 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
         let failure = Failure::field(ErrorReason::InvalidOutcome, "outcome.note", problem);
         return Err(failure.with("limit", limits.note_bytes_max));
     }
+
     Ok(Outcome {
         status,
         note: value.note,

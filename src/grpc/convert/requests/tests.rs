@@ -65,12 +65,14 @@ fn names() {
     check_refused(ErrorReason::InvalidKey, "key: control character U+0085", |request| {
         request.key = "\u{85}".into()
     });
+
     check_refused(ErrorReason::InvalidOwner, "owner: missing", |request| {
         request.owner.clear()
     });
     check_refused(ErrorReason::InvalidOwner, "owner: 257", |request| {
         request.owner = "o".repeat(257)
     });
+
     let longest = v1::LockRequest {
         key: "\u{e9}".repeat(256),
         owner: "o".repeat(256),
@@ -98,6 +100,7 @@ fn durations() {
     check_refused(ErrorReason::InvalidTtl, "ttl: ", |request| {
         request.ttl = proto_duration(i64::MIN, i32::MIN)
     });
+
     check_refused(ErrorReason::InvalidWaitTimeout, "wait_timeout: ", |request| {
         request.wait_timeout = proto_duration(-1, 0)
     });
@@ -117,6 +120,7 @@ fn durations() {
         request.on_disconnect = v1::OnDisconnect::Grace.into();
         request.grace = proto_duration(3_600, 1);
     });
+
     let edges = v1::LockRequest {
         ttl: proto_duration(0, 100_000_000),
         max_hold: proto_duration(86_400, 0),
@@ -196,6 +200,7 @@ fn jobs() {
         newest: true,
         ..minimal_request()
     };
+
     for (request, field, limit) in [
         (empty_once, "once", "128"),
         (large_sequence, "sequence", "9007199254740991"),
@@ -226,6 +231,7 @@ fn unlock_and_renew() {
             .reason,
         ErrorReason::InvalidToken
     );
+
     let large = v1::UnlockRequest {
         fencing_token: 1 << 53,
         ..unlock.clone()
@@ -234,6 +240,7 @@ fn unlock_and_renew() {
         unlock_request(large, &limits).expect_err("too large").reason,
         ErrorReason::InvalidToken
     );
+
     for (status, note) in [(3, 0), (4, 0), (0, 257)] {
         let outcome = Some(v1::Outcome {
             status,
@@ -249,6 +256,7 @@ fn unlock_and_renew() {
             ErrorReason::InvalidOutcome
         );
     }
+
     for count in [0, 1_001] {
         let items = vec![
             v1::RenewItem {
@@ -287,6 +295,7 @@ fn pages() {
             ErrorReason::InvalidPage
         );
     }
+
     assert_eq!(result_limit("page_size", 0, 100, &limits), Ok(100));
     assert_eq!(result_limit("page_size", 1_000, 100, &limits), Ok(1_000));
     assert_eq!(

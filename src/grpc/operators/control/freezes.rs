@@ -35,6 +35,7 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let end = manual_end(fields.duration.as_ref())?;
+
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
         let operation = self.record(request, "Freeze", &notice, described)?;
         let frozen = service.freeze(&scope, notice, end.left, !fields.no_replace).await;
@@ -42,6 +43,7 @@ impl OperatorApi {
             Some(replaced) => json!({ "frozen": true, "replaced": describe_freeze(&replaced.freeze) }),
             None => json!({ "frozen": true }),
         })?;
+
         // If this read fails, the response is sent anyway, because the operator must learn that the freeze applies.
         let keys = service.frozen_keys(&scope).await.ok();
         Ok(v1::FreezeResponse {
@@ -59,6 +61,7 @@ impl OperatorApi {
             is_total_exact: !keys.is_partial,
             ..v1::FrozenKeys::default()
         };
+
         let is_visible = |key: &str| self.may_inspect(request, key);
         let names = |keys: &mut dyn Iterator<Item = &Arc<str>>| {
             let visible = keys.filter(|key| is_visible(key));
@@ -66,11 +69,13 @@ impl OperatorApi {
         };
         covered.longer_keys = names(&mut keys.known.iter().filter(|key| continues_word(&scope.prefix, key)));
         covered.held_keys = names(&mut keys.held.iter());
+
         for prefix in &self.admin.service.options().permanent_prefixes {
             if scope.overlaps(&Scope::new(prefix.as_str(), false)) && covered.permanent_prefixes.len() < FEW_MAX {
                 covered.permanent_prefixes.push(prefix.clone());
             }
         }
+
         let visible_waits = keys.nested_waits.iter().filter(|wait| is_visible(&wait.key));
         for wait in visible_waits.take(FEW_MAX) {
             let held_key = if is_visible(&wait.held_key) {

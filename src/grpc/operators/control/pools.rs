@@ -36,6 +36,7 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let change = control_requests::pool_change(fields, notice.clone())?;
+
         let described = json!({ "key": fields.key, "members": fields.members, "capacity": fields.capacity });
         let operation = self.record(request, "SetPool", &notice, described)?;
         let changed = self
@@ -43,6 +44,7 @@ impl OperatorApi {
             .service
             .change_pool(&scope.prefix, change, |index, _| index < FEW_MAX);
         let pool = operation.finish(changed.await, |_| json!({ "set": true }))?;
+
         Ok(v1::SetPoolResponse {
             pool: pool.map(responses::pool),
         })
@@ -66,6 +68,7 @@ impl OperatorApi {
         };
         let notice = self.admit(request, &scope, stated)?;
         let name = control_requests::member_name("member", &fields.member)?;
+
         let described = json!({ "key": fields.key, "member": *name, "is_out": is_out });
         let operation = self.record(request, "SetMember", &notice, described)?;
         let change = if is_out {
@@ -78,6 +81,7 @@ impl OperatorApi {
             .service
             .change_pool(&scope.prefix, change, |_, member| member.name == name);
         let pool = operation.finish(if_found(changed.await), |found| json!({ "found": found.is_some() }))?;
+
         let member = pool.flatten().and_then(|mut pool| pool.members.pop());
         Ok(v1::SetMemberResponse {
             member: member.map(responses::member),
