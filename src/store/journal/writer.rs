@@ -240,31 +240,26 @@ impl<D: JournalDriver> JournalWriter<D> {
 
     /// Writes one entry for all requests, and replies to them when it is confirmed.
     async fn write_entry(&mut self, requests: &mut Vec<WriterRequest>, is_shutdown: bool) -> Result<(), Stop> {
+        // Order: everything before this entry is durable, so the history contains nothing that may still fail.
+        self.answer_history_queries(requests);
+
         let id = EntryId {
             number: self.newest.id.number + 1,
             ..self.newest.id
         };
-        // Order: everything before this entry is durable, so the history contains nothing that may still fail.
-        for request in requests.extract_if(.., |request| matches!(request, WriterRequest::History(..))) {
-            if let WriterRequest::History(query, reply) = request {
-                drop(reply.send(self.live.history(&query)));
-            }
-        }
         let unix_seconds = (self.unix_seconds)();
         let active_time = self.active_time();
         self.live.start_entry(id.number, unix_seconds, active_time);
         self.changes.clear();
-        let mut replies = Vec::with_capacity(requests.len());
-        let mut needs_entry = requests
+
+        let has_heartbeat = requests
             .iter()
             .any(|request| matches!(request, WriterRequest::Heartbeat));
-        if needs_entry && !self.driver.is_shared() {
-            // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete
-            // format.
-            self.driver.set_active_time(active_time);
-            needs_entry = !self.is_synced || self.live.has_obsolete_format(Features::SeveralMembers);
+        self.needs_sync = is_shutdown;
+        if has_heartbeat {
+            self.add_heartbeat(active_time);
         }
-        self.needs_sync = needs_entry || is_shutdown;
+        let mut replies = Vec::with_capacity(requests.len());
         for request in requests.drain(..) {
             self.add(request, id.number, &mut replies);
         }
@@ -272,6 +267,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             self.live.cancel_entry();
             return Ok(());
         }
+
         self.live.compact(&mut self.changes);
         let header = EntryHeader {
             id,
@@ -281,6 +277,45 @@ impl<D: JournalDriver> JournalWriter<D> {
             unix_seconds,
             ..self.newest.clone()
         };
+        self.encode_entry(&header);
+
+        let earlier_low = self.newest.low;
+        let bytes = self.entry.len();
+        let started = self.clock.now();
+        if let Err(stop) = self.append_and_confirm(header).await {
+            self.fail_replies(replies);
+            return Err(stop);
+        }
+        self.update_capacity(bytes, self.clock.now().since(started));
+
+        self.send_replies(replies);
+        self.trim_if_due(earlier_low, id).await;
+        Ok(())
+    }
+
+    /// Removes the queries of the history from `requests`, and answers them.
+    fn answer_history_queries(&self, requests: &mut Vec<WriterRequest>) {
+        for request in requests.extract_if(.., |request| matches!(request, WriterRequest::History(..))) {
+            if let WriterRequest::History(query, reply) = request {
+                drop(reply.send(self.live.history(&query)));
+            }
+        }
+    }
+
+    /// Handles the heartbeats for the current entry. Sets `needs_sync` if it must be written even without changes.
+    fn add_heartbeat(&mut self, active_time: Duration) {
+        if self.driver.is_shared() {
+            self.needs_sync = true;
+            return;
+        }
+
+        // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete format.
+        self.driver.set_active_time(active_time);
+        self.needs_sync |= !self.is_synced || self.live.has_obsolete_format(Features::SeveralMembers);
+    }
+
+    /// Encodes the header and the collected changes as the current entry, and counts its size.
+    fn encode_entry(&mut self, header: &EntryHeader) {
         let partition = name_of(self.partition.as_ref());
         let access_digest = *self.inbox.access_digest.lock();
         header.encode_current(
@@ -292,41 +327,53 @@ impl<D: JournalDriver> JournalWriter<D> {
         );
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
-        let earlier_low = self.newest.low;
-        let bytes = self.entry.len();
-        let started = self.clock.now();
-        if let Err(stop) = self.append_and_confirm(header).await {
-            // Clients must not take the errors for a result of their requests.
-            self.inbox.set_role(Role::Standby {
-                active_address: "".into(),
-            });
-            for reply in replies {
-                reply.fail(StoreError::Unknown("the changes may not be stored".to_owned()));
-            }
-            return Err(stop);
+    }
+
+    /// Gives up the active role, and tells the requests of an unconfirmed entry that their result is unknown.
+    fn fail_replies(&self, replies: Vec<PendingReply>) {
+        // Clients must not take the errors for a result of their requests.
+        self.inbox.set_role(Role::Standby {
+            active_address: "".into(),
+        });
+        for reply in replies {
+            reply.fail(StoreError::Unknown("the changes may not be stored".to_owned()));
         }
-        self.capacity.record(bytes, self.clock.now().since(started));
+    }
+
+    /// Adapts the sizes of entries and of the backlog to the time that an entry of this size took.
+    fn update_capacity(&mut self, bytes: usize, took: Duration) {
+        self.capacity.record(bytes, took);
         self.inbox
             .backlog_max
             .store(self.capacity.backlog_bytes, Ordering::Relaxed);
+    }
+
+    /// Answers the requests of a confirmed entry. If one of them acquires a shard, the serving time starts again.
+    fn send_replies(&mut self, replies: Vec<PendingReply>) {
         if replies.iter().any(|reply| matches!(reply, PendingReply::Acquire(..))) {
             self.serving_since = self.clock.now();
             // The active time has just gone back, and an older, greater value would be deducted from the times that
             // start now.
             self.driver.set_active_time(self.active_time());
         }
+
         // Order: all results are reported before their receivers are woken, so that those send their events together.
         let wakes: Vec<_> = replies.into_iter().filter_map(PendingReply::send).collect();
         for wake in wakes {
             wake();
         }
+    }
+
+    /// Publishes the size of the journal. If the entry `id` has raised `low` above `earlier_low`, deletes the entries
+    /// below it, provided that [`TRIM_BYTES`] were written or the store is full.
+    async fn trim_if_due(&mut self, earlier_low: u64, id: EntryId) {
         let used_bytes = self.live.journal_bytes();
         self.inbox.used_bytes.store(used_bytes, Ordering::Relaxed);
+
         if self.newest.low > earlier_low && (self.untrimmed_bytes > TRIM_BYTES || self.inbox.is_full()) {
             self.untrimmed_bytes = 0;
             self.driver.trim(self.newest.low, id).await;
         }
-        Ok(())
     }
 
     /// Returns the total time in which servers were active since the store was created.
