@@ -208,18 +208,40 @@ async fn acquire(
     mut lock: LockBuilder,
     wait: Option<Duration>,
 ) -> Result<Guard, Error> {
+    lock = with_options(lock, args, wait);
+    if let Some(keys) = enclosing_keys(client, args) {
+        lock = lock.enclosing(keys);
+    }
+    for (name, value) in metadata(args) {
+        lock = lock.metadata(name, value);
+    }
+
+    let (mut reporter, lock) = WaitReporter::attach(client, args, lock);
+    let guard = tokio::select! {
+        biased;
+        guard = lock.into_future() => guard,
+        () = reporter.run() => unreachable!("the reporter runs until it is dropped"),
+    };
+    reporter.finish(guard.as_ref().ok());
+    guard
+}
+
+/// Sets the mode, the times and the conditions of a request. `wait` is what is left of `--wait`.
+fn with_options(mut lock: LockBuilder, args: &LockArgs, wait: Option<Duration>) -> LockBuilder {
     if args.shared {
         lock = lock.shared();
     }
     if let Some(permits) = args.permits {
         lock = lock.permits(permits, args.capacity.unwrap_or_default());
     }
+
     if let Some(wait) = wait {
         lock = lock.wait(wait);
     }
     if args.no_wait {
         lock = lock.no_wait();
     }
+
     if let Some(max_hold) = args.max_hold {
         // This process ends the command after `max_hold`. The server takes the lock away later, when the command must
         // be dead.
@@ -236,6 +258,7 @@ async fn acquire(
     if let Some(min_hold) = args.min_hold {
         lock = lock.min_hold(min_hold);
     }
+
     if args.newest {
         lock = lock.newest();
     }
@@ -245,24 +268,11 @@ async fn acquire(
     if let Some(number) = args.sequence {
         lock = lock.sequence(number);
     }
+
     if let Some(delay) = args.lock_delay {
         lock = lock.lock_delay(delay);
     }
-    if let Some(keys) = enclosing_keys(client, args) {
-        lock = lock.enclosing(keys);
-    }
-    for (name, value) in metadata(args) {
-        lock = lock.metadata(name, value);
-    }
-
-    let (mut reporter, lock) = WaitReporter::attach(client, args, lock);
-    let guard = tokio::select! {
-        biased;
-        guard = lock.into_future() => guard,
-        () = reporter.run() => unreachable!("the reporter runs until it is dropped"),
-    };
-    reporter.finish(guard.as_ref().ok());
-    guard
+    lock
 }
 
 /// Returns the user's metadata, followed by the host, process id and command line if they fit into

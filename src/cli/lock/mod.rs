@@ -224,26 +224,32 @@ async fn run_command(
         }
     };
 
+    Ok(report_ending(&ending, is_lost, args))
+}
+
+/// Returns the exit code of this program. Prints the reason if a job can run again although it has exited with 0.
+fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     if ending.is_unfinished_job(args) {
         let problem =
             "the command has exited with 0 after it was told to stop, so this is no success, and the job can run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
-        return Ok(exit::LOST);
+        return exit::LOST;
     }
     if !is_lost {
-        return Ok(code);
+        return ending.code;
     }
-    if code == 0 && args.depends_on_runs() {
+
+    if ending.code == 0 && args.depends_on_runs() {
         let problem =
             "the command has exited with 0, but the server has not confirmed a success, so the job may run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
-        return Ok(exit::LOST);
+        return exit::LOST;
     }
-    Ok(if args.on_lost == OnLost::Ignore {
-        code
+    if args.on_lost == OnLost::Ignore {
+        ending.code
     } else {
         exit::LOST
-    })
+    }
 }
 
 /// The result of [`wait_for_command`].

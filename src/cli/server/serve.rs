@@ -225,6 +225,35 @@ fn is_reloadable(option: &str) -> bool {
 /// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error
 /// contains all problems.
 async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
+    let listen = check_addresses(args, &mut problems).await;
+    for problem in args.limits.0.contradictions() {
+        // The names of options have hyphens, but those of the limits have underscores.
+        problems.push(problem.replace('_', "-"));
+    }
+    let tls = check_tls(args, &listen, &mut problems);
+    check_files(args, &mut problems);
+    if !problems.is_empty() {
+        return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
+    }
+
+    let config = ServerConfig {
+        shutdown_timeout: SHUTDOWN_TIMEOUT,
+        trust_owners: args.trust_owners,
+        metrics: !args.no_metrics,
+        tls,
+        access: args.access.clone(),
+        admin: admin_access(args.admin_socket.clone(), &args.store),
+        audit_log: args.audit_log.clone(),
+        shards: ShardCount::new(args.shards).context("--shards must be a power of two")?,
+        keepalive_interval: args.keepalive_interval,
+        keepalive_timeout: args.keepalive_timeout,
+        ..ServerConfig::default()
+    };
+    Ok((config, listen))
+}
+
+/// Resolves the addresses of `--listen` and `--http`, and returns those of `--listen`.
+async fn check_addresses(args: &ServeArgs, problems: &mut Vec<String>) -> Vec<SocketAddr> {
     let mut listen = Vec::new();
     for address in &args.listen {
         match resolve(address).await {
@@ -232,17 +261,18 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
             Err(error) => problems.push(format!("--listen: {error:#}")),
         }
     }
+
     if let HttpAddress::At(address) = &args.http
         && let Err(error) = resolve(address).await
     {
         problems.push(format!("--http: {error:#}"));
     }
 
-    for problem in args.limits.0.contradictions() {
-        // The names of options have hyphens, but those of the limits have underscores.
-        problems.push(problem.replace('_', "-"));
-    }
+    listen
+}
 
+/// Checks the files for TLS, and returns their paths. Without TLS, only `--insecure` allows other machines to connect.
+fn check_tls(args: &ServeArgs, listen: &[SocketAddr], problems: &mut Vec<String>) -> Option<TlsFiles> {
     let tls = match (&args.tls_cert, &args.tls_key) {
         (Some(certificate), Some(key)) => Some(TlsFiles {
             certificate: certificate.clone(),
@@ -262,6 +292,7 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
         }
         None => {}
     }
+
     let public = listen.iter().find(|address| !address.ip().is_loopback());
     if let Some(address) = public
         && tls.is_none()
@@ -273,11 +304,17 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
         ));
     }
 
+    tls
+}
+
+/// Checks the access file, the settings of the file store, and the audit log.
+fn check_files(args: &ServeArgs, problems: &mut Vec<String>) {
     if let Some(path) = &args.access
         && let Err(error) = Access::load(path)
     {
         problems.push(format!("access file {error}"));
     }
+
     if let StoreUrl::File(dir) = &args.store
         && let Err(error) = file::check(dir)
     {
@@ -289,30 +326,12 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
                 .to_owned(),
         );
     }
+
     if let Some(path) = &args.audit_log
         && let Err(error) = AuditLog::open(Some(path))
     {
         problems.push(format!("--audit-log {}: {error}", path.display()));
     }
-
-    if !problems.is_empty() {
-        return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
-    }
-
-    let config = ServerConfig {
-        shutdown_timeout: SHUTDOWN_TIMEOUT,
-        trust_owners: args.trust_owners,
-        metrics: !args.no_metrics,
-        tls,
-        access: args.access.clone(),
-        admin: admin_access(args.admin_socket.clone(), &args.store),
-        audit_log: args.audit_log.clone(),
-        shards: ShardCount::new(args.shards).context("--shards must be a power of two")?,
-        keepalive_interval: args.keepalive_interval,
-        keepalive_timeout: args.keepalive_timeout,
-        ..ServerConfig::default()
-    };
-    Ok((config, listen))
 }
 
 /// Returns the limits, with no more connections than this process can open files.
