@@ -31,6 +31,7 @@ async fn synchronise() -> Result<(), Box<dyn std::error::Error>> {
     let endpoint = args.next().unwrap_or_else(|| "http://127.0.0.1:8476".to_owned());
     let source = args.next().unwrap_or_else(|| "source.txt".to_owned());
     let copy = args.next().unwrap_or_else(|| "copy.txt".to_owned());
+
     let client = Client::connect(endpoint).await?;
     let guard = client.lock("sync/copy").await?;
     let previous = guard.previous_outcome().clone();
@@ -39,6 +40,7 @@ async fn synchronise() -> Result<(), Box<dyn std::error::Error>> {
         guard.unlock(previous).await?;
         return Ok(());
     }
+
     let copied = replace_copy(Path::new(&source), Path::new(&copy));
     let outcome = match &copied {
         Ok(bytes) => Outcome {
@@ -47,6 +49,7 @@ async fn synchronise() -> Result<(), Box<dyn std::error::Error>> {
         },
         Err(_) => Outcome::failure("not copied"),
     };
+
     let unlocked = guard.unlock(outcome).await?;
     println!("copied {} bytes", copied?);
     match unlocked {

@@ -24,6 +24,7 @@ impl ClientState {
             let (channel, _) = self.pool.unary_channel()?;
             return Ok(channel);
         }
+
         let failed = |problem: String| {
             Error::Connect(vec![ConnectFailure {
                 endpoint: info.admin_socket.clone(),
@@ -31,11 +32,13 @@ impl ClientState {
                 is_retryable: false,
             }])
         };
+
         let dial = dial_once(info.admin_socket.clone());
         let socket = server("http://localhost:80", &self.transport, Some(&dial))?;
         let channel = socket.connect().await.map_err(|error| failed(root_cause(&error)))?;
         // No token is necessary, because the socket tells the server which user has connected.
         let channel = Channel::new(channel, &self.transport).without_token();
+
         let request = self.with_timeout(v1::GetServerInfoRequest {});
         let boot_id = match LockServiceClient::new(channel.clone()).get_server_info(request).await {
             Ok(answer) => answer.into_inner().boot_id,

@@ -90,6 +90,7 @@ impl Service<Request<Body>> for Channel {
         for (name, value) in self.headers.iter() {
             request.headers_mut().append(name, value.clone());
         }
+
         // Only the original is ready for this request, so the clone stays here.
         let clone = self.inner.clone();
         let mut ready = std::mem::replace(&mut self.inner, clone);
@@ -107,6 +108,7 @@ impl Service<Request<Body>> for Channel {
                 }
                 None => {}
             }
+
             let response = ready.call(request).await?;
             if let Some(failure) = function_failure
                 && is_unauthenticated(&response)

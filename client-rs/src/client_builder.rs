@@ -343,6 +343,7 @@ impl ClientBuilder {
             self.transport.user_agent.push(' ');
             self.transport.user_agent.push_str(own.to_str().unwrap_or_default());
         }
+
         let background = Background::choose(self.handle)?;
         let mut urls = self.endpoints;
         if urls.is_empty() {
@@ -350,6 +351,7 @@ impl ClientBuilder {
         }
         let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
+
         let transport = self.transport.clone();
         let dial = self.dial.clone();
         let retry_for = self.retry_for;
@@ -370,6 +372,7 @@ impl ClientBuilder {
         if !self.transport.accepts_standby {
             background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
         }
+
         Ok(Client {
             inner: Arc::new(ClientState {
                 pool,

@@ -108,6 +108,7 @@ impl ClientState {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
+
             // If the search for a server fails, return the error of the call, because the server may have processed the
             // request.
             let retry = self.pool.prepare_retry(&error, generation, &mut retries).await;

@@ -190,6 +190,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
     };
     let endpoint = Endpoint::from_shared(with_scheme)
         .map_err(|error| Error::Argument(format!("endpoint {shown:?}: {error}; {EXPECTED_URL}")))?;
+
     let uri = endpoint.uri();
     if uri.scheme_str() != Some("http") || uri.host().is_none() || uri.port().is_none() {
         return Err(Error::Argument(format!("endpoint {shown:?}: {EXPECTED_URL}")));
@@ -198,6 +199,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
         return Err(Error::Argument(text));
     }
+
     let connector = transport.connector(url, uri, dial);
     let endpoint = endpoint
         .user_agent(transport.user_agent.as_str())
@@ -208,6 +210,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         .keep_alive_while_idle(true)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(1024 * 1024);
+
     // The URL appears in messages, so it must not contain a password or a query.
     let may_contain_secrets = url.contains(['@', '?']);
     Ok(KnownServer {
@@ -291,6 +294,7 @@ impl Service<Uri> for Connector {
             None => host.clone(),
         };
         let port = uri.port_u16().unwrap_or(80);
+
         let dial = Arc::clone(&self.dial);
         let proxy_route = self.proxy_in_use().cloned();
         let tls = self.tls.clone();
@@ -301,6 +305,7 @@ impl Service<Uri> for Connector {
                 Some(route) => route.connect(&dial).await?,
                 None => dial(address, port).await?,
             };
+
             let io = Box::new(ClosableIo {
                 io: dialed,
                 closed: Box::pin(async move { drop(closing.changed().await) }.fuse()),

@@ -62,6 +62,7 @@ impl Client {
             self.check_control_option(scope.text(), "a freeze that must not replace another one")
                 .await?;
         }
+
         let request = v1::FreezeRequest {
             no_replace,
             prefix: Some(scope.text().to_owned()),
@@ -71,6 +72,7 @@ impl Client {
             by: by.to_owned(),
         };
         let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
+
         Ok(Frozen {
             freeze: Freeze::new(answer.freeze.unwrap_or_default()),
             replaced: answer.replaced.map(Freeze::new),
@@ -255,6 +257,7 @@ impl Client {
         if skip_overtaken {
             self.check_control_option(key, "skipping the overtaken tickets").await?;
         }
+
         let request = v1::PromoteRequest {
             skip_overtaken,
             key: key.to_owned(),
@@ -263,6 +266,7 @@ impl Client {
             by: by.to_owned(),
         };
         let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request).await?;
+
         let Some(promotion) = answer.promotion else {
             return Ok(None);
         };

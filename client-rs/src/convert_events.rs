@@ -72,6 +72,7 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
         v1::LockEventKind::Left => LockEventKind::Left,
         v1::LockEventKind::Withdrawn => LockEventKind::Withdrawn,
     };
+
     let mode = mode(wire.mode(), wire.permits, UNKNOWN_CAPACITY);
     let end = if let Some(reported) = wire.outcome {
         Some(EventEnd::Released(outcome(reported)))
@@ -83,6 +84,7 @@ fn lock_event(wire: v1::LockEvent) -> LockEvent {
     } else {
         None
     };
+
     LockEvent {
         kind,
         key: wire.key,

@@ -327,6 +327,7 @@ impl From<Status> for Error {
             metadata: BTreeMap::new(),
             retry_after: None,
         };
+
         // Ignore details that cannot be decoded, because the code alone still describes the error.
         let details = RpcStatus::decode(status.details())
             .map(|decoded| decoded.details)
@@ -343,6 +344,7 @@ impl From<Status> for Error {
                 failure.retry_after = info.retry_delay.map(crate::convert::duration);
             }
         }
+
         Self::Failed(Box::new(failure))
     }
 }

@@ -337,6 +337,7 @@ impl GuardEvents {
             return Some(GuardEvent::Lost(reason.clone()));
         }
         self.ended = status.is_unlocked;
+
         if status.is_disconnected != self.suspended {
             self.suspended = status.is_disconnected;
             return Some(if self.suspended {
@@ -345,15 +346,18 @@ impl GuardEvents {
                 GuardEvent::Resumed
             });
         }
+
         if status.release_request != self.release_request {
             self.release_request.clone_from(&status.release_request);
             return self.release_request.clone().map(GuardEvent::ReleaseRequested);
         }
+
         if status.waiters != self.waiters {
             self.waiters = status.waiters;
             let waiters = self.waiters;
             return Some(GuardEvent::Contended { waiters });
         }
+
         None
     }
 }

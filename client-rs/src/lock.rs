@@ -286,6 +286,7 @@ impl IntoFuture for LockBuilder {
             if let Some(wait) = options.wait {
                 Arc::make_mut(&mut options).deadline = Some(inner.clock.now().saturating_add(wait));
             }
+
             let mut handle = request_lock(inner, options);
             loop {
                 match wait_for_grant(&handle).await {
@@ -321,6 +322,7 @@ where
     if inner.routes.is_none() {
         return Box::pin(acquire(inner, options));
     }
+
     Box::pin(async move {
         let began = inner.clock.now();
         let attempt = |client: Arc<ClientState>| {

@@ -87,6 +87,7 @@ impl LockOptions {
             on_queued,
             report_contention,
         } = self;
+
         let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
         let has_events = on_queued.is_some() || *report_contention;
         let is_job = *record_run || self.depends_on_runs();

@@ -79,6 +79,7 @@ impl ClientState {
         if let Some(option) = option {
             self.check_server_knows(option)?;
         }
+
         let has_token = self.transport.token.is_some();
         // A server on another machine names no socket, and would log a call that is meant for it as a refusal.
         if !has_token || !info.admin_socket.is_empty() {
@@ -97,6 +98,7 @@ impl ClientState {
                 return Err(socket_error);
             }
         }
+
         let (channel, _) = self.pool.unary_channel()?;
         let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
         let response = match send(paths.port).await {

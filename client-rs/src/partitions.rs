@@ -33,6 +33,7 @@ impl ClientState {
             let Some(endpoints) = error.metadata("endpoints").filter(|list| !list.is_empty()) else {
                 return Err(error);
             };
+
             let pause = if hops == 0 { Duration::ZERO } else { HOP_PAUSE };
             let connecting = Arc::clone(self).client_for(endpoints.to_owned(), pause);
             client = self.background.run(connecting).await?;
@@ -59,6 +60,7 @@ impl ClientState {
         if let Some(known) = self.routes().and_then(|routes| routes.clients.get(&endpoints).cloned()) {
             return Ok(known);
         }
+
         let urls: Vec<String> = endpoints.split(',').map(|url| url.trim().to_owned()).collect();
         if self.pool.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
             let text = format!(
@@ -66,12 +68,14 @@ impl ClientState {
             );
             return Err(Error::Argument(text));
         }
+
         let pool = Arc::new(Pool::connect(&urls, &self.transport, self.dial.clone()).await?);
         self.background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
         let mut client = self.sibling(pool, self.owner.clone(), self.plain_streams);
         // Only the first client follows keys to other partitions, and its `flush` waits for the unlocks of all.
         client.routes = None;
         client.unfinished_unlocks = self.unfinished_unlocks.clone();
+
         let mut routes = self.routes().ok_or(Error::Closed)?;
         let client = routes.clients.entry(endpoints).or_insert_with(|| Arc::new(client));
         // Order: the routes are locked. If the client is closed later, it finds the new one there.

@@ -140,6 +140,7 @@ impl PoolState {
             // The endpoints were replaced during the search, so its result does not matter.
             return Ok(());
         }
+
         let url = server.url.clone();
         if let Some(known) = &self.store
             && known.id != info.store_id
@@ -149,8 +150,10 @@ impl PoolState {
             tracing::warn!(endpoint = url, "{message}");
             return Err(message);
         }
+
         self.store = Some(KnownStore { id: info.store_id, url });
         self.is_first_release = info.version.starts_with("0.1.");
+
         if self.index != index
             && let Some(before) = self.servers.get(self.index)
         {
@@ -159,6 +162,7 @@ impl PoolState {
         if let Some(known) = self.servers.get_mut(index) {
             *known = server;
         }
+
         self.index = index;
         self.generation += 1;
         self.finish_search(None);
@@ -327,6 +331,7 @@ impl Pool {
                 }
                 () = &mut deadline => false,
             };
+
             for index in std::mem::take(&mut search.unanswered) {
                 search.add_failure(index, Problem::retryable("no answer in time".to_owned()));
             }
@@ -336,6 +341,7 @@ impl Pool {
             }
             let error = Error::Connect(failures.clone());
             self.state().finish_search(Some(error.clone()));
+
             if !is_in_time || !search.has_standby {
                 return Err(error);
             }
@@ -354,6 +360,7 @@ impl Pool {
                 search.unanswered.push(index);
                 probes.push(async move { (index, probe(&server, &self.transport).await) });
             }
+
             let (index, answer) = match timeout(search.patience(), probes.next()).await {
                 Ok(Some(answer)) => answer,
                 // Keep waiting, unless a standby has to be asked again.
@@ -361,6 +368,7 @@ impl Pool {
                 _ => return false,
             };
             search.unanswered.retain(|other| *other != index);
+
             match answer {
                 Ok(Answer { server, info, .. }) if !info.active && !self.transport.accepts_standby => {
                     // The servers may have a restored store now, in which another one is active.
@@ -388,12 +396,14 @@ impl Pool {
         };
         search.add_failure(standby, Problem::retryable(format!("this is a standby server{detail}")));
         search.has_standby = true;
+
         let known = search.servers.iter().position(|server| server.url == active_url);
         let active = known.unwrap_or(search.servers.len());
         if known.is_none() {
             let Ok(added) = server(active_url, &self.transport, self.dial.as_ref()) else {
                 return;
             };
+
             // The headers of the application can be secrets. The user has only chosen the endpoints that are known.
             let is_encrypted = search
                 .servers
@@ -407,12 +417,14 @@ impl Pool {
                 search.add_failure(standby, Problem::retryable(message));
                 return;
             }
+
             let mut state = self.state();
             if state.generation == search.generation {
                 state.servers.push(added.clone());
             }
             search.servers.push(added);
         }
+
         if search.redirects_left > 0 && !search.unanswered.contains(&active) {
             search.redirects_left -= 1;
             search.unasked.retain(|index| *index != active);
@@ -441,6 +453,7 @@ impl Pool {
             let store_id = state.store.as_ref().map(|store| store.id.clone());
             (state.servers.clone(), state.index, state.generation, store_id)
         };
+
         let address = servers.get(current).and_then(KnownServer::address);
         // A server only has an address of its own if its host name has several.
         let has_other_addresses = address.is_some();
@@ -450,6 +463,7 @@ impl Pool {
         if !has_other_servers {
             return false;
         }
+
         let Ok((channel, _)) = self.unary_channel() else {
             return false;
         };
@@ -460,6 +474,7 @@ impl Pool {
         if timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
             return false;
         }
+
         let mut ways = Vec::new();
         for (index, server) in servers.into_iter().enumerate() {
             ways.extend(server.by_other_way().map(|other| (index, other)));
@@ -470,6 +485,7 @@ impl Pool {
             (index, server, answer)
         });
         let mut probes: FuturesUnordered<_> = probes.collect();
+
         while let Ok(Some((index, server, answer))) = timeout(ANSWER_TIMEOUT, probes.next()).await {
             match answer {
                 // The server responds. Only close the old connections if they are dead: it may also have been paused.
@@ -536,6 +552,7 @@ impl Pool {
     /// Replaces the endpoints. If the current server is not among the new ones, its connections are closed.
     pub(crate) fn set_urls(&self, urls: &[String]) -> Result<(), Error> {
         let mut servers = servers(urls, &self.transport, self.dial.as_ref())?;
+
         let mut state = self.state();
         let before = state.servers.get(state.index).cloned();
         let is_current = |server: &KnownServer| before.as_ref().is_some_and(|before| before.url == server.url);
@@ -557,6 +574,7 @@ impl Pool {
                 before.close_connections();
             }
         }
+
         state.servers = servers;
         // A search that is in progress uses the indexes of the old list. The new generation makes it ignore its result.
         state.generation += 1;

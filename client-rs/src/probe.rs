@@ -132,6 +132,7 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
     let connected = server.connect().await;
     let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
     let channel = Channel::new(channel, transport);
+
     let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
         Ok(info) => {
             return Ok(Answer {
@@ -142,6 +143,7 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
         }
         Err(status) => status,
     };
+
     // A status only has a source if the connection or the token function has failed.
     let source = std::error::Error::source(&status);
     let has_responded = source.is_none();

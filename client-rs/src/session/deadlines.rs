@@ -123,6 +123,7 @@ impl<C: LockObserver> SessionState<C> {
             if !entry.needs_renew_calls {
                 keep_minimum(&mut shortest_ttl, ttl);
             }
+
             // A grant that is not reported yet cannot be lost. It is reported once it is confirmed.
             if entry.is_unanswered || entry.is_unlocking {
                 continue;
@@ -132,6 +133,7 @@ impl<C: LockObserver> SessionState<C> {
                 keep_minimum(&mut self.next_expiry, give_up_at);
                 continue;
             }
+
             entry.has_expired = true;
             let reason = if ends_with_max_hold(entry) {
                 LostReason::MaxHold
@@ -140,15 +142,18 @@ impl<C: LockObserver> SessionState<C> {
             };
             expired_ids.push((*id, reason));
         }
+
         for (id, reason) in expired_ids {
             // The server may still hold the lock.
             self.abandon(id, now);
             self.report_loss(id, reason);
         }
         self.report_late_unlocks(now);
+
         // Frees the memory of a burst.
         self.locks.shrink_to(4 * self.locks.len() + 64);
         self.pending_calls.shrink_to(4 * self.pending_calls.len() + 64);
+
         let pause = match shortest_ttl {
             Some(ttl) => (ttl / 3).min(self.heartbeat_interval),
             None => self.heartbeat_interval,

@@ -88,6 +88,7 @@ impl<C: LockObserver> SessionState<C> {
         self.heartbeat_interval = welcome.heartbeat.map_or(Duration::from_secs(10), convert::duration);
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
+
         for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
             let Some(entry) = self.locks.get_mut(&id) else { continue };
             if is_new_store && entry.was_sent {
@@ -100,6 +101,7 @@ impl<C: LockObserver> SessionState<C> {
             }
             self.send_lock_request(id);
         }
+
         for id in ids_in_order(&self.pending_calls, |_| true) {
             if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
                 self.send_unlock(id, &unlock);
@@ -180,12 +182,14 @@ impl<C: LockObserver> SessionState<C> {
             self.report_loss(id, LostReason::NotAcked);
             return None;
         }
+
         if entry.status.is_disconnected {
             entry.update_status(|status| status.is_disconnected = false);
         }
         entry.grant = None;
         entry.has_had_ticket = true;
         entry.phase = Phase::Waiting { is_queued: true };
+
         let details = details.map(|wire| WaitDetails::new(*wire)).unwrap_or_default();
         let callback = entry.options.on_queued.clone()?;
         Some(QueuedCallback {
@@ -221,6 +225,7 @@ impl<C: LockObserver> SessionState<C> {
             .map(convert::duration)
             .or(entry.options.ttl)
             .unwrap_or(Duration::from_secs(30));
+
         if let Phase::Held { token, .. } = &mut entry.phase
             && *token != wire.fencing_token
         {
@@ -230,6 +235,7 @@ impl<C: LockObserver> SessionState<C> {
             self.report_loss(id, LostReason::Disconnected);
             return;
         }
+
         entry.granted_as_of = Some(as_of);
         entry.has_had_ticket = true;
         // A grant that is the first response to its request needs no acknowledgement. Others may need one: after a
@@ -246,12 +252,14 @@ impl<C: LockObserver> SessionState<C> {
         if entry.is_unlocking {
             return;
         }
+
         entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
         let guaranteed = if is_immediate { ttl } else { ttl.min(ack_timeout) };
         let max_hold_left = wire.max_hold_left.map(convert::duration);
         entry.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
         entry.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
         Self::extend_lease(entry, sent, guaranteed);
+
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));
         }
@@ -264,6 +272,7 @@ impl<C: LockObserver> SessionState<C> {
         } else {
             entry.report_grant_if_held(now, &mut self.answered_callers);
         }
+
         let pause = if sent.is_some() { ttl / 3 } else { FIRST_RENEWAL_PAUSE };
         self.schedule_lease_renewal(id, pause, now);
         if !is_immediate && !self.is_plain {
@@ -290,6 +299,7 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = self.locks.get_mut(&lock_id) else {
             return;
         };
+
         match convert::renew(Some(answer)) {
             Ok(RenewResult::Renewed { ttl: left }) => {
                 if let Phase::Held { is_acked, ttl, .. } = &mut entry.phase {
@@ -351,6 +361,7 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = &mut self.locks.remove(&unlock.lock_id) else {
             return;
         };
+
         // The lock was held when the unlock was first sent, even if the lease has ended since.
         let was_held = entry.status.promised_until > Some(unlock.started);
         let was_waiting = matches!(entry.phase, Phase::Waiting { .. });
@@ -377,6 +388,7 @@ impl<C: LockObserver> SessionState<C> {
             UnlockResult::NotFound => Ok(LostReason::StoreChanged.into()),
             UnlockResult::LockByOther => Ok(LostReason::Unknown.into()),
         });
+
         entry.update_status(|status| match &answer {
             // If the client was closed in the meantime, that remains the reason.
             Ok(Unlocked::Unlocked) => status.is_unlocked = status.lost_reason.is_none(),
@@ -426,6 +438,7 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_unlocking) else {
             return;
         };
+
         let is_held = entry.is_held();
         match error.recovery() {
             Recovery::RetryElsewhere if self.is_plain => {
@@ -442,6 +455,7 @@ impl<C: LockObserver> SessionState<C> {
             Recovery::RetryLater if is_held || entry.is_resumed => return self.schedule_retry(id, &error, now),
             Recovery::RetryLater | Recovery::Report => {}
         }
+
         if is_held || !error.has_no_side_effects() {
             self.abandon(id, now);
         }

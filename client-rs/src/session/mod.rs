@@ -114,6 +114,7 @@ impl Session {
         let mut shared = self.shared();
         let state = &mut shared.state;
         let result = change(state);
+
         let has_earlier_deadline = std::mem::take(&mut state.has_earlier_deadline);
         let has_to_reconnect = std::mem::take(&mut state.has_to_reconnect);
         // Order: drop these after the mutex is released. One of them may hold the last reference to the client, and
@@ -128,6 +129,7 @@ impl Session {
             None
         };
         drop(shared);
+
         if let Some(callers) = callers {
             for caller in callers {
                 caller.wake();

@@ -76,6 +76,7 @@ impl Outbox {
         let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
         let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
         let client_renews = true;
+
         self.add(id, LOCK_TAG, |request| {
             request.text(1, &options.key);
             request.bytes(3, Some(&options.request_id));
@@ -145,6 +146,7 @@ fn further_options(options: &LockOptions) -> v1::LockRequest {
         contended: options.report_contention,
         ..v1::EventOptions::default()
     };
+
     v1::LockRequest {
         detect_deadlock: options.detect_deadlock,
         lock_delay: non_zero(options.lock_delay),

@@ -105,6 +105,7 @@ impl PlainTransport {
             {
                 self.send(number, call);
             }
+
             let (origin, answer) = tokio::select! {
                 biased;
                 // Order: read the stream first. It contains the reason of a loss, while the response to a renewal does
@@ -125,6 +126,7 @@ impl PlainTransport {
                     None => return Ok(None),
                 },
             };
+
             match answer {
                 Some(Ok(event)) => {
                     return Ok(Some(v1::SessionResponse {
@@ -165,6 +167,7 @@ impl PlainTransport {
         };
         let inner = Arc::clone(&self.inner);
         let owner = inner.owner.clone();
+
         match call.call {
             Some(Call::Lock(request)) => {
                 self.lock_call = origin;
@@ -230,12 +233,14 @@ impl PlainTransport {
                 };
             }
         };
+
         if !response.store_id.is_empty() {
             self.requests
                 .session
                 .update(|state| state.on_store_id(response.store_id));
         }
         self.wait_details = response.wait_details;
+
         let event = match response.event {
             Some(lock_response::Event::Queued(queued)) => Event::Queued(queued),
             Some(lock_response::Event::Granted(granted)) => Event::Granted(granted),
@@ -332,6 +337,7 @@ async fn try_lock(inner: &Arc<ClientState>, request: v1::LockRequest) -> Result<
         once: request.once,
         record_run: request.record_run,
     };
+
     let call = |channel, request| async move { LockServiceClient::new(channel).try_lock(request).await };
     let answer: v1::TryLockResponse = inner.unary(request, call).await?;
     match answer.result {

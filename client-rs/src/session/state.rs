@@ -408,6 +408,7 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn on_stream_lost(&mut self) -> Vec<OnSuspended> {
         self.is_welcomed = false;
         self.stream_number += 1;
+
         for (id, pending) in std::mem::take(&mut self.pending_calls) {
             match pending {
                 PendingCall::Unlock(_) => {
@@ -418,6 +419,7 @@ impl<C: LockObserver> SessionState<C> {
                 PendingCall::Renew(_) => {}
             }
         }
+
         let mut callbacks = Vec::new();
         for entry in self.locks.values_mut() {
             entry.granted_as_of = None;
@@ -429,6 +431,7 @@ impl<C: LockObserver> SessionState<C> {
             {
                 callbacks.push(Arc::clone(callback));
             }
+
             let lacks_required_stream = !is_waiting && entry.options.on_disconnect == Some(OnDisconnect::Release);
             entry.update_status(|status| {
                 status.is_disconnected = true;

@@ -124,6 +124,7 @@ impl SessionTask {
             // A proxy may have answered. The next connection can lead to another one.
             inner.pool.renew_channels();
         }
+
         if let Some(error) = &end.error
             && error.reason() == "UNAUTHENTICATED"
             && let Some(inner) = self.inner.upgrade()
@@ -132,6 +133,7 @@ impl SessionTask {
             token.expire();
         }
         self.session.on_stream_lost();
+
         let Some(error) = end.error else { return };
         // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
         let is_temporary = end.has_received && matches!(error.reason(), "UNAUTHENTICATED" | "MALFORMED_REQUEST");
@@ -196,6 +198,7 @@ impl SessionTask {
         let mut search = std::pin::pin!(Fuse::terminated());
         let mut timer = std::pin::pin!(Fuse::terminated());
         let mut timer_end = Duration::MAX;
+
         loop {
             let now = self.session.clock.now();
             // Bound: check the clock at least this often, to notice soon that the machine was suspended.
@@ -204,11 +207,13 @@ impl SessionTask {
                 timer.set(sleep(next.saturating_sub(now)).fuse());
                 timer_end = next;
             }
+
             if !self.session.shared().state.should_replace_stream(now) {
                 search.set(Fuse::terminated());
             } else if search.is_terminated() {
                 search.set(Box::pin(self.find_responding_server()).fuse());
             }
+
             tokio::select! {
                 biased;
                 message = responses.next() => match message {
@@ -262,12 +267,14 @@ impl Drop for SessionTask {
         if self.has_finished {
             return;
         }
+
         let mut requests = Vec::new();
         let mut shared = self.session.shared();
         let state = &mut shared.state;
         state.ends_when_idle = true;
         // Reject later requests, because they would wait forever for a stream.
         state.rejects_locks = true;
+
         for entry in state.locks.values_mut() {
             entry.mark_lost(LostReason::Closed);
             if entry.was_sent {
@@ -285,6 +292,7 @@ impl Drop for SessionTask {
                 });
             }
         }
+
         // This drops the writers, so that waiting callers receive an error.
         state.locks.clear();
         let pending = std::mem::take(&mut state.pending_calls);
@@ -292,6 +300,7 @@ impl Drop for SessionTask {
         // Order: drop these after the mutex is released. One of them may hold the last reference to the client, and
         // dropping the client locks the mutex again.
         drop(pending);
+
         if !requests.is_empty() {
             runtime::unlock_detached(self.connect_options.clone(), requests);
         }
@@ -339,6 +348,7 @@ impl Stream for RequestStream {
         if shared.state.stream_number != this.stream_number {
             return Poll::Ready(None);
         }
+
         // A message of the server often wakes many callers, and the first of them wakes this stream. Let the others run
         // before, so that one message contains the calls of all.
         let expects_others = shared.state.has_to_send() && !shared.state.is_single_caller_running();
@@ -348,6 +358,7 @@ impl Stream for RequestStream {
             return Poll::Pending;
         }
         this.has_yielded = false;
+
         // Order: read the clock before the message is sent. Otherwise, the client would count leases from a time that
         // is too late.
         if let Some(message) = shared.state.next_message(this.session.clock.now()) {
@@ -356,6 +367,7 @@ impl Stream for RequestStream {
         if shared.state.is_finished() {
             return Poll::Ready(None);
         }
+
         shared.request_waker = Some(context.waker().clone());
         Poll::Pending
     }

@@ -178,12 +178,14 @@ fn a_heartbeat_renews_only_grants_that_were_received_before() {
     client.connect(0);
     client.receive_grant(client.send_message(1));
     assert_eq!(client.lease_end(), counted_lease_end(1, TTL));
+
     client.receive_heartbeat_done(client.send_message(3), None);
     assert_eq!(
         client.lease_end(),
         counted_lease_end(3, TTL),
         "the heartbeat renews the lease"
     );
+
     client.session.on_stream_lost();
     client.connect(5);
     // The server answers the heartbeat of a message before it handles the lock requests in the same message.
@@ -195,6 +197,7 @@ fn a_heartbeat_renews_only_grants_that_were_received_before() {
         counted_lease_end(3, TTL),
         "the lock was not granted on this stream yet"
     );
+
     client.receive_grant(number);
     let acked_lease_end = client.lease_end();
     client.receive_heartbeat_done(number, None);
@@ -270,16 +273,20 @@ fn a_refused_request_is_repeated_until_its_wait_would_end() {
         let is_expected = |request: &v1::LockRequest| request.request_id == [1; 16] && request.wait_timeout == left;
         assert!(matches!(&*calls, [Call::Lock(it)] if is_expected(it)), "{calls:?}");
     };
+
     client.connect(0);
     check(0, 8);
+
     client.receive_refusal(Some(2));
     assert_eq!(client.calls_at(2), []);
     check(3, 5);
+
     client.receive_refusal(Some(2));
     client.session.on_stream_lost();
     client.connect(4);
     assert_eq!(client.calls_at(5), [], "a new stream does not shorten the pause");
     check(6, 2);
+
     client.receive_refusal(Some(2));
     let error = client.error().expect("the wait would end before the next attempt");
     assert_eq!(error.retry_after(), Some(Duration::from_secs(2)));
@@ -334,6 +341,7 @@ fn calls_contain_all_options() {
         enclosing: Some(vec!["outer".to_owned()]),
         ..lock_options()
     };
+
     let wire = |duration| Some(convert::duration_to_wire(duration));
     let lock = v1::LockRequest {
         enclosing: Some(Box::new(v1::EnclosingLocks {
@@ -369,6 +377,7 @@ fn calls_contain_all_options() {
         sequence: Some(0),
         record_run: true,
     };
+
     let mut outbox = Outbox::default();
     outbox.lock(300, &options, v1::AttachMode::Only);
     let id = 300;

@@ -60,6 +60,7 @@ impl<C: LockObserver> SessionState<C> {
             let limit = if unlock.is_overdue { overdue_max } else { UNLOCK_TIMEOUT };
             now.saturating_sub(unlock.started) >= limit
         };
+
         for id in ids_in_order(&self.pending_calls, is_late) {
             let Some(PendingCall::Unlock(mut unlock)) = self.pending_calls.remove(&id) else {
                 continue;
@@ -72,6 +73,7 @@ impl<C: LockObserver> SessionState<C> {
                     continue;
                 }
             };
+
             entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
             if let Some(caller) = entry.observer.on_unlocked(Err(error)) {
                 self.answered_callers.push(caller);
@@ -79,6 +81,7 @@ impl<C: LockObserver> SessionState<C> {
             if let Some(unfinished) = unlock.unfinished.take() {
                 self.finished_unlocks.push(unfinished);
             }
+
             unlock.is_overdue = true;
             self.pending_calls.insert(id, PendingCall::Unlock(unlock));
             // Heartbeats on this stream would keep renewing the lock.

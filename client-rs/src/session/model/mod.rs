@@ -182,22 +182,26 @@ impl SimulatedClient {
         if now < self.paused_until {
             return;
         }
+
         if !self.is_connected {
             self.state.begin_stream(v1::Hello::default());
             self.is_connected = true;
         }
+
         let clock = self.clock(now);
         let arrived = self.to_client.iter().take_while(|(at, _)| *at <= now).count();
         for (_, message) in self.to_client.drain(..arrived) {
             drop(self.state.on_message(message, clock));
             self.state.acknowledge();
         }
+
         if std::mem::take(&mut self.state.has_earlier_deadline) || self.next_tick <= clock {
             self.next_tick = self.state.tick(clock);
         }
         if std::mem::take(&mut self.state.has_to_reconnect) {
             return self.disconnect(now, random);
         }
+
         while let Some(message) = self.state.next_message(clock) {
             self.send(
                 self.state.stream_number,
@@ -272,6 +276,7 @@ impl Simulation {
     fn advance(&mut self, pause: Duration) {
         self.now += pause;
         let now = self.now;
+
         for client in &mut self.clients {
             while let Some(InTransit { stream, message, .. }) = client.take_arrived_message(now) {
                 let stream_id = (client.number, stream);
@@ -287,6 +292,7 @@ impl Simulation {
                 }
             }
         }
+
         self.server.expire(now);
         for ((number, stream), event) in std::mem::take(&mut self.server.events) {
             let response = v1::SessionResponse {
@@ -295,6 +301,7 @@ impl Simulation {
             };
             self.clients[number].send_response(stream, response, now, &mut self.random);
         }
+
         for client in &mut self.clients {
             client.run_task(now, &mut self.random);
         }

@@ -88,11 +88,13 @@ impl SimulatedServer {
                 });
                 continue;
             }
+
             let mut lost = v1::Lost::default();
             lost.set_reason(v1::LostReason::Expired);
             self.send_event(ticket.stream, ticket.call, Event::Lost(lost));
             self.ended_requests.insert(ticket.request_id);
         }
+
         if self.holder_token().is_none()
             && let Some(next) = self.tickets.iter_mut().find(|ticket| ticket.grace_end.is_none())
         {
@@ -130,6 +132,7 @@ impl SimulatedServer {
             ack_timeout: Some(convert::duration_to_wire(ACK_TIMEOUT)),
             ..v1::Welcome::default()
         });
+
         if message.heartbeat {
             let renewed = |ticket: &&mut Ticket| {
                 ticket.stream == stream && ticket.token > 0 && !ticket.needs_ack && !ticket.needs_renew_calls
@@ -138,6 +141,7 @@ impl SimulatedServer {
                 ticket.lease_end = ticket.lease_end.max(now + ticket.ttl);
             }
         }
+
         for v1::SessionCall { id, call } in message.calls {
             match call {
                 Some(Call::Lock(_)) if fails => {
@@ -156,6 +160,7 @@ impl SimulatedServer {
                 _ => {}
             }
         }
+
         self.expire(now);
         v1::SessionResponse {
             welcome,
@@ -177,12 +182,14 @@ impl SimulatedServer {
                 // A later stream has taken over the request.
                 return;
             }
+
             ticket.stream = stream;
             ticket.call = call;
             ticket.grace_end = None;
             if ticket.token > 0 {
                 ticket.lease_end = ticket.lease_end.max(now + ACK_TIMEOUT.min(ticket.ttl));
             }
+
             let event = if ticket.token > 0 {
                 granted(ticket)
             } else {
@@ -190,12 +197,14 @@ impl SimulatedServer {
             };
             return self.send_event(stream, call, event);
         }
+
         let is_only = request
             .attach
             .is_some_and(|attach| attach.mode() == v1::AttachMode::Only);
         if is_only || self.ended_requests.contains(&request.request_id) {
             return self.send_event(stream, call, Event::Refused(v1::Refused::default()));
         }
+
         let ttl = request.ttl.map(convert::duration).unwrap_or_default();
         let mut ticket = Ticket {
             request_id: request.request_id.clone(),
@@ -208,6 +217,7 @@ impl SimulatedServer {
             lease_end: now + ttl,
             needs_ack: false,
         };
+
         let event = if self.tickets.is_empty() {
             self.last_token += 1;
             ticket.token = self.last_token;
