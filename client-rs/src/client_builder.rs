@@ -352,22 +352,7 @@ impl ClientBuilder {
         let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
 
-        let transport = self.transport.clone();
-        let dial = self.dial.clone();
-        let retry_for = self.retry_for;
-        let connecting = async move {
-            let deadline = sleep(retry_for);
-            let mut pool = Pool::connect(&urls, &transport, dial.clone()).await;
-            let retries = async {
-                while pool.as_ref().is_err_and(Error::is_retryable) {
-                    sleep(RETRY_PAUSE).await;
-                    pool = Pool::connect(&urls, &transport, dial.clone()).await;
-                }
-            };
-            // The deadline only interrupts the retries, so the first attempt always completes.
-            select(pin!(retries), pin!(deadline)).await;
-            pool
-        };
+        let connecting = connect_with_retries(urls, self.transport.clone(), self.dial.clone(), self.retry_for);
         let pool = Arc::new(background.run(connecting).await?);
         if !self.transport.accepts_standby {
             background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
@@ -430,6 +415,27 @@ impl ClientBuilder {
         }
         Ok(())
     }
+}
+
+/// Connects to a server. Repeats the attempt for `retry_for` while a retry can help.
+async fn connect_with_retries(
+    urls: Vec<String>,
+    transport: TransportOptions,
+    dial: Option<Dial>,
+    retry_for: Duration,
+) -> Result<Pool, Error> {
+    let deadline = sleep(retry_for);
+    let mut pool = Pool::connect(&urls, &transport, dial.clone()).await;
+
+    let retries = async {
+        while pool.as_ref().is_err_and(Error::is_retryable) {
+            sleep(RETRY_PAUSE).await;
+            pool = Pool::connect(&urls, &transport, dial.clone()).await;
+        }
+    };
+    // The deadline only interrupts the retries, so the first attempt always completes.
+    select(pin!(retries), pin!(deadline)).await;
+    pool
 }
 
 /// The pause between two attempts to connect.

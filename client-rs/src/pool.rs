@@ -467,7 +467,6 @@ impl Pool {
         let Ok((channel, _)) = self.unary_channel() else {
             return false;
         };
-        let has_same_store = |answer: &Answer| store_id.as_ref().is_none_or(|id| *id == answer.info.store_id);
         let mut service = LockServiceClient::new(channel);
         let mut reply = pin!(service.get_server_info(v1::GetServerInfoRequest {}));
         // An error is an answer, too. Those who use the connection handle it.
@@ -486,6 +485,7 @@ impl Pool {
         });
         let mut probes: FuturesUnordered<_> = probes.collect();
 
+        let has_same_store = |answer: &Answer| store_id.as_ref().is_none_or(|id| *id == answer.info.store_id);
         while let Ok(Some((index, server, answer))) = timeout(ANSWER_TIMEOUT, probes.next()).await {
             match answer {
                 // The server responds. Only close the old connections if they are dead: it may also have been paused.

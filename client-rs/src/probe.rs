@@ -133,22 +133,24 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
     let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
     let channel = Channel::new(channel, transport);
 
-    let status = match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
-        Ok(info) => {
-            return Ok(Answer {
-                server,
-                channel,
-                info: info.into_inner(),
-            });
-        }
-        Err(status) => status,
-    };
+    match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
+        Ok(info) => Ok(Answer {
+            server,
+            channel,
+            info: info.into_inner(),
+        }),
+        Err(status) => Err(explain_failure(status, &server, transport)),
+    }
+}
 
+/// Describes why a server that has accepted the connection did not return its information.
+fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOptions) -> Problem {
     // A status only has a source if the connection or the token function has failed.
     let source = std::error::Error::source(&status);
     let has_responded = source.is_none();
     let lacks_token = source.is_some_and(|source| source.is::<TokenFunctionError>());
     let error = Error::from(status);
+
     let message = if lacks_token || !error.reason().is_empty() {
         error.to_string()
     } else if has_responded {
@@ -165,10 +167,10 @@ async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Res
         // Usually, the connection is closed without a reason.
         format!("{error}. The server may require a certificate of the client")
     };
-    Err(Problem {
+    Problem {
         message,
         is_retryable: error.is_retryable(),
-    })
+    }
 }
 
 /// Calls `GetServerInfo`, which version 0.1 has in another service.

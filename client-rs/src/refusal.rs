@@ -117,20 +117,22 @@ impl fmt::Display for Obstacle {
             }
             Self::Operator { by, message } if message.is_empty() => f.write_str(by),
             Self::Operator { by, message } => write!(f, "{by}: {message}"),
-            Self::Deadlock(steps) => {
-                // The owner of the next step holds the key. For the last step, that is the owner of the first one.
-                let holders = steps.iter().cycle().skip(1);
-                for (number, (step, holder)) in steps.iter().zip(holders).enumerate() {
-                    let separator = if number == 0 { "" } else { "; " };
-                    let owner = name_or(&step.owner, "another client");
-                    let key = name_or(&step.key, "another key");
-                    let holder = name_or(&holder.owner, "another client");
-                    write!(f, "{separator}{owner} waits for {key}, held by {holder}")?;
-                }
-                Ok(())
-            }
+            Self::Deadlock(steps) => write_deadlock(f, steps),
         }
     }
+}
+
+fn write_deadlock(f: &mut fmt::Formatter<'_>, steps: &[DeadlockStep]) -> fmt::Result {
+    // The owner of the next step holds the key. For the last step, that is the owner of the first one.
+    let holders = steps.iter().cycle().skip(1);
+    for (number, (step, holder)) in steps.iter().zip(holders).enumerate() {
+        let separator = if number == 0 { "" } else { "; " };
+        let owner = name_or(&step.owner, "another client");
+        let key = name_or(&step.key, "another key");
+        let holder = name_or(&holder.owner, "another client");
+        write!(f, "{separator}{owner} waits for {key}, held by {holder}")?;
+    }
+    Ok(())
 }
 
 /// Returns `name`, or `placeholder` if the server has hidden the name from this client.

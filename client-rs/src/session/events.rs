@@ -120,17 +120,7 @@ impl<C: LockObserver> SessionState<C> {
                     entry.update_status(|status| status.waiters = wire.waiters);
                 }
             }
-            Event::RevokeRequested(wire) => {
-                if let Some(entry) = self.locks.get_mut(&id) {
-                    let request = ReleaseRequest {
-                        by: wire.by,
-                        message: wire.reason,
-                        within: wire.time_left.map(convert::duration).unwrap_or_default(),
-                    };
-                    entry.revoke_at = Some(now.saturating_add(request.within));
-                    entry.update_status(|status| status.release_request = Some(request));
-                }
-            }
+            Event::RevokeRequested(wire) => self.on_revoke_requested(id, wire, now),
             Event::Lost(wire) => self.report_loss(id, convert::lost(wire)),
             Event::Refused(wire) => match self.locks.get(&id).map(|entry| entry.phase) {
                 Some(Phase::Held { .. }) => self.report_loss(id, LostReason::Disconnected),
@@ -150,6 +140,17 @@ impl<C: LockObserver> SessionState<C> {
             // request the other events, or does not know them.
             _ => {}
         }
+    }
+
+    fn on_revoke_requested(&mut self, id: u64, wire: v1::RevokeRequested, now: Duration) {
+        let Some(entry) = self.locks.get_mut(&id) else { return };
+        let request = ReleaseRequest {
+            by: wire.by,
+            message: wire.reason,
+            within: wire.time_left.map(convert::duration).unwrap_or_default(),
+        };
+        entry.revoke_at = Some(now.saturating_add(request.within));
+        entry.update_status(|status| status.release_request = Some(request));
     }
 
     /// Handles the refusal of a request that has waited, or was not accepted.
