@@ -167,7 +167,8 @@ impl Client {
     /// method cannot know whether the work has succeeded.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.depends_on_runs() {
-            let problem = "once and sequence need the outcome of the work: await the lock, and call `guard.unlock(Outcome::success())`";
+            let problem = "once and sequence need the outcome of the work: \
+                           await the lock, and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }
         let guard = lock.await?;

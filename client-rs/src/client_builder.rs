@@ -106,10 +106,13 @@ impl ClientBuilder {
     /// | variables | setting |
     /// |---|---|
     /// | `TICKETLOCK_ENDPOINT` | [`endpoints`](Self::endpoints), separated by commas |
-    /// | `TICKETLOCK_TOKEN`, or else `TICKETLOCK_TOKEN_FILE` | [`token`](Self::token), [`token_file`](Self::token_file) |
+    /// | `TICKETLOCK_TOKEN` | [`token`](Self::token) |
+    /// | `TICKETLOCK_TOKEN_FILE` | [`token_file`](Self::token_file), if `TICKETLOCK_TOKEN` is missing |
     /// | `TICKETLOCK_CA`, `TICKETLOCK_CERT`, `TICKETLOCK_CERT_KEY` | the files of [`tls`](Self::tls) |
-    /// | the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY`, `http_proxy` | an HTTP proxy, `http://[USER:PASSWORD@]HOST[:PORT]` |
-    /// | the first of `no_grpc_proxy`, `no_proxy`, `NO_PROXY` | the names, addresses and ranges that need no proxy, besides loopback |
+    /// | the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY`, `http_proxy` | the URL of an HTTP proxy |
+    /// | the first of `no_grpc_proxy`, `no_proxy`, `NO_PROXY` | the names, addresses and ranges that need no proxy |
+    ///
+    /// The URL of a proxy has the form `http://[USER:PASSWORD@]HOST[:PORT]`. Loopback never needs a proxy.
     ///
     /// If the proxy fails, or has not opened a tunnel within a second, the client also tries to reach the server
     /// directly. [`connect`](Self::connect) returns [`Error::Argument`] if a variable with credentials cannot be used.
