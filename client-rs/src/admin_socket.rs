@@ -21,7 +21,7 @@ impl ClientState {
     /// over the current connection, which only embedded servers accept.
     pub(crate) async fn admin_channel(&self, info: &v1::GetServerInfoResponse) -> Result<Channel, Error> {
         if info.admin_socket.is_empty() {
-            let (channel, _) = self.pool.unary_channel()?;
+            let (channel, _) = self.connections.unary_channel()?;
             return Ok(channel);
         }
 
@@ -47,7 +47,7 @@ impl ClientState {
             Err(status) => return Err(failed(Error::from(status).to_string())),
         };
         if boot_id != info.boot_id {
-            let named = self.pool.url();
+            let named = self.connections.url();
             return Err(failed(format!(
                 "this socket belongs to another server than {named}, so nothing was done"
             )));

@@ -14,9 +14,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::channel::Channel;
 use crate::client::Client;
 use crate::client_state::ClientState;
+use crate::connections::CountedChannel;
 use crate::control_types::LockDetails;
 use crate::explanation::Explanation;
-use crate::pool::PooledChannel;
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
 };
@@ -318,7 +318,7 @@ impl Client {
     /// Returns the URL of the server that this client uses at the moment.
     #[must_use]
     pub fn server_url(&self) -> String {
-        self.inner.pool.url()
+        self.inner.connections.url()
     }
 
     /// Returns the version of the server, its limits and other information.
@@ -437,7 +437,7 @@ impl Backup {
 pub struct Watch {
     events: Streaming<v1::WatchLocksResponse>,
     scope: Option<PartitionScope>,
-    _channel: PooledChannel,
+    _channel: CountedChannel,
 }
 
 impl Watch {

@@ -87,7 +87,7 @@ impl Client {
     /// The endpoints of the server, in the order in which they are tried.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.inner.pool.urls()
+        self.inner.connections.urls()
     }
 
     /// Replaces the endpoints, which are tried in this order. If the current endpoint is not among the new ones, the
@@ -98,7 +98,7 @@ impl Client {
     /// [`Error::Argument`] if there is no endpoint, or one is not of the form `http://HOST:PORT`.
     pub fn set_endpoints<S: Into<String>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<(), Error> {
         let urls: Vec<String> = endpoints.into_iter().map(Into::into).collect();
-        self.inner.pool.set_urls(&urls)
+        self.inner.connections.set_urls(&urls)
     }
 
     /// Returns a client for another owner that uses the same connections. Each of its locks has its own stream, as with
@@ -106,9 +106,9 @@ impl Client {
     /// [`close`](Self::close) and [`flush`](Self::flush) of one client do not affect the other.
     #[must_use]
     pub fn on_behalf_of(&self, owner: impl Into<String>) -> Self {
-        let pool = Arc::clone(&self.inner.pool);
+        let connections = Arc::clone(&self.inner.connections);
         let plain_streams = true;
-        let inner = Arc::new(self.inner.sibling(pool, owner.into(), plain_streams));
+        let inner = Arc::new(self.inner.sibling(connections, owner.into(), plain_streams));
         Self { inner }
     }
 

@@ -17,9 +17,9 @@ use tonic::codegen::http::header::{AUTHORIZATION, USER_AGENT};
 use crate::client::Client;
 use crate::client_state::ClientState;
 use crate::clock::BootClock;
+use crate::connections::Connections;
 use crate::connector::{HTTPS, TransportOptions};
 use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
-use crate::pool::Pool;
 use crate::proxy::ProxySettings;
 use crate::runtime::Background;
 use crate::session::Session;
@@ -356,14 +356,14 @@ impl ClientBuilder {
         check_owner(&owner)?;
 
         let connecting = connect_with_retries(urls, self.transport.clone(), self.dial.clone(), self.retry_for);
-        let pool = Arc::new(background.run(connecting).await?);
+        let connections = Arc::new(background.run(connecting).await?);
         if !self.transport.accepts_standby {
-            background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
+            background.spawn(Connections::watch_server(Arc::downgrade(&connections)));
         }
 
         Ok(Client {
             inner: Arc::new(ClientState {
-                pool,
+                connections,
                 unused_request_ids: Mutex::new(Vec::new()),
                 plain_streams: self.plain_streams,
                 session: Session::new(Arc::clone(&self.clock), Arc::clone(&self.random), self.plain_streams),
@@ -426,19 +426,19 @@ async fn connect_with_retries(
     transport: TransportOptions,
     dial: Option<Dial>,
     retry_for: Duration,
-) -> Result<Pool, Error> {
+) -> Result<Connections, Error> {
     let deadline = sleep(retry_for);
-    let mut pool = Pool::connect(&urls, &transport, dial.clone()).await;
+    let mut connections = Connections::connect(&urls, &transport, dial.clone()).await;
 
     let retries = async {
-        while pool.as_ref().is_err_and(Error::is_retryable) {
+        while connections.as_ref().is_err_and(Error::is_retryable) {
             sleep(RETRY_PAUSE).await;
-            pool = Pool::connect(&urls, &transport, dial.clone()).await;
+            connections = Connections::connect(&urls, &transport, dial.clone()).await;
         }
     };
     // The deadline only interrupts the retries, so the first attempt always completes.
     select(pin!(retries), pin!(deadline)).await;
-    pool
+    connections
 }
 
 /// The pause between two attempts to connect.

@@ -9,16 +9,16 @@ use tonic::{Request, Response, Status};
 
 use crate::Error;
 use crate::channel::Channel;
+use crate::connections::{Connections, CountedChannel};
 use crate::connector::TransportOptions;
 use crate::platform::{Clock, Dial, Random};
-use crate::pool::{Pool, PooledChannel};
 use crate::routes::Routes;
 use crate::runtime::Background;
 use crate::session::Session;
 
 /// The state that a client, its clones and its guards share.
 pub(crate) struct ClientState {
-    pub pool: Arc<Pool>,
+    pub connections: Arc<Connections>,
     pub owner: String,
     pub background: Arc<Background>,
     pub clock: Arc<dyn Clock>,
@@ -45,9 +45,9 @@ pub(crate) struct ClientState {
 
 impl ClientState {
     /// Returns a client with the same settings, and without locks.
-    pub(crate) fn sibling(&self, pool: Arc<Pool>, owner: String, plain_streams: bool) -> Self {
+    pub(crate) fn sibling(&self, connections: Arc<Connections>, owner: String, plain_streams: bool) -> Self {
         Self {
-            pool,
+            connections,
             owner,
             background: Arc::clone(&self.background),
             clock: Arc::clone(&self.clock),
@@ -100,7 +100,7 @@ impl ClientState {
     {
         let mut retries = 0;
         loop {
-            let (channel, generation) = self.pool.unary_channel()?;
+            let (channel, generation) = self.connections.unary_channel()?;
             let message = self.with_timeout(request.clone());
             // The server applies the timeout in the message. This one covers a server that ignores it.
             let limit = self.call_timeout + self.call_timeout / 4;
@@ -111,7 +111,7 @@ impl ClientState {
 
             // If the search for a server fails, return the error of the call, because the server may have processed the
             // request.
-            let retry = self.pool.prepare_retry(&error, generation, &mut retries).await;
+            let retry = self.connections.prepare_retry(&error, generation, &mut retries).await;
             if !matches!(retry, Ok(true)) {
                 return Err(error);
             }
@@ -125,18 +125,18 @@ impl ClientState {
         &self,
         limit: Duration,
         call: impl Fn(Channel) -> F,
-    ) -> Result<(A, PooledChannel), Error> {
+    ) -> Result<(A, CountedChannel), Error> {
         let mut retries = 0;
         loop {
-            let (reserved, generation) = self.pool.reserve_channel()?;
+            let (reserved, generation) = self.connections.reserve_channel()?;
             match answer_within(limit, call(reserved.channel.clone())).await {
                 Ok(stream) => {
-                    self.pool.set_error(None);
+                    self.connections.set_error(None);
                     return Ok((stream, reserved));
                 }
                 Err(error) => {
                     // If the search for a server fails, its error is more useful than that of the call.
-                    let should_retry = self.pool.prepare_retry(&error, generation, &mut retries).await?;
+                    let should_retry = self.connections.prepare_retry(&error, generation, &mut retries).await?;
                     if !should_retry {
                         return Err(error);
                     }

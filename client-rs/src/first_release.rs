@@ -22,7 +22,7 @@ impl LockBuilder {
 impl ClientState {
     /// Refuses an option that a server of version 0.1 would ignore without an error.
     pub(crate) fn check_server_knows(&self, option: &str) -> Result<(), Error> {
-        if self.pool.is_first_release() {
+        if self.connections.is_first_release() {
             return Err(Error::Argument(format!(
                 "version 0.1 does not know {option}: update the server"
             )));
@@ -32,7 +32,7 @@ impl ClientState {
 
     /// Returns the owner for calls with a fencing token. Only version 0.1 needs one.
     pub(crate) fn owner_for_tokens(&self) -> String {
-        if self.pool.is_first_release() {
+        if self.connections.is_first_release() {
             self.owner.clone()
         } else {
             String::new()

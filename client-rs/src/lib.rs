@@ -47,6 +47,7 @@ mod client;
 mod client_builder;
 mod client_state;
 mod clock;
+mod connections;
 mod connector;
 mod control;
 mod control_types;
@@ -67,7 +68,6 @@ mod operator;
 mod partitions;
 #[doc(hidden)]
 pub mod platform;
-mod pool;
 mod probe;
 mod proxy;
 mod refusal;

@@ -397,8 +397,8 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
 
 /// Returns the error that best explains why a request got no response within `limit`.
 fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
-    let pool = &handle.inner.pool;
-    match pool.last_error() {
+    let connections = &handle.inner.connections;
+    match connections.last_error() {
         // The server has responded, for example with a limit.
         Some(error) if !error.is_unavailable() => error,
         Some(error) => Error::no_answer(error.to_string()),
@@ -406,6 +406,6 @@ fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
             reason: RefusedReason::WaitTimeout,
             obstacle: None,
         },
-        None => Error::no_answer(format!("{} did not respond within {limit:.1?}", pool.url())),
+        None => Error::no_answer(format!("{} did not respond within {limit:.1?}", connections.url())),
     }
 }

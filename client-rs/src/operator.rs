@@ -99,7 +99,7 @@ impl ClientState {
             }
         }
 
-        let (channel, _) = self.pool.unary_channel()?;
+        let (channel, _) = self.connections.unary_channel()?;
         let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
         let response = match send(paths.port).await {
             // A server up to 0.2 that lets all clients be operators has no socket, and serves the socket's path on its

@@ -4,8 +4,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::client_state::ClientState;
+use crate::connections::Connections;
 use crate::connector::HTTPS;
-use crate::pool::Pool;
 use crate::routes::Routes;
 use crate::{Error, session};
 
@@ -62,7 +62,7 @@ impl ClientState {
         }
 
         let urls: Vec<String> = endpoints.split(',').map(|url| url.trim().to_owned()).collect();
-        if self.pool.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
+        if self.connections.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
             let text = format!(
                 "the key belongs to a partition with unencrypted servers ({endpoints}); \
                  let them advertise https addresses"
@@ -70,9 +70,10 @@ impl ClientState {
             return Err(Error::Argument(text));
         }
 
-        let pool = Arc::new(Pool::connect(&urls, &self.transport, self.dial.clone()).await?);
-        self.background.spawn(Pool::watch_server(Arc::downgrade(&pool)));
-        let mut client = self.sibling(pool, self.owner.clone(), self.plain_streams);
+        let connections = Arc::new(Connections::connect(&urls, &self.transport, self.dial.clone()).await?);
+        self.background
+            .spawn(Connections::watch_server(Arc::downgrade(&connections)));
+        let mut client = self.sibling(connections, self.owner.clone(), self.plain_streams);
         // Only the first client follows keys to other partitions, and its `flush` waits for the unlocks of all.
         client.routes = None;
         client.unfinished_unlocks = self.unfinished_unlocks.clone();

@@ -11,9 +11,9 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 
 use crate::Error;
+use crate::connections::Connections;
 use crate::connector::TransportOptions;
 use crate::platform::Dial;
-use crate::pool::Pool;
 
 /// A handle to the runtime of the client's tasks. It keeps the runtime alive if the client has started it.
 #[derive(Debug)]
@@ -86,11 +86,11 @@ pub(crate) fn unlock_detached(options: ConnectOptions, requests: Vec<UnlockReque
         return;
     }
     let unlock = async move {
-        let Ok(pool) = Pool::connect(&options.urls, &options.transport, None).await else {
+        let Ok(connections) = Connections::connect(&options.urls, &options.transport, None).await else {
             return;
         };
         for request in requests {
-            if let Ok((channel, _)) = pool.unary_channel() {
+            if let Ok((channel, _)) = connections.unary_channel() {
                 // Nobody waits for the result.
                 let _ = LockServiceClient::new(channel).unlock(request).await;
             }

@@ -21,7 +21,7 @@ use super::state::SessionState;
 use super::task::RequestStream;
 use super::{Session, outbox};
 use crate::client_state::ClientState;
-use crate::pool::PooledChannel;
+use crate::connections::CountedChannel;
 use crate::{Error, convert};
 
 /// The time limit for reading the rest of a stream whose lock has ended.
@@ -30,7 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The `Lock` stream, and the channel that is reserved for it.
 struct LockStream {
     events: Streaming<v1::LockResponse>,
-    _channel: PooledChannel,
+    _channel: CountedChannel,
 }
 
 /// The response to a lock request.
@@ -181,7 +181,7 @@ impl PlainTransport {
                     let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
                     // Each request that has failed during an outage repeats its unlock. They must not all try to
                     // connect.
-                    let answer = match inner.pool.check_reachable() {
+                    let answer = match inner.connections.check_reachable() {
                         Ok(()) => inner.unary(request, call).await,
                         Err(error) => Err(error),
                     };

@@ -19,7 +19,7 @@ use super::state::SessionState;
 use super::unlocks::unlock_call;
 use crate::channel::Channel;
 use crate::client_state::ClientState;
-use crate::pool::PooledChannel;
+use crate::connections::CountedChannel;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert, runtime};
 
@@ -36,7 +36,7 @@ pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
         session: Arc::clone(session),
         inner: Arc::downgrade(inner),
         connect_options: runtime::ConnectOptions {
-            urls: inner.pool.urls(),
+            urls: inner.connections.urls(),
             transport: inner.transport.clone(),
             dial: inner.dial.clone(),
         },
@@ -57,7 +57,7 @@ enum ResponseStream {
 /// The `Session` stream, and the channel that is reserved for it.
 struct SessionStream {
     responses: Streaming<v1::SessionResponse>,
-    _channel: PooledChannel,
+    _channel: CountedChannel,
 }
 
 impl ResponseStream {
@@ -122,7 +122,7 @@ impl SessionTask {
             && !inner.plain_streams
         {
             // A proxy may have answered. The next connection can lead to another one.
-            inner.pool.renew_channels();
+            inner.connections.renew_channels();
         }
 
         if let Some(error) = &end.error
@@ -250,9 +250,9 @@ impl SessionTask {
     /// Returns true if the active server responds on a new connection. If it was only paused, the old stream has time
     /// to continue.
     async fn find_responding_server(&self) -> bool {
-        let pool = self.inner.upgrade().map(|inner| Arc::clone(&inner.pool));
-        let is_found = match pool {
-            Some(pool) => pool.fail_over(pool.generation()).await.is_ok(),
+        let connections = self.inner.upgrade().map(|inner| Arc::clone(&inner.connections));
+        let is_found = match connections {
+            Some(connections) => connections.fail_over(connections.generation()).await.is_ok(),
             None => false,
         };
         sleep(PAUSE_MAX).await;
@@ -324,7 +324,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Sessio
     match inner.open_stream(inner.transport.connect_timeout, call).await {
         Ok((responses, _channel)) => Ok(SessionStream { responses, _channel }),
         Err(error) => {
-            inner.pool.set_error(Some(error.clone()));
+            inner.connections.set_error(Some(error.clone()));
             Err(error)
         }
     }

@@ -1,7 +1,7 @@
-//! The connections to the server. The pool uses one endpoint of an ordered list at a time, and opens as many channels
+//! The connections to the server. The client uses one endpoint of an ordered list at a time, and opens as many channels
 //! to it as the locks need. It also notices if the current server becomes silent, and leaves it for another one.
 //!
-//! The pool fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as
+//! This module fails over to the next endpoint itself, because tonic's balanced channel would treat a dead endpoint as
 //! ready.
 
 use std::collections::VecDeque;
@@ -36,23 +36,23 @@ const CHECK_PAUSE: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoints, and the channels to the current one.
-pub(crate) struct Pool {
+pub(crate) struct Connections {
     dial: Option<Dial>,
     transport: TransportOptions,
-    state: Mutex<PoolState>,
+    state: Mutex<ConnectionsState>,
     /// Locked during a search for a server, so that callers that have lost the same connection share one search.
     search_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct PoolState {
+struct ConnectionsState {
     /// In the order in which they are tried.
     servers: Vec<KnownServer>,
     /// The index of the current server.
     index: usize,
     /// Increases with each failover, so that several callers that report the same failure cause only one.
     generation: u64,
-    channels: Vec<PooledChannel>,
+    channels: Vec<CountedChannel>,
     /// The number of searches for a server that have ended.
     finished_searches: u64,
     /// The error of the last search, if it failed.
@@ -74,7 +74,7 @@ struct KnownStore {
 
 /// Each clone reserves capacity for one long stream, until it is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct PooledChannel {
+pub(crate) struct CountedChannel {
     pub channel: Channel,
     /// The reference count shows the number of clones.
     usage: Arc<()>,
@@ -95,7 +95,7 @@ struct Search {
 }
 
 impl Search {
-    fn new(state: &PoolState, from: usize) -> Self {
+    fn new(state: &ConnectionsState, from: usize) -> Self {
         let count = state.servers.len();
         Self {
             generation: state.generation,
@@ -131,7 +131,7 @@ impl Search {
     }
 }
 
-impl PoolState {
+impl ConnectionsState {
     /// Makes an endpoint the current one. Returns an error if the endpoint leads to a second store, because both stores
     /// could grant the same lock. If another store appears at the same endpoint, it has replaced the earlier one.
     fn switch_to(&mut self, generation: u64, index: usize, answer: Answer) -> Result<(), String> {
@@ -166,7 +166,7 @@ impl PoolState {
         self.index = index;
         self.generation += 1;
         self.finish_search(None);
-        self.channels = vec![PooledChannel {
+        self.channels = vec![CountedChannel {
             channel,
             usage: Arc::new(()),
         }];
@@ -179,37 +179,37 @@ impl PoolState {
     }
 }
 
-impl Pool {
+impl Connections {
     /// Connects to the first endpoint at which a server responds.
     pub(crate) async fn connect(
         urls: &[String],
         transport: &TransportOptions,
         dial: Option<Dial>,
     ) -> Result<Self, Error> {
-        let state = PoolState {
+        let state = ConnectionsState {
             servers: servers(urls, transport, dial.as_ref())?,
-            ..PoolState::default()
+            ..ConnectionsState::default()
         };
-        let pool = Self {
+        let connections = Self {
             dial,
             transport: transport.clone(),
             state: Mutex::new(state),
             search_lock: tokio::sync::Mutex::default(),
         };
-        pool.find_server(0).await?;
-        Ok(pool)
+        connections.find_server(0).await?;
+        Ok(connections)
     }
 
     /// Returns the channel for short calls, and its generation.
     pub(crate) fn unary_channel(&self) -> Result<(Channel, u64), Error> {
         let state = self.state();
-        let pooled = state.channels.first().ok_or(Error::Closed)?;
-        Ok((pooled.channel.clone(), state.generation))
+        let counted = state.channels.first().ok_or(Error::Closed)?;
+        Ok((counted.channel.clone(), state.generation))
     }
 
     /// Reserves capacity for a session, a watch or the stream of a lock, on a new channel if necessary. Also returns
     /// the generation.
-    pub(crate) fn reserve_channel(&self) -> Result<(PooledChannel, u64), Error> {
+    pub(crate) fn reserve_channel(&self) -> Result<(CountedChannel, u64), Error> {
         let mut state = self.state();
         let server = state.servers.get(state.index).ok_or(Error::Closed)?;
         // Renewals, unlocks and other short calls need a fifth of the streams. If there is only one, they need the
@@ -218,26 +218,26 @@ impl Pool {
         if long_streams_max == 0 {
             return Ok((self.lazy_channel(server), state.generation));
         }
-        // The pool itself has one clone, so the count is one more than the number of streams.
-        let has_room = |pooled: &&PooledChannel| Arc::strong_count(&pooled.usage) <= long_streams_max;
-        if let Some(pooled) = state.channels.iter().find(has_room) {
-            return Ok((pooled.clone(), state.generation));
+        // The list of channels has one clone, so the count is one more than the number of streams.
+        let has_room = |counted: &&CountedChannel| Arc::strong_count(&counted.usage) <= long_streams_max;
+        if let Some(counted) = state.channels.iter().find(has_room) {
+            return Ok((counted.clone(), state.generation));
         }
-        let pooled = self.lazy_channel(server);
-        state.channels.push(pooled.clone());
-        Ok((pooled, state.generation))
+        let counted = self.lazy_channel(server);
+        state.channels.push(counted.clone());
+        Ok((counted, state.generation))
     }
 
     /// Searches for a server, starting with the next endpoint. Does nothing if another caller has found one since
     /// generation `seen_generation`.
     pub(crate) async fn fail_over(self: &Arc<Self>, seen_generation: u64) -> Result<(), Error> {
-        let pool = Arc::clone(self);
+        let connections = Arc::clone(self);
         // Run the search in a separate task. Otherwise, a caller that stops polling this future would keep
         // `search_lock` locked.
         let search = tokio::spawn(async move {
-            let found = pool.find_server_after(seen_generation).await;
+            let found = connections.find_server_after(seen_generation).await;
             if found.is_err() {
-                pool.pause_searches();
+                connections.pause_searches();
             }
             found
         });
@@ -288,8 +288,8 @@ impl Pool {
     }
 
     /// Returns a channel that only connects when it is first used.
-    fn lazy_channel(&self, server: &KnownServer) -> PooledChannel {
-        PooledChannel {
+    fn lazy_channel(&self, server: &KnownServer) -> CountedChannel {
+        CountedChannel {
             channel: Channel::new(server.connect_lazily(), &self.transport),
             usage: Arc::new(()),
         }
@@ -435,12 +435,14 @@ impl Pool {
     /// Checks the current server while there are others. A server that hangs closes no connections, but its clients
     /// must continue with the next active one before their leases end. The same applies to a network that has forgotten
     /// a connection.
-    pub(crate) async fn watch_server(pool: Weak<Self>) {
+    pub(crate) async fn watch_server(connections: Weak<Self>) {
         let mut pause = CHECK_PAUSE;
         loop {
             sleep(pause).await;
-            let Some(pool) = pool.upgrade() else { return };
-            let is_silent = pool.replace_silent_server().await;
+            let Some(connections) = connections.upgrade() else {
+                return;
+            };
+            let is_silent = connections.replace_silent_server().await;
             pause = if is_silent { SEARCH_PAUSE } else { CHECK_PAUSE };
         }
     }
@@ -581,7 +583,7 @@ impl Pool {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, PoolState> {
+    fn state(&self) -> MutexGuard<'_, ConnectionsState> {
         // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
