@@ -213,7 +213,7 @@ DEFECTS = [
      "Some(self.connection.session_count())", "None", API),
     ("gap-in-log", "locks survive a power loss after a failed sync", "src/store/file/database.rs",
      "if newest > progress {", "if false {", ["--workspace", "--test", "stores", "file::"]),
-    ("detached-unconfirmed", "a detached lock is a confirmed lock", "client-rs/src/guard.rs",
+    ("detached-unconfirmed", "a detached lock is a confirmed lock", "client-rs/src/lock/guard.rs",
      "status.lost_reason.is_some() || has_lease(status)", "true || has_lease(status)", JOURNEYS),
     ("newest-again", "a pause does not reverse deployments", "src/cli/args/lock.rs",
      "self.newest && self.sequence.is_none()", "false", JOURNEYS),

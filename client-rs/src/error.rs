@@ -7,8 +7,8 @@ use std::time::Duration;
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::refusal::{Obstacle, RefusedReason};
 use crate::types::LostReason;
+use crate::types::refusal::{Obstacle, RefusedReason};
 
 /// The reason that a call failed.
 #[derive(Clone, Debug, thiserror::Error)]

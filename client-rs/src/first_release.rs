@@ -1,6 +1,6 @@
 //! Keeps servers and programs of version 0.1 working.
 
-use crate::client_state::ClientState;
+use crate::client::state::ClientState;
 use crate::{Error, LockBuilder, LockFuture, LockState};
 
 /// The name of [`LockState`] in version 0.1.

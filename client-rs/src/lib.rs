@@ -39,64 +39,36 @@
 
 #![warn(missing_docs)]
 
-mod admin_socket;
 pub mod blocking;
 mod calls;
-mod channel;
 mod client;
-mod client_builder;
-mod client_state;
 mod clock;
-mod connections;
-mod connector;
-mod control;
-mod control_types;
 mod convert;
-mod convert_events;
-mod environment;
 mod error;
-mod explanation;
 mod first_release;
-mod guard;
-mod headers;
-mod history;
-mod job_record;
 mod lock;
-mod lock_options;
-mod lock_status;
-mod operator;
-mod partitions;
+mod net;
 #[doc(hidden)]
 pub mod platform;
-mod probe;
-mod proxy;
-mod refusal;
-mod routes;
-mod runtime;
 mod session;
-mod stream_limit;
-mod tls;
-mod token;
-mod token_function;
 mod types;
-mod watch_events;
 
+pub use calls::history::{History, HistoryQuery};
+pub use calls::operator::{ManualHold, PendingRevoke};
 pub use calls::{Backup, Watch};
 pub use client::Client;
-pub use client_builder::ClientBuilder;
-pub use control_types::{
+pub use client::builder::ClientBuilder;
+pub use error::{ConnectFailure, Error, Failure, FailureKind};
+pub use first_release::*;
+pub use lock::guard::{Guard, GuardEvent, GuardEvents};
+pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
+pub use net::tls::ClientTls;
+pub use types::control::{
     Availability, Freeze, FreezeScope, Frozen, FrozenKeys, LockDetails, NestedWait, Pool, PoolMember, PoolSize,
     Promoted, Promotion, Thawed, WaitDetails,
 };
-pub use error::{ConnectFailure, Error, Failure, FailureKind};
-pub use explanation::{Explanation, WaitStep};
-pub use first_release::*;
-pub use guard::{Guard, GuardEvent, GuardEvents};
-pub use history::{History, HistoryQuery};
-pub use job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary};
-pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
-pub use operator::{ManualHold, PendingRevoke};
-pub use refusal::{DeadlockStep, Obstacle, RefusedReason};
-pub use tls::ClientTls;
+pub use types::explanation::{Explanation, WaitStep};
+pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary};
+pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
+pub use types::watch_events::*;
 pub use types::*;
-pub use watch_events::*;

@@ -301,7 +301,7 @@ fn rules_detect_violations() {
         ("src/service/shard.rs", "use crate::grpc::requests;"),
         ("src/monitoring.rs", "use ticketlock_proto::v1;"),
         ("src/cli/lock/mod.rs", "use ticketlock::service::Service;"),
-        ("client-rs/src/guard.rs", "use ticketlock_core::Shard;"),
+        ("client-rs/src/lock/guard.rs", "use ticketlock_core::Shard;"),
     ] {
         assert!(
             !violations(LAYERS, &source_file(path, line)).is_empty(),

@@ -10,11 +10,11 @@ use ticketlock_proto::v1::session_event::Event;
 
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
-use crate::control_types::WaitDetails;
 use crate::error::Recovery;
-use crate::job_record::JobSummary;
-use crate::lock_options::OnQueued;
-use crate::lock_status::Grant;
+use crate::lock::options::OnQueued;
+use crate::lock::status::Grant;
+use crate::types::control::WaitDetails;
+use crate::types::job_record::JobSummary;
 use crate::types::{LostReason, Outcome, OutcomeStatus, Queued, ReleaseRequest, RenewResult, UnlockResult, Unlocked};
 use crate::{Error, convert};
 

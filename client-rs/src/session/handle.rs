@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Session, UnfinishedUnlock, task};
-use crate::client_state::ClientState;
-use crate::lock_options::LockOptions;
-use crate::lock_status::{self, StatusReader};
+use crate::client::state::ClientState;
+use crate::lock::options::LockOptions;
+use crate::lock::status::{self, StatusReader};
 use crate::types::Outcome;
 
 /// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
@@ -82,7 +82,7 @@ fn session_for_lock(inner: &Arc<ClientState>) -> Arc<Session> {
 
 /// Requests a lock. The first request of a session starts its task.
 pub(crate) fn request_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -> LockHandle {
-    let (writer, status) = lock_status::channel();
+    let (writer, status) = status::channel();
     let session = session_for_lock(&inner);
     let id = session.update(|state| state.request(Arc::clone(&options), writer));
     if id.is_some() {

@@ -25,8 +25,8 @@ use std::task::Waker;
 use tokio::sync::Notify;
 
 use crate::Error;
-use crate::client_state::ClientState;
-use crate::lock_status::{Grant, LockStatus, StatusWriter};
+use crate::client::state::ClientState;
+use crate::lock::status::{Grant, LockStatus, StatusWriter};
 use crate::platform::{Clock, Random};
 use crate::types::{Outcome, Unlocked};
 

@@ -9,7 +9,7 @@ use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
 use crate::convert;
-use crate::lock_options::LockOptions;
+use crate::lock::options::LockOptions;
 use crate::types::Mode;
 
 /// Bound: the number of calls in one message.

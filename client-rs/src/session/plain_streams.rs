@@ -20,8 +20,8 @@ use tonic::{Status, Streaming};
 use super::state::SessionState;
 use super::task::RequestStream;
 use super::{Session, outbox};
-use crate::client_state::ClientState;
-use crate::connections::CountedChannel;
+use crate::client::state::ClientState;
+use crate::net::connections::CountedChannel;
 use crate::{Error, convert};
 
 /// The time limit for reading the rest of a stream whose lock has ended.

@@ -15,10 +15,10 @@ use ticketlock_proto::v1;
 use super::outbox::Outbox;
 use super::unlocks::PendingUnlock;
 use crate::Error;
-use crate::lock_options::{LockOptions, OnSuspended};
-use crate::lock_status::{Grant, LockStatus};
+use crate::lock::options::{LockOptions, OnSuspended};
+use crate::lock::status::{Grant, LockStatus};
 use crate::platform::Random;
-use crate::refusal::RefusedReason;
+use crate::types::refusal::RefusedReason;
 use crate::types::{LostReason, OnDisconnect, Outcome, Unlocked};
 
 /// The number of sending times that are stored. A lease that counts from an older message is ignored.

@@ -17,11 +17,12 @@ use super::Session;
 use super::plain_streams::PlainTransport;
 use super::state::SessionState;
 use super::unlocks::unlock_call;
-use crate::channel::Channel;
-use crate::client_state::ClientState;
-use crate::connections::CountedChannel;
+use crate::client::runtime;
+use crate::client::state::ClientState;
+use crate::net::channel::Channel;
+use crate::net::connections::CountedChannel;
 use crate::types::{LostReason, Outcome};
-use crate::{Error, convert, runtime};
+use crate::{Error, convert};
 
 /// The minimum and maximum pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(20);

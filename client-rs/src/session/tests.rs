@@ -11,10 +11,10 @@ use ticketlock_proto::v1::session_event::Event;
 use super::Session;
 use super::outbox::{self, Outbox, UnlockCall};
 use super::state::LockEntry;
-use crate::lock_options::LockOptions;
-use crate::lock_status::{self, StatusReader};
+use crate::lock::options::LockOptions;
+use crate::lock::status::{self, StatusReader};
 use crate::platform::{Clock, Random};
-use crate::refusal::RefusedReason;
+use crate::types::refusal::RefusedReason;
 use crate::types::{LostReason, Mode, OnDisconnect, SameOwner};
 use crate::{Error, convert};
 
@@ -65,7 +65,7 @@ impl TestSession {
     fn with_options(options: LockOptions) -> Self {
         let clock = Arc::<ManualClock>::default();
         let session = Session::new(Arc::clone(&clock) as Arc<_>, Arc::new(FixedRandom(u8::MAX)), false);
-        let (writer, status) = lock_status::channel();
+        let (writer, status) = status::channel();
         let entry = LockEntry::new(Arc::new(options), writer, false);
         session.update(|state| drop(state.locks.insert(ID, entry)));
         Self { clock, session, status }

@@ -21,8 +21,8 @@ use ticketlock_proto::v1;
 use super::state::{LockObserver, SessionState};
 use super::tests::{FixedRandom, lock_options};
 use crate::Error;
-use crate::lock_options::LockOptions;
-use crate::lock_status::{Grant, LockStatus};
+use crate::lock::options::LockOptions;
+use crate::lock::status::{Grant, LockStatus};
 use crate::types::{OnDisconnect, Outcome, Unlocked};
 use server::SimulatedServer;
 

@@ -1,0 +1,355 @@
+//! Freezes, pools, promotions and corrections of jobs, with which operators control the grants. Changes use the unix
+//! socket of the server, or else the token of the client. It is safe to repeat each of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+
+use crate::calls::operator::CallPaths;
+use crate::client::Client;
+use crate::client::state::ClientState;
+use crate::net::channel::Channel;
+use crate::types::PartitionScope;
+use crate::types::control::{
+    Freeze, FreezeScope, Frozen, FrozenKeys, Pool, PoolMember, PoolSize, Promoted, Promotion, Thawed,
+};
+use crate::types::job_record::{Forget, Forgotten, JobRecord, JobSummary};
+use crate::{Error, convert};
+
+const FREEZE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Freeze");
+const THAW: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Thaw");
+const SET_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetPool");
+const SET_MEMBER: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/SetMember");
+const REMOVE_POOL: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/RemovePool");
+const PROMOTE: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Promote");
+const FORGET: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Forget");
+
+impl Client {
+    /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting
+    /// clients see `reason` and `by`. The keys of the `other_partitions` in the result are not frozen.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not
+    /// know the call.
+    pub async fn freeze(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<(Freeze, Option<PartitionScope>), Error> {
+        let no_replace = false;
+        let frozen = self.freeze_and_report(scope, duration, no_replace, reason, by).await?;
+        Ok((frozen.freeze, frozen.scope))
+    }
+
+    /// As [`freeze`](Self::freeze), but also returns the keys that the freeze covers, and the freeze that it has
+    /// replaced.
+    ///
+    /// # Errors
+    /// The same errors as `freeze`. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another
+    /// operator or reason, and `UNIMPLEMENTED` if the server is too old for that option.
+    pub async fn freeze_and_report(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        no_replace: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Frozen, Error> {
+        if no_replace {
+            self.check_control_option(scope.text(), "a freeze that must not replace another one")
+                .await?;
+        }
+
+        let request = v1::FreezeRequest {
+            no_replace,
+            prefix: Some(scope.text().to_owned()),
+            is_exact: matches!(scope, FreezeScope::Key(_)),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
+
+        Ok(Frozen {
+            freeze: Freeze::new(answer.freeze.unwrap_or_default()),
+            replaced: answer.replaced.map(Freeze::new),
+            covered: answer.covered.map(FrozenKeys::new),
+            scope: answer.scope.map(convert::scope),
+        })
+    }
+
+    /// Ends the freeze of exactly this scope.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn thaw(&self, scope: &FreezeScope, reason: &str, by: &str) -> Result<Thawed, Error> {
+        let request = v1::ThawRequest {
+            prefix: Some(scope.text().to_owned()),
+            is_exact: matches!(scope, FreezeScope::Key(_)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ThawResponse = self.operate(THAW, scope.text(), request).await?;
+        Ok(Thawed {
+            was_frozen: answer.thawed,
+            remaining: answer.remaining.into_iter().map(Freeze::new).collect(),
+            scope: answer.scope.map(convert::scope),
+            waiters_total: answer.waiters_total,
+            keys_total: answer.keys_total,
+        })
+    }
+
+    /// Returns the freezes that contain a key with this prefix.
+    ///
+    /// # Errors
+    /// An error if the client may not inspect the prefix, or the server does not respond or does not know the call.
+    pub async fn freezes(&self, prefix: &str) -> Result<(Vec<Freeze>, Option<PartitionScope>), Error> {
+        let mut all = Vec::new();
+        loop {
+            let offset = offset_after(&all);
+            let request = v1::ListFreezesRequest {
+                prefix: prefix.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListFreezes", request);
+            let page: v1::ListFreezesResponse = self.unary(prefix, request, call).await?;
+            all.extend(page.freezes.into_iter().map(Freeze::new));
+            if is_complete(&all, offset, page.total) {
+                return Ok((all, page.scope.map(convert::scope)));
+            }
+        }
+    }
+
+    /// Defines the pool of a key, or changes it while it is in use. Returns it with its first 20 members.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn set_pool(&self, key: &str, size: PoolSize, reason: &str, by: &str) -> Result<Pool, Error> {
+        let (members, capacity) = match size {
+            PoolSize::Members(names) => (names, 0),
+            PoolSize::Capacity(capacity) => (Vec::new(), capacity),
+        };
+        let request = v1::SetPoolRequest {
+            key: key.to_owned(),
+            members,
+            capacity,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::SetPoolResponse = self.operate(SET_POOL, key, request).await?;
+        Ok(Pool::new(answer.pool.unwrap_or_default()))
+    }
+
+    /// Takes a member out of its pool, so that it gets no further holder, or puts it back. Returns `None` if there is
+    /// no such member.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn set_member(
+        &self,
+        key: &str,
+        member: &str,
+        is_out: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<PoolMember>, Error> {
+        let request = v1::SetMemberRequest {
+            key: key.to_owned(),
+            member: member.to_owned(),
+            is_out: Some(is_out),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::SetMemberResponse = self.operate(SET_MEMBER, key, request).await?;
+        Ok(answer.member.map(PoolMember::new))
+    }
+
+    /// Removes the pool of a key. Returns false if it has none.
+    ///
+    /// # Errors
+    /// `POOL_IN_USE` if somebody holds or waits for its permits, and the errors of [`freeze`](Self::freeze).
+    pub async fn remove_pool(&self, key: &str, reason: &str, by: &str) -> Result<bool, Error> {
+        let request = v1::RemovePoolRequest {
+            key: key.to_owned(),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::RemovePoolResponse = self.operate(REMOVE_POOL, key, request).await?;
+        Ok(answer.removed)
+    }
+
+    /// Returns the pool of a key with all its members, or `None` if it has none.
+    ///
+    /// # Errors
+    /// The same errors as [`freezes`](Self::freezes).
+    pub async fn pool(&self, key: &str) -> Result<Option<Pool>, Error> {
+        let mut members = Vec::new();
+        loop {
+            let offset = offset_after(&members);
+            let request = v1::GetPoolRequest {
+                key: key.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/GetPool", request);
+            let answer: v1::GetPoolResponse = self.unary(key, request, call).await?;
+            let Some(mut page) = answer.pool else { return Ok(None) };
+            members.append(&mut page.members);
+            if is_complete(&members, offset, page.members_total) {
+                return Ok(Some(Pool::new(v1::Pool { members, ..page })));
+            }
+        }
+    }
+
+    /// Returns the pools of the keys with this prefix, each with its first 20 members.
+    ///
+    /// # Errors
+    /// The same errors as [`freezes`](Self::freezes).
+    pub async fn pools(&self, prefix: &str) -> Result<(Vec<Pool>, Option<PartitionScope>), Error> {
+        let mut all = Vec::new();
+        loop {
+            let offset = offset_after(&all);
+            let request = v1::ListPoolsRequest {
+                prefix: prefix.to_owned(),
+                offset,
+            };
+            let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListPools", request);
+            let page: v1::ListPoolsResponse = self.unary(prefix, request, call).await?;
+            all.extend(page.pools.into_iter().map(Pool::new));
+            if is_complete(&all, offset, page.total) {
+                return Ok((all, page.scope.map(convert::scope)));
+            }
+        }
+    }
+
+    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion, and true if the
+    /// ticket holds the lock now. Returns `None` if it does not wait for this key.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze).
+    pub async fn promote(
+        &self,
+        key: &str,
+        ticket: u64,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<(Promotion, bool)>, Error> {
+        let skip_overtaken = false;
+        let promoted = self.promote_and_report(key, ticket, skip_overtaken, reason, by).await?;
+        Ok(promoted.map(|promoted| (promoted.promotion, promoted.is_held)))
+    }
+
+    /// As [`promote`](Self::promote), but also returns the tickets that it overtakes. With `skip_overtaken`, the server
+    /// removes the first 1,000 of them, which also needs the permission `cancel`.
+    ///
+    /// # Errors
+    /// The same errors as `promote`, and `UNIMPLEMENTED` if the server is too old for `skip_overtaken`.
+    pub async fn promote_and_report(
+        &self,
+        key: &str,
+        ticket: u64,
+        skip_overtaken: bool,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<Promoted>, Error> {
+        if skip_overtaken {
+            self.check_control_option(key, "skipping the overtaken tickets").await?;
+        }
+
+        let request = v1::PromoteRequest {
+            skip_overtaken,
+            key: key.to_owned(),
+            ticket,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::PromoteResponse = self.operate(PROMOTE, key, request).await?;
+
+        let Some(promotion) = answer.promotion else {
+            return Ok(None);
+        };
+        let waiter = |wire| convert::waiter(wire, convert::UNKNOWN_CAPACITY);
+        Ok(Some(Promoted {
+            promotion: Promotion::new(promotion),
+            is_held: answer.is_held,
+            overtaken: answer.overtaken.into_iter().map(waiter).collect(),
+            overtaken_total: answer.overtaken_total,
+            skipped_total: answer.skipped_total,
+        }))
+    }
+
+    /// Lets jobs run again that a success would skip. The history keeps the run, and shows the correction with `reason`
+    /// and `by`.
+    ///
+    /// # Errors
+    /// The same errors as [`freeze`](Self::freeze). It is not an error if no success matches.
+    pub async fn forget(&self, key: &str, what: &Forget, reason: &str, by: &str) -> Result<Forgotten, Error> {
+        let (once, lower_to) = match what {
+            Forget::Once(id) => (Some(id.clone()), None),
+            Forget::LowerTo(number) => (None, Some(*number)),
+        };
+        let request = v1::ForgetRequest {
+            key: key.to_owned(),
+            once,
+            lower_to,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ForgetResponse = self.operate(FORGET, key, request).await?;
+        Ok(Forgotten {
+            corrected: answer.corrected.map(JobSummary::new),
+            jobs: answer.jobs.map(JobRecord::new).unwrap_or_default(),
+        })
+    }
+
+    /// Refuses `no_replace` or `skip_overtaken` before a server can ignore it.
+    async fn check_control_option(&self, key: &str, option: &str) -> Result<(), Error> {
+        let get_info = |inner: Arc<ClientState>, ()| async move { inner.get_server_info().await };
+        let info = self.run_for(key, (), get_info).await?;
+        if !may_lack_control_options(&info.version) {
+            return Ok(());
+        }
+        // The servers that know these options also know the call Forget. They reject one without a key before they
+        // check its permission or write an audit record, but they log the refusal. All calls that would tell the same
+        // need the permission `inspect`.
+        let answer: Result<v1::ForgetResponse, Error> = self.operate(FORGET, key, v1::ForgetRequest::default()).await;
+        match answer {
+            Err(error) if error.reason() == "UNIMPLEMENTED" => Err(Error::too_old_for(option)),
+            Err(error) if error.reason() != "INVALID_KEY" => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns false if each server of this version knows `no_replace` and `skip_overtaken`.
+fn may_lack_control_options(version: &str) -> bool {
+    ["0.1.", "0.2.", "0.3."].iter().any(|start| version.starts_with(start))
+}
+
+/// Returns the offset of the page that follows the items that were read so far.
+fn offset_after<T>(items: &[T]) -> u32 {
+    u32::try_from(items.len()).unwrap_or(u32::MAX)
+}
+
+/// Returns true if no page follows the one that was read at `offset` and appended to `items`. A list can become shorter
+/// while it is read, so an empty page also ends it.
+fn is_complete<T>(items: &[T], offset: u32, total: u32) -> bool {
+    let next_offset = offset_after(items);
+    let was_page_empty = next_offset == offset;
+    next_offset >= total || was_page_empty
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_lack_control_options;
+
+    /// Goal: servers after 0.3 get no probe, which they would log as a refused request.
+    #[test]
+    fn only_old_versions_are_probed() {
+        for (version, is_probed) in [("0.3.0", true), ("0.4.0", false), ("0.30.0", false), ("1.0.3", false)] {
+            assert_eq!(may_lack_control_options(version), is_probed, "{version}");
+        }
+    }
+}

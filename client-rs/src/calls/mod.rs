@@ -1,0 +1,506 @@
+//! Calls that do not wait for a lock: calls by token, queries, backups and shutdowns. Each call runs to completion in
+//! the client's own runtime, even if the caller stops waiting. If the connection fails, most calls are sent once more,
+//! because they are safe to repeat.
+//!
+//! The actions of operators are in [`operator`] and [`control`].
+
+mod admin_socket;
+mod control;
+pub(crate) mod history;
+pub(crate) mod operator;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::admin_service_client::AdminServiceClient;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::client::Client;
+use crate::client::state::ClientState;
+use crate::net::channel::Channel;
+use crate::net::connections::CountedChannel;
+use crate::net::probe;
+use crate::types::control::LockDetails;
+use crate::types::explanation::Explanation;
+use crate::types::watch_events::{EventDetails, WatchEvent};
+use crate::types::{
+    Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
+};
+use crate::{Error, convert};
+
+impl ClientState {
+    pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
+        self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
+    }
+
+    /// Connects to the current server as an operator.
+    async fn admin_client(&self) -> Result<AdminServiceClient<Channel>, Error> {
+        let info = self.get_server_info().await?;
+        Ok(AdminServiceClient::new(self.admin_channel(&info).await?))
+    }
+
+    /// Extends the lease of one hold.
+    pub(crate) async fn send_renew(
+        &self,
+        owner: String,
+        key: String,
+        fencing_token: u64,
+        ttl: Option<Duration>,
+    ) -> Result<RenewResult, Error> {
+        let item = v1::RenewItem {
+            key,
+            fencing_token,
+            ttl: ttl.map(convert::duration_to_wire),
+        };
+        let request = v1::RenewRequest {
+            owner,
+            items: vec![item],
+        };
+        let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
+        let response = self.unary(request, call).await?;
+        convert::renew(response.results.first().copied())
+    }
+}
+
+impl Client {
+    /// Runs a call in the client's own runtime.
+    async fn run<T, F>(&self, call: impl FnOnce(Arc<ClientState>) -> F) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        self.inner.background.run(call(Arc::clone(&self.inner))).await
+    }
+
+    /// As [`run`](Self::run), in the partition of a key or a prefix.
+    pub(crate) async fn run_for<Q, T, F>(
+        &self,
+        key: &str,
+        request: Q,
+        call: impl Fn(Arc<ClientState>, Q) -> F,
+    ) -> Result<T, Error>
+    where
+        Q: Clone,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let run = |inner| self.inner.background.run(call(inner, request.clone()));
+        self.inner.in_partition(key, run).await
+    }
+
+    /// Sends a request to the partition of a key or a prefix.
+    pub(crate) async fn unary<Q, A, F>(
+        &self,
+        key: &str,
+        request: Q,
+        call: fn(Channel, Request<Q>) -> F,
+    ) -> Result<A, Error>
+    where
+        Q: Clone + Send + 'static,
+        A: Send + 'static,
+        F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
+    {
+        self.run_for(key, request, move |inner, request| async move {
+            inner.unary(request, call).await
+        })
+        .await
+    }
+
+    /// Extends the lease of a hold. The token is sufficient, so any client can do this. Without `ttl`, the lease keeps
+    /// its duration.
+    ///
+    /// # Errors
+    /// An error if the server does not respond. It is not an error if the lock is not held.
+    pub async fn renew(&self, key: &str, token: u64, ttl: Option<Duration>) -> Result<RenewResult, Error> {
+        self.run_for(key, key.to_owned(), move |inner, key| async move {
+            inner.send_renew(inner.owner_for_tokens(), key, token, ttl).await
+        })
+        .await
+    }
+
+    /// Unlocks a hold by its token. The token is sufficient, so any client can do this.
+    ///
+    /// # Errors
+    /// An error if the server does not respond. It is not an error if the lock is not held.
+    pub async fn unlock_token(&self, key: &str, token: u64, outcome: Outcome) -> Result<UnlockResult, Error> {
+        convert::unlock(self.send_unlock(self.unlock_request(key, token, outcome)).await?)
+    }
+
+    /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is
+    /// still at work. `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone.
+    /// Any other lock ends with a failure, and the second value is then true. An older server accepts `outcome` for all
+    /// locks.
+    ///
+    /// # Errors
+    /// The same errors as `unlock_token`.
+    pub async fn unlock_for_holder(
+        &self,
+        key: &str,
+        token: u64,
+        outcome: Outcome,
+    ) -> Result<(UnlockResult, bool), Error> {
+        let request = v1::UnlockRequest {
+            outcome_if_detached: true,
+            ..self.unlock_request(key, token, outcome)
+        };
+        let response = self.send_unlock(request).await?;
+        Ok((convert::unlock(response)?, response.was_connected))
+    }
+
+    fn unlock_request(&self, key: &str, token: u64, outcome: Outcome) -> v1::UnlockRequest {
+        v1::UnlockRequest {
+            key: key.to_owned(),
+            owner: self.inner.owner_for_tokens(),
+            fencing_token: token,
+            outcome: Some(convert::outcome_to_wire(outcome)),
+            ..Default::default()
+        }
+    }
+
+    /// Ends the hold or the wait that `request` names.
+    async fn send_unlock(&self, request: v1::UnlockRequest) -> Result<v1::UnlockResponse, Error> {
+        let key = request.key.clone();
+        let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
+        self.unary(&key, request, call).await
+    }
+
+    /// Ends the lock or the wait of a process that has died, and that had the same owner and this
+    /// [`request_id`](crate::LockBuilder::request_id). The lock counts as lost, so its lock delay applies.
+    ///
+    /// # Errors
+    /// An error if the server does not respond, or has version 0.2 or older.
+    pub async fn abandon(&self, key: &str, request_id: [u8; 16]) -> Result<UnlockResult, Error> {
+        let request = v1::UnlockRequest {
+            key: key.to_owned(),
+            owner: self.inner.owner.clone(),
+            request_id: request_id.to_vec(),
+            abandoned: true,
+            // A server that does not know `abandoned` refuses this outcome. Otherwise, it would skip the lock delay.
+            outcome: Some(v1::Outcome {
+                status: v1::OutcomeStatus::Lost.into(),
+                note: String::new(),
+            }),
+            ..Default::default()
+        };
+        convert::unlock(self.send_unlock(request).await?)
+    }
+
+    /// Checks if a fencing token is currently valid, for a resource that cannot store tokens. The result may be
+    /// outdated when it arrives, so a resource that compares the tokens itself is safer.
+    ///
+    /// # Errors
+    /// An error if the key is malformed, the token is not between 1 and 2^53 - 1, or the server does not respond.
+    pub async fn check_token(&self, key: &str, token: u64) -> Result<TokenCheck, Error> {
+        let request = v1::CheckTokenRequest {
+            key: key.to_owned(),
+            fencing_token: token,
+        };
+        let call = |channel, request| async move { LockServiceClient::new(channel).check_token(request).await };
+        Ok(convert::token_check(self.unary(key, request, call).await?))
+    }
+
+    /// Returns the state of a key. A free key has no holders and no waiters.
+    ///
+    /// # Errors
+    /// An error if the key is malformed or the server does not respond.
+    pub async fn get(&self, key: &str) -> Result<LockInfo, Error> {
+        let (info, _) = self.get_with_details(key).await?;
+        Ok(info)
+    }
+
+    /// As [`get`](Self::get), with the freeze, the pool, the promotions and the jobs of the key.
+    ///
+    /// # Errors
+    /// The same errors as `get`.
+    pub async fn get_with_details(&self, key: &str) -> Result<(LockInfo, LockDetails), Error> {
+        let wire = with_largest_page(|size| self.get_with_limit(key, size)).await?;
+        let details = LockDetails::new(&wire);
+        Ok((convert::lock_info(wire), details))
+    }
+
+    /// Returns the holders of a key. This is cheaper than [`get`](Self::get) if many clients wait.
+    ///
+    /// # Errors
+    /// An error if the key is malformed or the server does not respond.
+    pub async fn holders(&self, key: &str) -> Result<Vec<Holder>, Error> {
+        let (holders, _) = self.holders_with_details(key).await?;
+        Ok(holders)
+    }
+
+    /// As [`holders`](Self::holders), with the details of the key. Its promotions are only those of the holders and the
+    /// first waiter.
+    ///
+    /// # Errors
+    /// The same errors as `holders`.
+    pub async fn holders_with_details(&self, key: &str) -> Result<(Vec<Holder>, LockDetails), Error> {
+        let wire = self.get_with_limit(key, 1).await?;
+        let details = LockDetails::new(&wire);
+        Ok((convert::lock_info(wire).holders, details))
+    }
+
+    async fn get_with_limit(&self, key: &str, waiters_limit: u32) -> Result<v1::LockInfo, Error> {
+        let request = v1::GetLockRequest {
+            key: key.to_owned(),
+            owner: self.inner.owner.clone(),
+            waiters_limit,
+        };
+        let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
+        let answer: v1::GetLockResponse = self.unary(key, request, call).await?;
+        Ok(answer.lock.unwrap_or_default())
+    }
+
+    /// Explains why requests for a key wait: who holds it, for which keys the holders wait themselves, and so on.
+    ///
+    /// # Errors
+    /// An error if the key is malformed or the server does not respond.
+    pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
+        let request = v1::ExplainWaitRequest { key: key.to_owned() };
+        let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
+        Ok(Explanation::new(self.unary(key, request, call).await?))
+    }
+
+    /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,
+    /// so the result is not a snapshot of a single point in time.
+    ///
+    /// # Errors
+    /// An error if the server does not respond to the request for one of the pages.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<LockInfo>, Error> {
+        let (locks, _) = self.list_with_scope(prefix).await?;
+        Ok(locks)
+    }
+
+    /// As [`list`](Self::list). If the store has partitions, the list only covers one of them, so this also returns
+    /// whose keys are missing.
+    ///
+    /// # Errors
+    /// The same errors as `list`.
+    pub async fn list_with_scope(&self, prefix: &str) -> Result<(Vec<LockInfo>, Option<PartitionScope>), Error> {
+        with_largest_page(|size| self.list_pages(prefix, size)).await
+    }
+
+    async fn list_pages(&self, prefix: &str, page_size: u32) -> Result<(Vec<LockInfo>, Option<PartitionScope>), Error> {
+        let mut request = v1::ListLocksRequest {
+            prefix: prefix.to_owned(),
+            page_size,
+            ..v1::ListLocksRequest::default()
+        };
+        let mut found = Vec::new();
+        loop {
+            let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
+            let page: v1::ListLocksResponse = self.unary(prefix, request.clone(), call).await?;
+            found.extend(page.locks.into_iter().map(convert::lock_info));
+            if page.next_page_token.is_empty() {
+                return Ok((found, page.scope.map(convert::scope)));
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// Returns a snapshot of the keys under `prefix`, followed by their changes.
+    ///
+    /// # Errors
+    /// An error if the prefix is malformed, a limit is reached, or the server does not respond.
+    pub async fn watch(&self, prefix: &str) -> Result<Watch, Error> {
+        let request = v1::WatchLocksRequest {
+            prefix: prefix.to_owned(),
+            keepalive: true,
+        };
+        let opening = self.run_for(prefix, request, |inner, request| async move {
+            let call = |channel| {
+                let request = request.clone();
+                async move { LockServiceClient::new(channel).watch_locks(request).await }
+            };
+            inner.open_stream(inner.call_timeout, call).await
+        });
+        let (events, _channel) = opening.await?;
+        Ok(Watch {
+            events,
+            scope: None,
+            _channel,
+        })
+    }
+
+    /// Returns the URL of the server that this client uses at the moment.
+    #[must_use]
+    pub fn server_url(&self) -> String {
+        self.inner.connections.url()
+    }
+
+    /// Returns the version of the server, its limits and other information.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn server_info(&self) -> Result<ServerInfo, Error> {
+        self.run(|inner| async move { Ok(convert::server_info(inner.get_server_info().await?)) })
+            .await
+    }
+
+    /// Returns the name of the partition of the server, or `None` if its store has no partitions.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn partition(&self) -> Result<Option<String>, Error> {
+        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
+        if info.partition.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(info.partition))
+    }
+
+    /// Returns the time for which the server still grants nothing, because a crash may have made it forget locks.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn paused_for(&self) -> Result<Option<Duration>, Error> {
+        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
+        Ok(info.paused_for.and_then(|left| left.try_into().ok()))
+    }
+
+    /// Returns a copy of the server's store at one point in time. Its parts form a file for `ticketlock restore`.
+    ///
+    /// # Errors
+    /// An error if the store does not support backups or the server does not respond.
+    pub async fn backup(&self) -> Result<Backup, Error> {
+        self.run(|inner| async move {
+            let mut admin = inner.admin_client().await?;
+            let parts = admin.backup(v1::BackupRequest {}).await?.into_inner();
+            Ok(Backup { parts, _admin: admin })
+        })
+        .await
+    }
+
+    /// Shuts the server down gracefully, like SIGTERM, and waits until it has released its shards. This takes at most
+    /// the server's time limit, which is 10 s by default. The server logs `reason` and `by`. The call is sent only
+    /// once: after an error, the shutdown may have happened, and a retry could shut down the server at the next
+    /// endpoint.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed or the server does not respond.
+    pub async fn drain(&self, reason: &str, by: &str) -> Result<Drained, Error> {
+        let request = v1::DrainRequest {
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        self.run(|inner| async move {
+            let mut admin = inner.admin_client().await?;
+            let answer = admin.drain(request).await?.into_inner();
+            Ok(Drained {
+                kept: answer.kept,
+                pid: answer.pid,
+                pid_space: answer.pid_space,
+            })
+        })
+        .await
+    }
+
+    /// Returns true if the standard health service of the server reports that it is serving.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn health(&self) -> Result<bool, Error> {
+        let call = |channel: Channel, request| channel.unary("/grpc.health.v1.Health/Check", request);
+        let answer: HealthCheckResponse = self
+            .run(|inner| async move { inner.unary(HealthCheckRequest::default(), call).await })
+            .await?;
+        Ok(answer.status == HEALTH_SERVING)
+    }
+}
+
+/// Calls `read` with the largest page size that servers allow by default. If this server has a lower limit, its error
+/// contains that limit, and `read` is called again with it.
+async fn with_largest_page<T, F: Future<Output = Result<T, Error>>>(read: impl Fn(u32) -> F) -> Result<T, Error> {
+    let limit = match read(1_000).await {
+        Err(Error::Failed(failure)) if failure.reason == "INVALID_PAGE" => failure.metadata.get("limit").cloned(),
+        result => return result,
+    };
+    // The size 0 lets the server choose.
+    let page_size = limit.and_then(|limit| limit.parse().ok()).unwrap_or(0);
+    read(page_size).await
+}
+
+/// A copy of the server's store, which is read in parts.
+#[derive(Debug)]
+pub struct Backup {
+    parts: Streaming<v1::BackupResponse>,
+    /// Keeps the connection to the socket open.
+    _admin: AdminServiceClient<Channel>,
+}
+
+impl Backup {
+    /// Returns the next part, or `None` after the last one.
+    ///
+    /// # Errors
+    /// An error if the connection is lost or the server's disk fails. The parts that were read so far are not a valid
+    /// backup.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.parts.message().await?.map(|part| part.data))
+    }
+}
+
+/// A watch of the keys under a prefix. Dropping it ends the watch.
+#[derive(Debug)]
+pub struct Watch {
+    events: Streaming<v1::WatchLocksResponse>,
+    scope: Option<PartitionScope>,
+    _channel: CountedChannel,
+}
+
+impl Watch {
+    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first
+    /// event, and updates it after a part of the keys was moved.
+    #[must_use]
+    pub fn scope(&self) -> Option<&PartitionScope> {
+        self.scope.as_ref()
+    }
+
+    /// Returns the next event, or `None` after the server has ended the watch normally.
+    ///
+    /// # Errors
+    /// An error if the connection is lost or the server ends the watch with an error. The watch is then over.
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        let next = self.next_with_details().await?;
+        Some(next.map(|(event, _)| event))
+    }
+
+    /// As [`next`](Self::next), with further facts about the end of a lock or a wait.
+    ///
+    /// # Errors
+    /// The same errors as `next`.
+    pub async fn next_with_details(&mut self) -> Option<Result<(WatchEvent, EventDetails), Error>> {
+        loop {
+            match self.events.message().await {
+                Ok(Some(mut message)) => {
+                    if let Some(scope) = message.scope.take() {
+                        self.scope = Some(convert::scope(scope));
+                    }
+                    // Skip events that this version of the client does not know.
+                    if let Some(event) = convert::events::watch_event(message) {
+                        return Some(Ok(event));
+                    }
+                }
+                Ok(None) => return None,
+                Err(status) => return Some(Err(Error::from(status))),
+            }
+        }
+    }
+}
+
+/// The request grpc.health.v1.HealthCheckRequest. An empty service name means the whole server.
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+/// The response grpc.health.v1.HealthCheckResponse, with its status.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// The value of grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING.
+const HEALTH_SERVING: i32 = 1;

@@ -1,0 +1,276 @@
+//! The actions of operators on locks. They use the unix socket of the server, or else the token of the client.
+
+use std::time::{Duration, SystemTime};
+
+use prost::Message;
+use ticketlock_proto::v1;
+use tonic::Code;
+
+use crate::client::Client;
+use crate::client::state::ClientState;
+use crate::net::channel::Channel;
+use crate::types::ForceUnlockResult;
+use crate::{Error, convert};
+
+/// A lock that was taken by hand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ManualHold {
+    /// Identifies it in [`Client::extend_hold`] and [`Client::release_hold`].
+    pub ticket: u64,
+    /// False if it waits in the queue, because the key is in use.
+    pub is_held: bool,
+    /// The end of the lock or the wait, according to the clock of the server.
+    pub until: SystemTime,
+}
+
+/// A lock that will be taken away unless its holder releases it first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PendingRevoke {
+    /// The token of the holder.
+    pub fencing_token: u64,
+    /// The name of the operator who has asked for the lock.
+    pub by: String,
+    /// The time that the holder still has.
+    pub left: Duration,
+}
+
+/// The gRPC paths of a call for operators.
+#[derive(Clone, Copy)]
+pub(crate) struct CallPaths {
+    /// The path on the unix socket. Servers up to 0.2 only have this one.
+    socket: &'static str,
+    /// The path on the port for clients.
+    port: &'static str,
+}
+
+impl CallPaths {
+    /// For a call that has the same path on the socket and on the port.
+    pub(crate) const fn same(path: &'static str) -> Self {
+        Self {
+            socket: path,
+            port: path,
+        }
+    }
+}
+
+const FORCE_UNLOCK: CallPaths = CallPaths {
+    socket: "/ticketlock.v1.AdminService/ForceUnlock",
+    port: "/ticketlock.v1.OperatorService/ForceUnlock",
+};
+const CANCEL_TICKET: CallPaths = CallPaths {
+    socket: "/ticketlock.v1.AdminService/CancelTicket",
+    port: "/ticketlock.v1.OperatorService/CancelTicket",
+};
+const HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/Hold");
+const EXTEND_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ExtendHold");
+const RELEASE_HOLD: CallPaths = CallPaths::same("/ticketlock.v1.OperatorService/ReleaseHold");
+
+impl ClientState {
+    /// Sends a call that takes effect at most once. It uses the unix socket, or the port for clients if the socket
+    /// cannot take the call and the client has a token. `option` is refused if the server would ignore it.
+    async fn operate<Q, A>(&self, paths: CallPaths, request: Q, option: Option<&str>) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let info = self.get_server_info().await?;
+        if let Some(option) = option {
+            self.check_server_knows(option)?;
+        }
+
+        let has_token = self.transport.token.is_some();
+        // A server on another machine names no socket, and would log a call that is meant for it as a refusal.
+        if !has_token || !info.admin_socket.is_empty() {
+            let socket_error = match self.admin_channel(&info).await {
+                Ok(channel) => {
+                    let response = channel.unary(paths.socket, self.with_timeout(request.clone())).await;
+                    match response.map_err(Error::from) {
+                        Ok(response) => return Ok(response.into_inner()),
+                        Err(error) if error.reason() == "UNIMPLEMENTED" => error,
+                        Err(error) => return Err(error),
+                    }
+                }
+                Err(error) => error,
+            };
+            if !has_token {
+                return Err(socket_error);
+            }
+        }
+
+        let (channel, _) = self.connections.unary_channel()?;
+        let send = |path| channel.clone().unary(path, self.with_timeout(request.clone()));
+        let response = match send(paths.port).await {
+            // A server up to 0.2 that lets all clients be operators has no socket, and serves the socket's path on its
+            // port.
+            Err(status) if status.code() == Code::Unimplemented && info.admin_socket.is_empty() => {
+                send(paths.socket).await?
+            }
+            response => response?,
+        };
+        Ok(response.into_inner())
+    }
+}
+
+impl Client {
+    /// Sends a call of an operator to the partition of a key or a prefix.
+    pub(crate) async fn operate<Q, A>(&self, paths: CallPaths, key: &str, request: Q) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        self.operate_with_option(paths, key, request, None).await
+    }
+
+    /// As [`operate`](Self::operate). `option` names an option of the request that a server of version 0.1 would
+    /// ignore.
+    async fn operate_with_option<Q, A>(
+        &self,
+        paths: CallPaths,
+        key: &str,
+        request: Q,
+        option: Option<&'static str>,
+    ) -> Result<A, Error>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        self.run_for(key, request, move |inner, request| async move {
+            inner.operate(paths, request, option).await
+        })
+        .await
+    }
+
+    /// Removes a waiting ticket, and sends `reason` and `by` to its owner. Returns the name of the owner, or `None` if
+    /// the ticket does not wait for this key.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed or the server does not respond.
+    pub async fn cancel_ticket(&self, key: &str, ticket: u64, reason: &str, by: &str) -> Result<Option<String>, Error> {
+        let request = v1::CancelTicketRequest {
+            key: key.to_owned(),
+            ticket,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::CancelTicketResponse = self.operate(CANCEL_TICKET, key, request).await?;
+        Ok(answer.cancelled.then_some(answer.owner))
+    }
+
+    /// Revokes a hold if `token` is its fencing token, and sends `reason` and `by` to the holder.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed or the server does not respond. It is not an error if the key is held with
+    /// another token.
+    pub async fn force_unlock(
+        &self,
+        key: &str,
+        token: u64,
+        reason: &str,
+        by: &str,
+    ) -> Result<ForceUnlockResult, Error> {
+        self.revoke(key, token, reason, by, Duration::ZERO).await
+    }
+
+    /// As [`force_unlock`](Self::force_unlock), but the holder first has this time to release the lock. It receives
+    /// [`GuardEvent::ReleaseRequested`](crate::GuardEvent::ReleaseRequested).
+    ///
+    /// # Errors
+    /// The same errors as `force_unlock`.
+    pub async fn revoke(
+        &self,
+        key: &str,
+        token: u64,
+        reason: &str,
+        by: &str,
+        within: Duration,
+    ) -> Result<ForceUnlockResult, Error> {
+        let request = v1::ForceUnlockRequest {
+            key: key.to_owned(),
+            fencing_token: token,
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+            within: Some(convert::duration_to_wire(within)),
+        };
+        let option = if within.is_zero() { None } else { Some("revoke") };
+        convert::force_unlock(self.operate_with_option(FORCE_UNLOCK, key, request, option).await?)
+    }
+
+    /// Returns the deadlines that [`revoke`](Self::revoke) has set for the first 100 holders of a key.
+    ///
+    /// # Errors
+    /// An error if the key is malformed, the client may not inspect it, or the server does not respond or has version
+    /// 0.2 or older.
+    pub async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, Error> {
+        let request = v1::GetKeyReportRequest { key: key.to_owned() };
+        let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
+        let report: v1::GetKeyReportResponse = self.unary(key, request, call).await?;
+        let pending = report.revokes.into_iter().map(|revoke| PendingRevoke {
+            fencing_token: revoke.fencing_token,
+            by: revoke.by,
+            left: revoke.left.map(convert::duration).unwrap_or_default(),
+        });
+        Ok(pending.collect())
+    }
+
+    /// Takes a lock by hand: exclusively, and for `duration` from now, at most 30 days, without a client that renews
+    /// it. If the key is in use, the request waits in its queue. Waiting clients see `reason` and `by`.
+    ///
+    /// # Errors
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond.
+    pub async fn hold(&self, key: &str, duration: Duration, reason: &str, by: &str) -> Result<ManualHold, Error> {
+        let request = v1::HoldRequest {
+            key: key.to_owned(),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::HoldResponse = self.operate(HOLD, key, request).await?;
+        Ok(ManualHold {
+            ticket: answer.ticket,
+            is_held: answer.is_held,
+            until: convert::time(answer.until),
+        })
+    }
+
+    /// Lets a lock that was taken by hand end after `duration` from now. Without a ticket, it must be the only one of
+    /// the key. Returns the new end, or `None` if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn extend_hold(
+        &self,
+        key: &str,
+        ticket: Option<u64>,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<SystemTime>, Error> {
+        let request = v1::ExtendHoldRequest {
+            key: key.to_owned(),
+            ticket: ticket.unwrap_or_default(),
+            duration: Some(convert::duration_to_wire(duration)),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, key, request).await?;
+        Ok(answer.until.map(|until| convert::time(Some(until))))
+    }
+
+    /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one
+    /// of the key. Returns false if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn release_hold(&self, key: &str, ticket: Option<u64>, reason: &str, by: &str) -> Result<bool, Error> {
+        let request = v1::ReleaseHoldRequest {
+            key: key.to_owned(),
+            ticket: ticket.unwrap_or_default(),
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, key, request).await?;
+        Ok(answer.released)
+    }
+}

@@ -1,0 +1,214 @@
+//! The client, and its methods that request locks.
+//!
+//! [`builder`] creates a client. Its clones and its guards share one [`state`].
+
+pub(crate) mod builder;
+mod partitions;
+mod routes;
+pub(crate) mod runtime;
+pub(crate) mod state;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Error;
+use crate::client::builder::ClientBuilder;
+use crate::client::state::ClientState;
+use crate::lock::guard::Guard;
+use crate::lock::{LockBuilder, TryLockBuilder};
+use crate::types::{Outcome, Unlocked};
+
+/// A connection to a lock server. It is cheap to clone, and all clones share the connection.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) inner: Arc<ClientState>,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client")
+            .field("owner", &self.inner.owner)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Returns a builder that configures a client.
+    #[must_use]
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
+    }
+
+    /// Connects to one endpoint with the default settings.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if no server responds, [`Error::Argument`] if the endpoint is not of the form
+    /// `http://HOST:PORT`.
+    pub async fn connect(endpoint: impl Into<String>) -> Result<Self, Error> {
+        Self::builder().endpoint(endpoint).connect().await
+    }
+
+    /// The owner name that the client sends with its requests.
+    #[must_use]
+    pub fn owner(&self) -> &str {
+        &self.inner.owner
+    }
+
+    /// The current time on the clock that the client uses for leases. It includes the time during which the machine was
+    /// suspended.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        self.inner.clock.now()
+    }
+
+    /// Requests the lock of `key`, and waits in the queue until it is granted. Await the builder to get the guard.
+    ///
+    /// ```no_run
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
+    /// use std::time::Duration;
+    /// let guard = client.lock("jobs/nightly").ttl(Duration::from_secs(10)).wait(Duration::from_secs(60)).await?;
+    /// println!("held with token {}", guard.fencing_token());
+    /// guard.unlock(ticketlock_client::Outcome::success()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn lock(&self, key: impl Into<String>) -> LockBuilder {
+        LockBuilder::new(Arc::clone(&self.inner), key.into())
+    }
+
+    /// Acquires the lock of `key` if it is free and nobody waits for it. Never waits in the queue. The lock does not
+    /// depend on a connection: it is held until its lease ends, and the guard renews the lease.
+    ///
+    /// ```no_run
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
+    /// match client.try_lock("jobs/nightly").await {
+    ///     Ok(guard) => println!("held with token {}", guard.fencing_token()),
+    ///     Err(error) if error.reason() == "WOULD_WAIT" => println!("{error}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn try_lock(&self, key: impl Into<String>) -> TryLockBuilder {
+        TryLockBuilder::new(Arc::clone(&self.inner), key.into())
+    }
+
+    /// The endpoints of the server, in the order in which they are tried.
+    #[must_use]
+    pub fn endpoints(&self) -> Vec<String> {
+        self.inner.connections.urls()
+    }
+
+    /// Replaces the endpoints, which are tried in this order. If the current endpoint is not among the new ones, the
+    /// client reconnects to one of them, and resumes its locks as after a lost connection. If that server uses another
+    /// store, the locks are lost, and the guards report this.
+    ///
+    /// # Errors
+    /// [`Error::Argument`] if there is no endpoint, or one is not of the form `http://HOST:PORT`.
+    pub fn set_endpoints<S: Into<String>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<(), Error> {
+        let urls: Vec<String> = endpoints.into_iter().map(Into::into).collect();
+        self.inner.connections.set_urls(&urls)
+    }
+
+    /// Returns a client for another owner that uses the same connections. Each of its locks has its own stream, as with
+    /// [`ClientBuilder::plain_streams`], so this is intended for many owners with few locks each.
+    /// [`close`](Self::close) and [`flush`](Self::flush) of one client do not affect the other.
+    #[must_use]
+    pub fn on_behalf_of(&self, owner: impl Into<String>) -> Self {
+        let connections = Arc::clone(&self.inner.connections);
+        let plain_streams = true;
+        let inner = Arc::new(self.inner.sibling(connections, owner.into(), plain_streams));
+        Self { inner }
+    }
+
+    /// Waits until all locks whose guard or future was dropped are unlocked. Call this before the program ends.
+    /// Otherwise, locks with [`OnDisconnect::Release`](crate::OnDisconnect::Release) end with the connection, and all
+    /// others only with their grace period or lease.
+    pub async fn flush(&self) {
+        let mut unfinished_unlocks = self.inner.unfinished_unlocks.subscribe();
+        // This cannot fail, because `self` keeps the sender alive.
+        let _ = unfinished_unlocks.wait_for(|count| *count == 0).await;
+    }
+
+    /// Acquires the locks of several keys, one after the other in byte order. Callers that all use this method cannot
+    /// deadlock each other. The acquired locks stay held while the method waits for the next one. Each lock has its own
+    /// fencing token. If a key is given twice, it is locked once. `options` configures the request for each key.
+    ///
+    /// If a request fails or the future is dropped, the locks that were already acquired are unlocked.
+    ///
+    /// ```no_run
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
+    /// use std::time::Duration;
+    /// let accounts = client.lock_many(["accounts/7", "accounts/3"], |lock| lock.ttl(Duration::from_secs(10))).await?;
+    /// assert_eq!(accounts[0].key(), "accounts/3");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of the first key that could not be locked.
+    pub async fn lock_many<K: Into<String>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        options: impl Fn(LockBuilder) -> LockBuilder,
+    ) -> Result<Vec<Guard>, Error> {
+        let mut keys: Vec<String> = keys.into_iter().map(Into::into).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let mut guards = Vec::with_capacity(keys.len());
+        for key in keys {
+            guards.push(options(self.lock(key)).await?);
+        }
+        Ok(guards)
+    }
+
+    /// Runs `work` while it holds `lock`, and then unlocks. If the lock is lost, `work` is cancelled at its next await
+    /// point.
+    ///
+    /// ```no_run
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
+    /// let rows = client.with_lock(client.lock("report"), async |guard| guard.fencing_token()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The reason that the lock was not granted, or [`Error::Lost`] if the lock was lost before `work` ended, even if
+    /// the client only learns this afterwards. [`Error::Argument`] for a lock with `once` or `sequence`, because this
+    /// method cannot know whether the work has succeeded.
+    pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
+        if lock.depends_on_runs() {
+            let problem = "once and sequence need the outcome of the work: \
+                           await the lock, and call `guard.unlock(Outcome::success())`";
+            return Err(Error::Argument(problem.to_owned()));
+        }
+        let guard = lock.await?;
+        let done = tokio::select! {
+            biased;
+            reason = guard.lost() => return Err(Error::Lost(reason)),
+            done = work(&guard) => done,
+        };
+        match guard.unlock(Outcome::default()).await? {
+            Unlocked::Unlocked => Ok(done),
+            Unlocked::AlreadyLost(reason) => Err(Error::Lost(reason)),
+        }
+    }
+
+    /// Unlocks all locks of this client and of its clones, and rejects new requests. Returns when the server has
+    /// responded to all unlocks, or after `timeout`. Guards that still exist are then in the state
+    /// [`LockState::Closed`](crate::LockState::Closed).
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the server did not respond in time. The remaining locks end with their grace period or
+    /// lease.
+    pub async fn close(&self, timeout: Duration) -> Result<(), Error> {
+        self.inner.unlock_all();
+        let client = Self {
+            inner: Arc::clone(&self.inner),
+        };
+        // The caller's runtime may not have timers.
+        let flushing = async move {
+            tokio::time::timeout(timeout, client.flush())
+                .await
+                .map_err(|_| Error::Closed)
+        };
+        self.inner.background.run(flushing).await
+    }
+}

@@ -1,0 +1,94 @@
+//! Follows a key to the servers of its partition, if the client has that option.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::client::routes::Routes;
+use crate::client::state::ClientState;
+use crate::net::connections::Connections;
+use crate::net::connector::HTTPS;
+use crate::{Error, session};
+
+/// Bound: the partitions that one call asks.
+const HOPS_MAX: usize = 8;
+/// The pause before a third partition is asked. Two partitions can refer to each other until both have read the
+/// assignment.
+const HOP_PAUSE: Duration = Duration::from_millis(200);
+
+impl ClientState {
+    /// Runs `call` with the client for the partition of `key`.
+    pub(crate) async fn in_partition<T, F: Future<Output = Result<T, Error>>>(
+        self: &Arc<Self>,
+        key: &str,
+        call: impl Fn(Arc<Self>) -> F,
+    ) -> Result<T, Error> {
+        let known = self.routes().and_then(|routes| routes.find(key).cloned());
+        let mut client = known.unwrap_or_else(|| Arc::clone(self));
+        let mut hops = 0;
+        loop {
+            let error = match call(client).await {
+                Err(error) if self.routes.is_some() && error.reason() == "WRONG_PARTITION" && hops < HOPS_MAX => error,
+                result => return result,
+            };
+            let Some(endpoints) = error.metadata("endpoints").filter(|list| !list.is_empty()) else {
+                return Err(error);
+            };
+
+            let pause = if hops == 0 { Duration::ZERO } else { HOP_PAUSE };
+            let connecting = Arc::clone(self).client_for(endpoints.to_owned(), pause);
+            client = self.background.run(connecting).await?;
+            if let Some(mut routes) = self.routes() {
+                routes.add(key, error.metadata("prefix").unwrap_or(key), Arc::clone(&client));
+            }
+            hops += 1;
+        }
+    }
+
+    /// Unlocks all locks in all partitions, and rejects new requests.
+    pub(crate) fn unlock_all(self: &Arc<Self>) {
+        session::unlock_all(self);
+        if let Some(routes) = self.routes() {
+            for client in routes.clients.values() {
+                session::unlock_all(client);
+            }
+        }
+    }
+
+    /// Returns the client for these endpoints, and connects it if it is new.
+    async fn client_for(self: Arc<Self>, endpoints: String, pause: Duration) -> Result<Arc<Self>, Error> {
+        tokio::time::sleep(pause).await;
+        if let Some(known) = self.routes().and_then(|routes| routes.clients.get(&endpoints).cloned()) {
+            return Ok(known);
+        }
+
+        let urls: Vec<String> = endpoints.split(',').map(|url| url.trim().to_owned()).collect();
+        if self.connections.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
+            let text = format!(
+                "the key belongs to a partition with unencrypted servers ({endpoints}); \
+                 let them advertise https addresses"
+            );
+            return Err(Error::Argument(text));
+        }
+
+        let connections = Arc::new(Connections::connect(&urls, &self.transport, self.dial.clone()).await?);
+        self.background
+            .spawn(Connections::watch_server(Arc::downgrade(&connections)));
+        let mut client = self.sibling(connections, self.owner.clone(), self.plain_streams);
+        // Only the first client follows keys to other partitions, and its `flush` waits for the unlocks of all.
+        client.routes = None;
+        client.unfinished_unlocks = self.unfinished_unlocks.clone();
+
+        let mut routes = self.routes().ok_or(Error::Closed)?;
+        let client = routes.clients.entry(endpoints).or_insert_with(|| Arc::new(client));
+        // Order: the routes are locked. If the client is closed later, it finds the new one there.
+        if self.session.rejects_locks() {
+            session::unlock_all(client);
+        }
+        Ok(Arc::clone(client))
+    }
+
+    fn routes(&self) -> Option<MutexGuard<'_, Routes<Arc<Self>>>> {
+        // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
+        Some(self.routes.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

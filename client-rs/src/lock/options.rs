@@ -1,0 +1,142 @@
+//! The content of a lock request. The builders write it, and the session sends it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Error;
+use crate::types::control::WaitDetails;
+use crate::types::job_record::JobSummary;
+use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
+
+/// Bound: the text bytes of a request, so that it always fits into a message. The server accepts up to 1,920
+/// bytes.
+const TEXT_BYTES_MAX: usize = 2_800;
+/// Bound: the number of enclosing locks that the server accepts, and the bytes of their keys that fit into a message
+/// beside that text.
+const ENCLOSING_KEYS_MAX: usize = 100;
+const ENCLOSING_BYTES_MAX: usize = 6 * 1024;
+
+/// Called with each update of the queue position.
+pub(crate) type OnQueued = Arc<dyn Fn(Queued, WaitDetails) + Send + Sync>;
+
+/// Called when the connection to the server is lost during the wait.
+pub(crate) type OnSuspended = Arc<dyn Fn() + Send + Sync>;
+
+/// Called with the request or the run because of which a request is skipped.
+pub(crate) type OnSkipped = Arc<dyn Fn(JobSummary) + Send + Sync>;
+
+/// The key and the options of a lock request.
+#[derive(Clone, Default)]
+pub(crate) struct LockOptions {
+    pub key: String,
+    pub request_id: [u8; 16],
+    /// Other processes may repeat the request with this id, so the client must not replace it.
+    pub has_chosen_id: bool,
+    pub mode: Mode,
+    pub ttl: Option<Duration>,
+    pub wait: Option<Duration>,
+    /// The end of `wait` on the client's clock, counted from the first attempt.
+    pub deadline: Option<Duration>,
+    /// `None` keeps a waiting ticket for the default grace period of the server, and a lock until its lease ends.
+    pub on_disconnect: Option<OnDisconnect>,
+    pub same_owner: SameOwner,
+    pub lock_delay: Duration,
+    pub max_hold: Option<Duration>,
+    pub min_hold: Duration,
+    pub newest: bool,
+    pub once: Option<String>,
+    pub sequence: Option<u64>,
+    pub record_run: bool,
+    pub detect_deadlock: bool,
+    /// The keys of the locks around this request, the innermost last. `None` if they are unknown.
+    pub enclosing: Option<Vec<String>>,
+    pub metadata: BTreeMap<String, String>,
+    pub on_queued: Option<OnQueued>,
+    pub on_suspended: Option<OnSuspended>,
+    pub on_skipped: Option<OnSkipped>,
+    pub report_contention: bool,
+}
+
+impl LockOptions {
+    /// Returns true if the request has one of the options that few requests have.
+    pub(crate) fn has_further_options(&self) -> bool {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            key: _,
+            request_id: _,
+            has_chosen_id: _,
+            mode: _,
+            ttl: _,
+            wait: _,
+            deadline: _,
+            on_disconnect: _,
+            same_owner: _,
+            on_suspended: _,
+            on_skipped: _,
+            lock_delay,
+            max_hold,
+            min_hold,
+            newest,
+            once: _,
+            sequence: _,
+            record_run,
+            detect_deadlock,
+            enclosing,
+            metadata,
+            on_queued,
+            report_contention,
+        } = self;
+
+        let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
+        let has_events = on_queued.is_some() || *report_contention;
+        let is_job = *record_run || self.depends_on_runs();
+        let is_about_deadlocks = *detect_deadlock || enclosing.is_some();
+        has_times || has_events || is_job || *newest || is_about_deadlocks || !metadata.is_empty()
+    }
+
+    /// Sets `enclosing` to the last of `keys`, as many as the server accepts and a message has room for.
+    pub(crate) fn set_enclosing(&mut self, keys: Vec<String>) {
+        let mut innermost = Vec::new();
+        let mut bytes = 0;
+        for key in keys.into_iter().rev().take(ENCLOSING_KEYS_MAX) {
+            bytes += key.len();
+            if bytes > ENCLOSING_BYTES_MAX {
+                break;
+            }
+            innermost.push(key);
+        }
+        innermost.reverse();
+        self.enclosing = Some(innermost);
+    }
+
+    /// Returns true if the server's record of earlier runs of the job decides whether the request is granted.
+    pub(crate) fn depends_on_runs(&self) -> bool {
+        self.once.is_some() || self.sequence.is_some()
+    }
+
+    /// Returns true if only its time of arrival says how new the request is. It must never get a second ticket, which
+    /// would replace requests that are really newer.
+    pub(crate) fn depends_on_arrival(&self) -> bool {
+        self.newest && self.sequence.is_none()
+    }
+
+    /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.
+    pub(crate) fn check_size(&self, owner: &str) -> Result<(), Error> {
+        let metadata: usize = self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let once = self.once.as_ref().map_or(0, String::len);
+        let bytes = self.key.len() + owner.len() + metadata + once;
+        if bytes > TEXT_BYTES_MAX {
+            let problem = format!("key, owner and metadata: {bytes} bytes, the limit is {TEXT_BYTES_MAX} bytes");
+            return Err(Error::Argument(problem));
+        }
+        Ok(())
+    }
+
+    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would
+    /// mean not to wait at all.
+    pub(crate) fn set_wait_from(&mut self, at: Duration) {
+        let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
+        self.wait = self.deadline.map(left);
+    }
+}

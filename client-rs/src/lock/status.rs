@@ -1,0 +1,257 @@
+//! The status of one lock, and the answers to its request and its unlock. The session writes them, and the caller reads
+//! them.
+//!
+//! All of them share one allocation. An answer wakes only the task that waits for it, and a change of the status wakes
+//! nobody unless somebody has asked for changes.
+
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+use tokio::sync::Notify;
+
+use crate::types::job_record::JobSummary;
+use crate::types::{LostReason, Outcome, ReleaseRequest, Unlocked};
+use crate::{Error, convert};
+
+/// The details of a grant, as sent by the server.
+#[derive(Clone, Debug)]
+pub(crate) struct Grant {
+    pub ticket: u64,
+    pub fencing_token: u64,
+    pub lowest_valid: u64,
+    pub ttl: Duration,
+    pub hold_count: u32,
+    pub waited: Duration,
+    pub previous_outcome: Outcome,
+    pub slot: Option<u32>,
+    pub members: Vec<String>,
+    pub has_pool: bool,
+}
+
+impl Grant {
+    pub(crate) fn new(wire: v1::Granted, ttl: Duration) -> Self {
+        Self {
+            ticket: wire.ticket,
+            fencing_token: wire.fencing_token,
+            lowest_valid: wire.lowest_valid,
+            ttl,
+            hold_count: wire.hold_count,
+            waited: wire.waited.map(convert::duration).unwrap_or_default(),
+            previous_outcome: wire.previous_outcome.map(convert::outcome).unwrap_or_default(),
+            slot: wire.slot,
+            has_pool: wire.has_pool,
+            members: convert::members(wire.member, wire.members),
+        }
+    }
+}
+
+/// The client's current knowledge about one lock.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LockStatus {
+    /// The time until which the server guarantees the lock, on the client's clock. `None` if it has not guaranteed any
+    /// time yet.
+    pub promised_until: Option<Duration>,
+    /// The server knows that the client has received the grant, so it guarantees the full lease.
+    pub is_confirmed: bool,
+    /// The lock requires a live stream ([`OnDisconnect::Release`](crate::OnDisconnect::Release)), and there is none.
+    pub lacks_required_stream: bool,
+    /// There is currently no stream to the server.
+    pub is_disconnected: bool,
+    /// The connection was lost while the request was waiting. A server that has restarted starts the wait timeout
+    /// again, so the client ends the wait itself.
+    pub was_disconnected: bool,
+    /// The number of tickets that wait for the lock, as last reported by the server.
+    pub waiters: u64,
+    /// The last request of an operator to release the lock.
+    pub release_request: Option<ReleaseRequest>,
+    /// The client has unlocked the lock.
+    pub is_unlocked: bool,
+    /// The reason that the lock is lost, which is final.
+    pub lost_reason: Option<LostReason>,
+    /// The request or the run because of which the server has skipped this request.
+    pub winner: Option<Arc<JobSummary>>,
+}
+
+#[derive(Debug, Default)]
+struct SharedStatus {
+    slots: Mutex<StatusSlots>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct StatusSlots {
+    status: LockStatus,
+    /// Increases with each change.
+    version: u64,
+    /// The writer was dropped, so the status is final.
+    is_closed: bool,
+    /// A reader has waited for a change of the status.
+    is_watched: bool,
+    grant: Option<Result<Grant, Error>>,
+    unlock_result: Option<Result<Unlocked, Error>>,
+    /// Wakes the task that waits for one of these two answers.
+    caller: Option<Waker>,
+}
+
+impl SharedStatus {
+    fn slots(&self) -> MutexGuard<'_, StatusSlots> {
+        // No code panics while it holds this lock, so the value in a poisoned lock is still consistent.
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps the status locked while it is read.
+struct LockedStatus<'a>(MutexGuard<'a, StatusSlots>);
+
+impl Deref for LockedStatus<'_> {
+    type Target = LockStatus;
+
+    fn deref(&self) -> &LockStatus {
+        &self.0.status
+    }
+}
+
+/// The only writer of a lock's status.
+#[derive(Debug)]
+pub(crate) struct StatusWriter(Arc<SharedStatus>);
+
+/// A reader of a lock's status.
+#[derive(Clone, Debug)]
+pub(crate) struct StatusReader {
+    shared: Arc<SharedStatus>,
+    /// The latest version that [`changed`](Self::changed) has reported.
+    seen_version: u64,
+}
+
+/// The writer was dropped before the expected change.
+#[derive(Debug)]
+pub(crate) struct WriterDropped;
+
+/// Creates the writer and the first reader of a new status.
+pub(crate) fn channel() -> (StatusWriter, StatusReader) {
+    let shared = Arc::new(SharedStatus::default());
+    let reader = StatusReader {
+        shared: Arc::clone(&shared),
+        seen_version: 0,
+    };
+    (StatusWriter(shared), reader)
+}
+
+impl StatusWriter {
+    pub(crate) fn set_status(&self, status: &LockStatus) {
+        let mut slots = self.0.slots();
+        slots.status.clone_from(status);
+        slots.version += 1;
+        let is_watched = slots.is_watched;
+        drop(slots);
+        if is_watched {
+            self.0.changed.notify_waiters();
+        }
+    }
+
+    /// Returns the waker of the caller, if it waits.
+    pub(crate) fn answer_request(&self, answer: Result<Grant, Error>) -> Option<Waker> {
+        let mut slots = self.0.slots();
+        slots.grant = Some(answer);
+        slots.caller.take()
+    }
+
+    /// Returns the waker of the caller, if it waits.
+    pub(crate) fn answer_unlock(&self, answer: Result<Unlocked, Error>) -> Option<Waker> {
+        let mut slots = self.0.slots();
+        slots.unlock_result = Some(answer);
+        slots.caller.take()
+    }
+}
+
+impl Drop for StatusWriter {
+    fn drop(&mut self) {
+        let mut slots = self.0.slots();
+        slots.is_closed = true;
+        let caller = slots.caller.take();
+        let is_watched = slots.is_watched;
+        drop(slots);
+        if let Some(caller) = caller {
+            caller.wake();
+        }
+        if is_watched {
+            self.0.changed.notify_waiters();
+        }
+    }
+}
+
+impl StatusReader {
+    pub(crate) fn read(&self) -> impl Deref<Target = LockStatus> {
+        LockedStatus(self.shared.slots())
+    }
+
+    /// Waits for the grant, or for the reason why there is none.
+    pub(crate) fn grant(&self) -> impl Future<Output = Result<Grant, Error>> {
+        self.next_answer(|slots| slots.grant.take(), || Err(Error::Closed))
+    }
+
+    /// Waits for the result of the unlock. Returns `None` if the lock has ended without one.
+    pub(crate) fn unlock_result(&self) -> impl Future<Output = Option<Result<Unlocked, Error>>> {
+        self.next_answer(|slots| slots.unlock_result.take().map(Some), || None)
+    }
+
+    /// Waits until `take` finds an answer. Returns the result of `if_closed` if the writer was dropped without one.
+    fn next_answer<T>(
+        &self,
+        take: impl Fn(&mut StatusSlots) -> Option<T>,
+        if_closed: impl Fn() -> T,
+    ) -> impl Future<Output = T> {
+        poll_fn(move |context| {
+            let mut slots = self.shared.slots();
+            match take(&mut slots) {
+                Some(answer) => Poll::Ready(answer),
+                None if slots.is_closed => Poll::Ready(if_closed()),
+                None => {
+                    slots.caller = Some(context.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
+    }
+
+    /// Waits until the status satisfies `condition`, and returns it. Cancel-safe.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&LockStatus) -> bool) -> Result<LockStatus, WriterDropped> {
+        self.watch(|slots| condition(&slots.status).then(|| slots.status.clone()))
+            .await
+    }
+
+    /// Waits until the status has changed since the last call. Cancel-safe.
+    pub(crate) async fn changed(&mut self) -> Result<(), WriterDropped> {
+        let seen = self.seen_version;
+        let new_version = |slots: &StatusSlots| {
+            if slots.version == seen {
+                None
+            } else {
+                Some(slots.version)
+            }
+        };
+        self.seen_version = self.watch(new_version).await?;
+        Ok(())
+    }
+
+    /// Calls `find` at once and after each change of the status, until it returns a value.
+    async fn watch<T>(&self, find: impl Fn(&StatusSlots) -> Option<T>) -> Result<T, WriterDropped> {
+        loop {
+            // Order: register for notifications first. Otherwise, a change after the check would be missed.
+            let changed = self.shared.changed.notified();
+            {
+                let mut slots = self.shared.slots();
+                match find(&slots) {
+                    Some(found) => return Ok(found),
+                    None if slots.is_closed => return Err(WriterDropped),
+                    None => slots.is_watched = true,
+                }
+            }
+            changed.await;
+        }
+    }
+}

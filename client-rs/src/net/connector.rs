@@ -1,0 +1,365 @@
+//! Opens the connections to endpoints: their URLs, settings and encryption.
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use ticketlock_proto::task_group::TaskGroup;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tonic::codegen::Service;
+use tonic::codegen::http::HeaderMap;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::error::Error;
+use crate::net::proxy::{ProxyRoute, ProxySettings};
+use crate::net::stream_limit::StreamLimit;
+use crate::net::tls::Encryption;
+use crate::net::token::TokenSource;
+use crate::platform::{Dial, Io, Resolve};
+
+/// The HTTP/2 stack limits small unread frames. This limit grows with the window, and is never reached with this size.
+const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// The start of the URL of an encrypted endpoint.
+pub(crate) const HTTPS: &str = "https://";
+
+/// Timeouts and keepalive settings of the connections.
+#[derive(Clone)]
+pub(crate) struct TransportOptions {
+    /// A connection that is silent for this long is pinged.
+    pub keepalive_interval: Duration,
+    /// The connection is closed if a ping is not answered within this time.
+    pub keepalive_timeout: Duration,
+    /// Limits each attempt to connect.
+    pub connect_timeout: Duration,
+    /// True to use a server even if it is a standby.
+    pub accepts_standby: bool,
+    /// Used for endpoints that start with `https`.
+    pub tls: Arc<Encryption>,
+    pub token: Option<TokenSource>,
+    /// The further headers of the application.
+    pub headers: Arc<HeaderMap>,
+    /// `None` leaves host names to the function that opens connections.
+    pub resolve: Option<Resolve>,
+    pub proxy: Option<Arc<ProxySettings>>,
+    /// Sent with all calls, and to the proxy.
+    pub user_agent: String,
+}
+
+impl TransportOptions {
+    /// Returns the connector for an endpoint.
+    fn connector(&self, url: &str, uri: &Uri, dial: Option<&Dial>) -> Connector {
+        let default = || -> Dial { Arc::new(|host, port| Box::pin(connect_tcp(host, port))) };
+        let host = uri.host().unwrap_or_default();
+        let port = uri.port_u16().unwrap_or_default();
+        let proxy_route = ProxyRoute::new(host, port, self);
+        Connector {
+            dial: dial.cloned().unwrap_or_else(default),
+            uses_proxy: proxy_route.is_some(),
+            proxy_route,
+            tls: url.starts_with(HTTPS).then(|| Arc::clone(&self.tls)),
+            address: None,
+            stream_limit: StreamLimit::unknown(),
+            closing: Arc::new(watch::Sender::new(())),
+        }
+    }
+}
+
+/// A server that the client knows, and how to connect to it.
+#[derive(Clone)]
+pub(crate) struct KnownServer {
+    /// As given by the user.
+    pub url: String,
+    endpoint: Endpoint,
+    connector: Connector,
+}
+
+impl KnownServer {
+    /// Returns this server once for each address of its host name, beginning with the one in use. Each can be another
+    /// process.
+    pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
+        let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
+        let mut addresses = match resolve {
+            // The proxy resolves the name itself.
+            _ if self.proxy().is_some() => Vec::new(),
+            Some(resolve) if host.parse::<IpAddr>().is_err() => resolve(host.to_owned()).await,
+            _ => Vec::new(),
+        };
+        addresses.dedup();
+        // `false` sorts first, so this moves the address in use to the front.
+        addresses.sort_by_key(|address| Some(*address) != self.address());
+        let with_address = |address| {
+            let mut server = self.clone();
+            server.connector.address = address;
+            server
+        };
+        if addresses.len() < 2 {
+            return vec![with_address(None)];
+        }
+        addresses
+            .into_iter()
+            .map(|address| with_address(Some(address)))
+            .collect()
+    }
+
+    /// The proxy through which the connections go.
+    pub(crate) fn proxy(&self) -> Option<&ProxyRoute> {
+        self.connector.proxy_in_use().map(Arc::as_ref)
+    }
+
+    /// Returns this server without the proxy if it uses one, and otherwise with it. Returns `None` if no proxy applies.
+    pub(crate) fn by_other_way(&self) -> Option<Self> {
+        self.connector.proxy_route.as_ref()?;
+        let mut server = self.clone();
+        server.connector.uses_proxy = !self.connector.uses_proxy;
+        server.connector.address = None;
+        Some(server)
+    }
+
+    /// Returns true if others on the network can read the calls.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.connector.tls.is_none() && !is_local(self.endpoint.uri())
+    }
+
+    /// The address in use, if the host name has several.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.connector.address
+    }
+
+    /// The number of streams that the server or its proxy allows on one connection.
+    pub(crate) fn streams_max(&self) -> u32 {
+        self.connector.stream_limit.get()
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
+        self.new_endpoint().connect_with_connector(self.connector.clone()).await
+    }
+
+    pub(crate) fn connect_lazily(&self) -> Channel {
+        self.new_endpoint().connect_with_connector_lazy(self.connector.clone())
+    }
+
+    /// Returns the endpoint for a new channel, with an executor that runs all background work of that channel in one
+    /// task.
+    fn new_endpoint(&self) -> Endpoint {
+        self.endpoint.clone().executor(TaskGroup::default())
+    }
+
+    /// Closes all connections to this server, so that their calls and streams continue elsewhere. A server that hangs
+    /// does not close them.
+    pub(crate) fn close_connections(&self) {
+        self.connector.closing.send_replace(());
+    }
+}
+
+/// Checks the URLs of all endpoints.
+pub(crate) fn servers(
+    urls: &[String],
+    transport: &TransportOptions,
+    dial: Option<&Dial>,
+) -> Result<Vec<KnownServer>, Error> {
+    let urls: Vec<&str> = urls
+        .iter()
+        .map(|url| url.trim())
+        .filter(|url| !url.is_empty())
+        .collect();
+    if urls.is_empty() {
+        return Err(Error::Argument(
+            "no endpoint is configured, expected at least one http://HOST:PORT".to_owned(),
+        ));
+    }
+    urls.iter().map(|url| server(url, transport, dial)).collect()
+}
+
+const EXPECTED_URL: &str = "expected http://HOST:PORT or https://HOST:PORT";
+
+/// Checks the URL of an endpoint, and applies the settings.
+pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial>) -> Result<KnownServer, Error> {
+    let shown = ticketlock_input::without_secrets(url);
+    // The connector encrypts the connection, so the endpoint itself never uses TLS.
+    let with_scheme = match url.strip_prefix(HTTPS) {
+        Some(address) => format!("http://{}", with_https_port(address)),
+        None if url.contains("://") => url.to_owned(),
+        None => format!("http://{url}"),
+    };
+    let endpoint = Endpoint::from_shared(with_scheme)
+        .map_err(|error| Error::Argument(format!("endpoint {shown:?}: {error}; {EXPECTED_URL}")))?;
+
+    let uri = endpoint.uri();
+    if uri.scheme_str() != Some("http") || uri.host().is_none() || uri.port().is_none() {
+        return Err(Error::Argument(format!("endpoint {shown:?}: {EXPECTED_URL}")));
+    }
+    if transport.token.is_some() && !url.starts_with(HTTPS) && !is_local(uri) {
+        let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
+        return Err(Error::Argument(text));
+    }
+
+    let connector = transport.connector(url, uri, dial);
+    let endpoint = endpoint
+        .user_agent(transport.user_agent.as_str())
+        .map_err(|error| Error::Argument(error.to_string()))?
+        .connect_timeout(transport.connect_timeout)
+        .http2_keep_alive_interval(transport.keepalive_interval)
+        .keep_alive_timeout(transport.keepalive_timeout)
+        .keep_alive_while_idle(true)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_stream_window_size(1024 * 1024);
+
+    // The URL appears in messages, so it must not contain a password or a query.
+    let may_contain_secrets = url.contains(['@', '?']);
+    Ok(KnownServer {
+        url: if may_contain_secrets { shown } else { url.to_owned() },
+        endpoint,
+        connector,
+    })
+}
+
+/// Adds the port 443 to the part of a URL after its scheme, unless that has a port.
+fn with_https_port(address: &str) -> String {
+    let authority_end = address.find(['/', '?', '#']).unwrap_or(address.len());
+    let (authority, rest) = address.split_at(authority_end);
+    // A login and an IPv6 address contain colons, too.
+    let after_login = authority.rsplit('@').next().unwrap_or_default();
+    let has_port = after_login.contains(':') && !after_login.ends_with(']');
+    if has_port || after_login.is_empty() {
+        return address.to_owned();
+    }
+    format!("{authority}:443{rest}")
+}
+
+fn is_local(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// Returns the innermost cause of an error, because "Connection refused" is more helpful than "transport error".
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}
+
+async fn connect_tcp(host: String, port: u16) -> io::Result<Box<dyn Io>> {
+    let uri = Uri::try_from(format!("http://{host}:{port}")).map_err(io::Error::other)?;
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    let stream = connector.call(uri).await.map_err(io::Error::other)?;
+    Ok(Box::new(stream.into_inner()))
+}
+
+/// Lets a channel open its connections with a [`Dial`], and encrypts them.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    dial: Dial,
+    /// Set if a proxy applies to the endpoint.
+    proxy_route: Option<Arc<ProxyRoute>>,
+    /// False if the connections bypass that proxy.
+    uses_proxy: bool,
+    tls: Option<Arc<Encryption>>,
+    /// Set if the host name has several addresses: the one to which all connections go.
+    address: Option<IpAddr>,
+    stream_limit: StreamLimit,
+    /// Each message closes all connections.
+    closing: Arc<watch::Sender<()>>,
+}
+
+impl Connector {
+    fn proxy_in_use(&self) -> Option<&Arc<ProxyRoute>> {
+        self.proxy_route.as_ref().filter(|_| self.uses_proxy)
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Io>>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let host = uri.host().unwrap_or_default().to_owned();
+        let address = match self.address {
+            Some(IpAddr::V4(address)) => address.to_string(),
+            Some(IpAddr::V6(address)) => format!("[{address}]"),
+            None => host.clone(),
+        };
+        let port = uri.port_u16().unwrap_or(80);
+
+        let dial = Arc::clone(&self.dial);
+        let proxy_route = self.proxy_in_use().cloned();
+        let tls = self.tls.clone();
+        let stream_limit = self.stream_limit.clone();
+        let mut closing = self.closing.subscribe();
+        Box::pin(async move {
+            let dialed = match proxy_route {
+                Some(route) => route.connect(&dial).await?,
+                None => dial(address, port).await?,
+            };
+
+            let io = Box::new(ClosableIo {
+                io: dialed,
+                closed: Box::pin(async move { drop(closing.changed().await) }.fuse()),
+            });
+            let io = match tls {
+                Some(tls) => tls.connect(&host, io).await?,
+                None => io,
+            };
+            Ok(TokioIo::new(stream_limit.observe(io)))
+        })
+    }
+}
+
+/// A connection that fails as soon as the client closes it.
+struct ClosableIo {
+    io: Box<dyn Io>,
+    closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl AsyncRead for ClosableIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.closed.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        Pin::new(&mut self.io).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for ClosableIo {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, data)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads environment variables. A client only does that on request.
+
+use crate::Error;
+use crate::net::tls::ClientTls;
+use crate::net::token::{ClientToken, TokenSource};
+
+pub(crate) fn endpoints() -> Vec<String> {
+    let Some(list) = variable("TICKETLOCK_ENDPOINT") else {
+        return Vec::new();
+    };
+    list.split(',').map(|url| url.trim().to_owned()).collect()
+}
+
+pub(crate) fn token() -> Result<Option<TokenSource>, Error> {
+    if let Some(token) = variable("TICKETLOCK_TOKEN") {
+        let token = ClientToken::new(&token).map_err(|error| Error::Argument(format!("TICKETLOCK_TOKEN: {error}")))?;
+        return Ok(Some(TokenSource::Stored(token)));
+    }
+    let Some(path) = variable("TICKETLOCK_TOKEN_FILE") else {
+        return Ok(None);
+    };
+    let token = ClientToken::from_file(path.into());
+    let token = token.map_err(|error| Error::Argument(format!("TICKETLOCK_TOKEN_FILE: {error}")))?;
+    if token.is_empty() {
+        return Err(Error::Argument(
+            "TICKETLOCK_TOKEN_FILE: the token file is empty".to_owned(),
+        ));
+    }
+    Ok(Some(TokenSource::Stored(token)))
+}
+
+pub(crate) fn tls_files() -> Result<ClientTls, Error> {
+    let mut files = ClientTls::new();
+    if let Some(path) = variable("TICKETLOCK_CA") {
+        files = files.ca_file(path);
+    }
+    match (variable("TICKETLOCK_CERT"), variable("TICKETLOCK_CERT_KEY")) {
+        (Some(certificate), Some(key)) => Ok(files.certificate(certificate, key)),
+        (None, None) => Ok(files),
+        _ => Err(Error::Argument(
+            "TICKETLOCK_CERT and TICKETLOCK_CERT_KEY must be set together".to_owned(),
+        )),
+    }
+}
+
+/// Returns the value of a variable without surrounding spaces. An empty variable counts as missing.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var_os(name)?;
+    let value = value.to_string_lossy().trim().to_owned();
+    if value.is_empty() { None } else { Some(value) }
+}

@@ -1,0 +1,17 @@
+//! How the client reaches a server: endpoints, failover, proxies, encryption and credentials. Nothing here knows about
+//! sessions or the state of locks.
+//!
+//! Start with [`connections`], which chooses the server. [`connector`] opens a connection to it, and [`channel`] adds
+//! the token and the headers to each call.
+
+pub(crate) mod channel;
+pub(crate) mod connections;
+pub(crate) mod connector;
+pub(crate) mod environment;
+pub(crate) mod headers;
+pub(crate) mod probe;
+pub(crate) mod proxy;
+mod stream_limit;
+pub(crate) mod tls;
+pub(crate) mod token;
+pub(crate) mod token_function;

@@ -1,0 +1,192 @@
+//! Asks an endpoint for information about its server, and explains why that has failed.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status};
+
+use crate::error::Error;
+use crate::net::channel::Channel;
+use crate::net::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
+use crate::net::proxy::ProxyRoute;
+use crate::net::token_function::TokenFunctionError;
+
+/// If an endpoint or an address has not answered within this time, the next one is asked, too.
+pub(crate) const ASK_NEXT_AFTER: Duration = Duration::from_millis(300);
+/// The same for the two ways to an endpoint, with and without the proxy.
+pub(crate) const TRY_OTHER_WAY_AFTER: Duration = Duration::from_secs(1);
+
+/// A server that has answered, with a new connection to it.
+pub(crate) struct Answer {
+    pub server: KnownServer,
+    pub channel: Channel,
+    pub info: v1::GetServerInfoResponse,
+}
+
+/// The reason that an endpoint or one of its addresses cannot be used.
+#[derive(PartialEq)]
+pub(crate) struct Problem {
+    pub message: String,
+    /// True if a retry can help.
+    pub is_retryable: bool,
+}
+
+impl Problem {
+    pub(crate) fn retryable(message: String) -> Self {
+        Self {
+            message,
+            is_retryable: true,
+        }
+    }
+
+    fn join(problems: Vec<Self>, separator: &str) -> Self {
+        let is_retryable = problems.iter().all(|problem| problem.is_retryable);
+        let messages: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
+        Self {
+            message: messages.join(separator),
+            is_retryable,
+        }
+    }
+}
+
+/// Looks for the active server at an endpoint. Otherwise, returns the answer of a standby.
+///
+/// If a proxy applies, this tries the ways with and without it, beginning with the one in use. Only the answer of a
+/// server proves a way, because a proxy can also accept a tunnel and then close it, or inspect TLS.
+pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let Some(other) = server.by_other_way() else {
+        return probe_addresses(server, transport).await;
+    };
+    // The second way needs a part of a short connect timeout.
+    let patience = TRY_OTHER_WAY_AFTER.min(transport.connect_timeout / 2);
+    // End before the caller's timeout. Otherwise, a firewall that drops the direct attempt would hide the answer of the
+    // proxy.
+    let first_limit = transport.connect_timeout - transport.connect_timeout / 10;
+    let second_limit = match other.proxy() {
+        // The direct way has worked before, so the server is probably restarting. A silent proxy must not delay the
+        // next attempt.
+        Some(_) => patience,
+        None => first_limit - patience,
+    };
+    let probes = vec![
+        probe_way(server, transport, first_limit),
+        probe_way(&other, transport, second_limit),
+    ];
+    let found = first_active(probes, patience, transport).await;
+    found.map_err(|problems| Problem::join(problems, "; "))
+}
+
+/// Asks an endpoint either through the proxy or directly. A problem names the way.
+async fn probe_way(way: &KnownServer, transport: &TransportOptions, limit: Duration) -> Result<Answer, Problem> {
+    let mut problem = match timeout(limit, probe_addresses(way, transport)).await {
+        Ok(Ok(answer)) => return Ok(answer),
+        Ok(Err(problem)) => problem,
+        Err(_) => Problem::retryable("no answer in time".to_owned()),
+    };
+    let name = way.proxy().map_or_else(|| "directly".to_owned(), ProxyRoute::describe);
+    problem.message = format!("{name}: {}", problem.message);
+    Err(problem)
+}
+
+/// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a
+/// standby.
+pub(crate) async fn probe_addresses(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let addresses = server.for_each_address(transport.resolve).await;
+    let probes = addresses.into_iter().map(|server| probe_address(server, transport));
+    let found = first_active(probes.collect(), ASK_NEXT_AFTER, transport).await;
+    found.map_err(|problems| Problem::join(problems, "; at another address: "))
+}
+
+/// Runs the probes until one finds the active server. The next one starts when an earlier one ends, or after
+/// `patience`.
+async fn first_active(
+    probes: Vec<impl Future<Output = Result<Answer, Problem>>>,
+    patience: Duration,
+    transport: &TransportOptions,
+) -> Result<Answer, Vec<Problem>> {
+    let mut unstarted = probes.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut standby = None;
+    let mut problems = Vec::new();
+    loop {
+        running.extend(unstarted.next());
+        let limit = if standby.is_some() { ASK_NEXT_AFTER } else { patience };
+        match timeout(limit, running.next()).await {
+            Ok(Some(Ok(answer))) if answer.info.active || transport.accepts_standby => return Ok(answer),
+            Ok(Some(Ok(answer))) => standby = Some(answer),
+            Ok(Some(Err(problem))) if problems.contains(&problem) => {}
+            Ok(Some(Err(problem))) => problems.push(problem),
+            // After a timeout, keep waiting, unless all probes have started and a standby has answered.
+            Err(_) if unstarted.len() > 0 || standby.is_none() => {}
+            Ok(None) | Err(_) => return standby.ok_or(problems),
+        }
+    }
+}
+
+/// Opens a new connection, and proves that it leads to a Ticketlock server.
+async fn probe_address(server: KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+    let connected = server.connect().await;
+    let channel = connected.map_err(|error| Problem::retryable(root_cause(&error)))?;
+    let channel = Channel::new(channel, transport);
+
+    match server_info(channel.clone(), Request::new(v1::GetServerInfoRequest {})).await {
+        Ok(info) => Ok(Answer {
+            server,
+            channel,
+            info: info.into_inner(),
+        }),
+        Err(status) => Err(explain_failure(status, &server, transport)),
+    }
+}
+
+/// Describes why a server that has accepted the connection did not return its information.
+fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOptions) -> Problem {
+    // A status only has a source if the connection or the token function has failed.
+    let source = std::error::Error::source(&status);
+    let has_responded = source.is_none();
+    let lacks_token = source.is_some_and(|source| source.is::<TokenFunctionError>());
+    let error = Error::from(status);
+
+    let message = if lacks_token || !error.reason().is_empty() {
+        error.to_string()
+    } else if has_responded {
+        format!("not a Ticketlock server: {error}")
+    } else if !server.url.starts_with(HTTPS) {
+        format!(
+            "not a Ticketlock server: {error}. If the server uses TLS, try https. The default port for clients is 8476"
+        )
+    } else if let Some(problem) = transport.tls.find_expired() {
+        format!("{error}. {problem}")
+    } else if transport.tls.has_certificate() {
+        error.to_string()
+    } else {
+        // Usually, the connection is closed without a reason.
+        format!("{error}. The server may require a certificate of the client")
+    };
+    Problem {
+        message,
+        is_retryable: error.is_retryable(),
+    }
+}
+
+/// Calls `GetServerInfo`, which version 0.1 has in another service.
+pub(crate) async fn server_info(
+    channel: Channel,
+    request: Request<v1::GetServerInfoRequest>,
+) -> Result<Response<v1::GetServerInfoResponse>, Status> {
+    match LockServiceClient::new(channel.clone()).get_server_info(request).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let request = Request::new(v1::GetServerInfoRequest {});
+            let answer = channel
+                .unary("/ticketlock.v1.AdminService/GetServerInfo", request)
+                .await;
+            // That version has no standby servers.
+            Ok(answer?.map(|info| v1::GetServerInfoResponse { active: true, ..info }))
+        }
+        answer => answer,
+    }
+}

@@ -1,0 +1,111 @@
+//! The token with which a client identifies itself.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ticketlock_input::{read_text, shown_path};
+use tonic::codegen::http::HeaderValue;
+
+use crate::clock::BootClock;
+use crate::error::Error;
+use crate::net::token_function::TokenFunction;
+use crate::platform::Clock as _;
+
+/// The time after which a file is read again.
+const FILE_READ_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Provides the token for each request.
+#[derive(Clone)]
+pub(crate) enum TokenSource {
+    Stored(Arc<ClientToken>),
+    Function(Arc<TokenFunction>),
+}
+
+impl TokenSource {
+    /// Lets the next request read the file, because the server has refused the token.
+    pub(crate) fn expire(&self) {
+        if let Self::Stored(token) = self {
+            token.header.lock().unwrap_or_else(PoisonError::into_inner).read_at = Duration::ZERO;
+        }
+    }
+}
+
+/// A token, or a file that contains it.
+pub(crate) struct ClientToken {
+    file: Option<PathBuf>,
+    header: Mutex<CachedHeader>,
+}
+
+/// The `authorization` header for the requests.
+struct CachedHeader {
+    value: HeaderValue,
+    /// The time at which the file was last read, on [`BootClock`].
+    read_at: Duration,
+}
+
+impl ClientToken {
+    pub(crate) fn new(token: &str) -> Result<Arc<Self>, Error> {
+        Ok(Arc::new(Self {
+            file: None,
+            header: Mutex::new(CachedHeader {
+                value: header(token)?,
+                read_at: Duration::ZERO,
+            }),
+        }))
+    }
+
+    pub(crate) fn from_file(path: PathBuf) -> Result<Arc<Self>, Error> {
+        let token = read_text(&path).map_err(|error| Error::Argument(error.to_string()));
+        let value = token
+            .and_then(|token| header(&token))
+            .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
+        Ok(Arc::new(Self {
+            file: Some(path),
+            header: Mutex::new(CachedHeader {
+                value,
+                read_at: BootClock.now(),
+            }),
+        }))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.header() == "Bearer "
+    }
+
+    /// Returns the header. A file that has changed is used within a second. If it is missing or invalid, the earlier
+    /// token remains in use.
+    pub(crate) fn header(&self) -> HeaderValue {
+        let mut current = self.header.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(path) = &self.file
+            && BootClock.now() - current.read_at > FILE_READ_INTERVAL
+        {
+            current.read_at = BootClock.now();
+            // A file is empty for a moment while it is overwritten.
+            if let Ok(token) = read_text(path)
+                && !token.trim().is_empty()
+                && let Ok(changed) = header(&token)
+            {
+                current.value = changed;
+            }
+        }
+        current.value.clone()
+    }
+}
+
+pub(crate) fn header(token: &str) -> Result<HeaderValue, Error> {
+    let mut value = HeaderValue::from_str(&format!("Bearer {}", unwrapped(token)))
+        .map_err(|_| Error::Argument("the token has several lines or invalid characters".to_owned()))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// Removes what editors and shells add to a token: a byte order mark, spaces, quotes, and the word `Bearer`.
+pub(crate) fn unwrapped(token: &str) -> &str {
+    let is_wrapping = |letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter);
+    let token = token.trim_matches(is_wrapping);
+    match token.split_once(' ') {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("bearer") => rest.trim_matches(is_wrapping),
+        _ => token,
+    }
+}

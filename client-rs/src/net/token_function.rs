@@ -1,0 +1,125 @@
+//! Calls the function of the application that provides the token, and bridges its failures with the previous token.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt as _, TryFutureExt as _};
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+use tonic::codegen::http::HeaderValue;
+
+use crate::net::token::{header, unwrapped};
+
+/// If a call needs longer, the previous token is used. The server would otherwise seem to be silent.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// Bound: the time for which a call can hang.
+const CALL_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Returns `None` after an error, whose text can contain secrets.
+type Function = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
+type SharedResult = Shared<BoxFuture<'static, Result<HeaderValue, TokenFunctionError>>>;
+
+/// Runs at most one call of the function at a time, which all requests share.
+pub(crate) struct TokenFunction {
+    function: Function,
+    latest_call: Mutex<Option<FunctionCall>>,
+    /// The header with the latest valid token.
+    previous: Mutex<Option<HeaderValue>>,
+}
+
+#[derive(Clone)]
+struct FunctionCall {
+    task: AbortHandle,
+    result: SharedResult,
+    /// The same result, or an error if it has not come within [`PATIENCE`] after the start of the call.
+    prompt_result: SharedResult,
+}
+
+/// The `authorization` header for a request.
+pub(crate) struct ProvidedToken {
+    pub header: HeaderValue,
+    /// Set if the header has the previous token.
+    pub failure: Option<TokenFunctionError>,
+}
+
+/// The reason that the function has not provided a token.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the token function has failed: {0}")]
+pub(crate) struct TokenFunctionError(String);
+
+impl TokenFunctionError {
+    fn new(problem: &str) -> Self {
+        Self(problem.to_owned())
+    }
+
+    fn too_slow() -> Self {
+        Self::new("it has not returned in time")
+    }
+}
+
+impl TokenFunction {
+    pub(crate) fn new(function: Function) -> Self {
+        Self {
+            function,
+            latest_call: Mutex::default(),
+            previous: Mutex::default(),
+        }
+    }
+
+    /// Returns a new token. If the function fails or is slow, returns the previous one.
+    pub(crate) async fn provide(self: Arc<Self>) -> Result<ProvidedToken, TokenFunctionError> {
+        let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let call = self.running_call();
+        let result = if previous.is_some() {
+            call.prompt_result.await
+        } else {
+            call.result.await
+        };
+        match (result, previous) {
+            (Ok(header), _) => Ok(ProvidedToken { header, failure: None }),
+            (Err(error), Some(header)) => {
+                tracing::warn!("the previous token is used: {error}");
+                let failure = Some(error);
+                Ok(ProvidedToken { header, failure })
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// Returns the call that runs, or starts one.
+    fn running_call(self: &Arc<Self>) -> FunctionCall {
+        let mut latest = self.latest_call.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(call) = &*latest
+            && !call.task.is_finished()
+        {
+            return call.clone();
+        }
+        // In its own task, a late result still serves the next request, and a panic does not end the task that renews
+        // the locks.
+        let running = tokio::spawn(Arc::clone(self).call());
+        let task = running.abort_handle();
+        let result = running.unwrap_or_else(|_| Err(TokenFunctionError::new("it has panicked")));
+        let result = result.boxed().shared();
+        let prompt_result = timeout(PATIENCE, result.clone()).unwrap_or_else(|_| Err(TokenFunctionError::too_slow()));
+        let prompt_result = prompt_result.boxed().shared();
+        let call = FunctionCall {
+            task,
+            result,
+            prompt_result,
+        };
+        latest.insert(call).clone()
+    }
+
+    async fn call(self: Arc<Self>) -> Result<HeaderValue, TokenFunctionError> {
+        let returned = timeout(CALL_TIME_MAX, (self.function)()).await;
+        let returned = returned.map_err(|_| TokenFunctionError::too_slow())?;
+        let token = returned.ok_or_else(|| TokenFunctionError::new("it has returned an error"))?;
+        if unwrapped(&token).is_empty() {
+            return Err(TokenFunctionError::new("the token is empty"));
+        }
+        let header = header(&token).map_err(|error| TokenFunctionError(error.to_string()))?;
+        *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(header.clone());
+        Ok(header)
+    }
+}
