@@ -7,11 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use ticketlock_proto::task_group::TaskGroup;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tonic::codegen::Service;
 use tonic::codegen::http::HeaderMap;
@@ -19,6 +17,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::Error;
 use crate::net::proxy::{ProxyRoute, ProxySettings};
+use crate::net::server_io::ServerIo;
 use crate::net::stream_limit::StreamLimit;
 use crate::net::tls::Encryption;
 use crate::net::token::TokenSource;
@@ -278,7 +277,7 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Io>>;
+    type Response = TokioIo<ServerIo>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -306,60 +305,16 @@ impl Service<Uri> for Connector {
                 None => dial(address, port).await?,
             };
 
-            let io = Box::new(ClosableIo {
-                io: dialed,
-                closed: Box::pin(async move { drop(closing.changed().await) }.fuse()),
-            });
             let io = match tls {
-                Some(tls) => tls.connect(&host, io).await?,
-                None => io,
+                // A server that hangs never completes the handshake.
+                Some(tls) => tokio::select! {
+                    biased;
+                    _ = closing.changed() => return Err(io::ErrorKind::ConnectionAborted.into()),
+                    encrypted = tls.connect(&host, dialed) => encrypted?,
+                },
+                None => dialed,
             };
-            Ok(TokioIo::new(stream_limit.observe(io)))
+            Ok(TokioIo::new(ServerIo::new(io, closing, stream_limit.reader())))
         })
-    }
-}
-
-/// A connection that fails as soon as the client closes it.
-struct ClosableIo {
-    io: Box<dyn Io>,
-    closed: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl AsyncRead for ClosableIo {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.closed.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        Pin::new(&mut self.io).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for ClosableIo {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, data)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
     }
 }

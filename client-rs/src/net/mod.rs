@@ -11,6 +11,7 @@ pub(crate) mod environment;
 pub(crate) mod headers;
 pub(crate) mod probe;
 pub(crate) mod proxy;
+mod server_io;
 mod stream_limit;
 pub(crate) mod tls;
 pub(crate) mod token;

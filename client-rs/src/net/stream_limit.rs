@@ -4,15 +4,8 @@
 //! behind streams that never end. So this reads the limit from the first frame of each connection, which is always
 //! `SETTINGS` (RFC 9113, sections 3.4 and 6.5).
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::{Context, Poll, ready};
-
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::platform::Io;
 
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS_FRAME: u8 = 4;
@@ -33,25 +26,24 @@ impl StreamLimit {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Returns the same connection, which updates this limit when its first frame arrives.
-    pub(crate) fn observe(&self, io: Box<dyn Io>) -> Box<dyn Io> {
-        Box::new(ObservedIo {
-            io,
+    /// Returns the reader for a new connection.
+    pub(super) fn reader(&self) -> LimitReader {
+        LimitReader {
             start: Some(Vec::new()),
             limit: self.clone(),
-        })
+        }
     }
 }
 
-struct ObservedIo {
-    io: Box<dyn Io>,
+/// Updates a [`StreamLimit`] when the first frame of a connection has arrived.
+pub(super) struct LimitReader {
     /// The bytes that have arrived so far, until they contain the first frame.
     start: Option<Vec<u8>>,
     limit: StreamLimit,
 }
 
-impl ObservedIo {
-    fn on_received(&mut self, bytes: &[u8]) {
+impl LimitReader {
+    pub(super) fn on_received(&mut self, bytes: &[u8]) {
         let Some(start) = &mut self.start else { return };
         start.extend(bytes.iter().take(FRAME_BYTES_MAX));
         if let Some(limit) = read_limit(start) {
@@ -78,43 +70,4 @@ fn read_limit(bytes: &[u8]) -> Option<u32> {
         }
     }
     Some(limit)
-}
-
-impl AsyncRead for ObservedIo {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let filled_before = buffer.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
-        self.on_received(buffer.filled().get(filled_before..).unwrap_or_default());
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for ObservedIo {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, data)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
-    }
 }
