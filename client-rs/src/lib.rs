@@ -50,6 +50,7 @@ mod lock;
 mod net;
 #[doc(hidden)]
 pub mod platform;
+mod released;
 mod session;
 mod types;
 

@@ -7,5 +7,6 @@ mod credentials;
 mod endpoints;
 mod failures;
 mod gateways;
+mod released;
 mod short_leases;
 mod transports;

@@ -27,29 +27,13 @@ const FORGET: CallPaths = CallPaths::same("/ticketlock.v1.ControlService/Forget"
 
 impl Client {
     /// Stops all grants in a scope for `duration` from now, at most 30 days. Holders keep their locks, and waiting
-    /// clients see `reason` and `by`. The keys of the `other_partitions` in the result are not frozen.
+    /// clients see `reason` and `by`. Returns the freeze, the keys that it covers, and the freeze that it has replaced.
+    /// The keys of the `other_partitions` in the result are not frozen.
     ///
     /// # Errors
     /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not
-    /// know the call.
-    pub async fn freeze(
-        &self,
-        scope: &FreezeScope,
-        duration: Duration,
-        reason: &str,
-        by: &str,
-    ) -> Result<(Freeze, Option<PartitionScope>), Error> {
-        let no_replace = false;
-        let frozen = self.freeze_and_report(scope, duration, no_replace, reason, by).await?;
-        Ok((frozen.freeze, frozen.scope))
-    }
-
-    /// As [`freeze`](Self::freeze), but also returns the keys that the freeze covers, and the freeze that it has
-    /// replaced.
-    ///
-    /// # Errors
-    /// The same errors as `freeze`. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another
-    /// operator or reason, and `UNIMPLEMENTED` if the server is too old for that option.
+    /// know the call. With `no_replace`, also `ALREADY_FROZEN` if these keys have a freeze with another operator or
+    /// reason, and `UNIMPLEMENTED` if the server is too old for that option.
     pub async fn freeze_and_report(
         &self,
         scope: &FreezeScope,
@@ -84,7 +68,8 @@ impl Client {
     /// Ends the freeze of exactly this scope.
     ///
     /// # Errors
-    /// The same errors as [`freeze`](Self::freeze).
+    /// An error if an argument is malformed, the client may not do this, or the server does not respond or does not
+    /// know the call.
     pub async fn thaw(&self, scope: &FreezeScope, reason: &str, by: &str) -> Result<Thawed, Error> {
         let request = v1::ThawRequest {
             prefix: Some(scope.text().to_owned()),
@@ -126,7 +111,7 @@ impl Client {
     /// Defines the pool of a key, or changes it while it is in use. Returns it with its first 20 members.
     ///
     /// # Errors
-    /// The same errors as [`freeze`](Self::freeze).
+    /// The same errors as [`thaw`](Self::thaw).
     pub async fn set_pool(&self, key: &str, size: PoolSize, reason: &str, by: &str) -> Result<Pool, Error> {
         let (members, capacity) = match size {
             PoolSize::Members(names) => (names, 0),
@@ -147,7 +132,7 @@ impl Client {
     /// no such member.
     ///
     /// # Errors
-    /// The same errors as [`freeze`](Self::freeze).
+    /// The same errors as [`thaw`](Self::thaw).
     pub async fn set_member(
         &self,
         key: &str,
@@ -170,7 +155,7 @@ impl Client {
     /// Removes the pool of a key. Returns false if it has none.
     ///
     /// # Errors
-    /// `POOL_IN_USE` if somebody holds or waits for its permits, and the errors of [`freeze`](Self::freeze).
+    /// `POOL_IN_USE` if somebody holds or waits for its permits, and the errors of [`thaw`](Self::thaw).
     pub async fn remove_pool(&self, key: &str, reason: &str, by: &str) -> Result<bool, Error> {
         let request = v1::RemovePoolRequest {
             key: key.to_owned(),
@@ -224,28 +209,12 @@ impl Client {
         }
     }
 
-    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion, and true if the
-    /// ticket holds the lock now. Returns `None` if it does not wait for this key.
+    /// Moves a waiting ticket to the front of its queue, and past all freezes. Returns the promotion and the tickets
+    /// that it overtakes, or `None` if the ticket does not wait for this key. With `skip_overtaken`, the server removes
+    /// the first 1,000 of those tickets, which also needs the permission `cancel`.
     ///
     /// # Errors
-    /// The same errors as [`freeze`](Self::freeze).
-    pub async fn promote(
-        &self,
-        key: &str,
-        ticket: u64,
-        reason: &str,
-        by: &str,
-    ) -> Result<Option<(Promotion, bool)>, Error> {
-        let skip_overtaken = false;
-        let promoted = self.promote_and_report(key, ticket, skip_overtaken, reason, by).await?;
-        Ok(promoted.map(|promoted| (promoted.promotion, promoted.is_held)))
-    }
-
-    /// As [`promote`](Self::promote), but also returns the tickets that it overtakes. With `skip_overtaken`, the server
-    /// removes the first 1,000 of them, which also needs the permission `cancel`.
-    ///
-    /// # Errors
-    /// The same errors as `promote`, and `UNIMPLEMENTED` if the server is too old for `skip_overtaken`.
+    /// The same errors as [`thaw`](Self::thaw), and `UNIMPLEMENTED` if the server is too old for `skip_overtaken`.
     pub async fn promote_and_report(
         &self,
         key: &str,
@@ -284,7 +253,7 @@ impl Client {
     /// and `by`.
     ///
     /// # Errors
-    /// The same errors as [`freeze`](Self::freeze). It is not an error if no success matches.
+    /// The same errors as [`thaw`](Self::thaw). It is not an error if no success matches.
     pub async fn forget(&self, key: &str, what: &Forget, reason: &str, by: &str) -> Result<Forgotten, Error> {
         let (once, lower_to) = match what {
             Forget::Once(id) => (Some(id.clone()), None),
