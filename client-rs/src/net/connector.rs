@@ -318,3 +318,41 @@ impl Service<Uri> for Connector {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    /// Returns a connection in memory to a server that accepts all bytes and never responds.
+    async fn dial_silent_server() -> io::Result<Box<dyn Io>> {
+        let (client, mut server) = tokio::io::duplex(1024);
+        tokio::spawn(async move { tokio::io::copy(&mut server, &mut tokio::io::sink()).await });
+        Ok(Box::new(client))
+    }
+
+    /// Goal: the client can leave a server that hangs, both in a read and in the TLS handshake.
+    #[tokio::test]
+    async fn closing_ends_the_wait_for_a_silent_server() {
+        for tls in [None, Some(Arc::default())] {
+            let mut connector = Connector {
+                dial: Arc::new(|_, _| Box::pin(dial_silent_server())),
+                proxy_route: None,
+                uses_proxy: false,
+                tls,
+                address: None,
+                stream_limit: StreamLimit::unknown(),
+                closing: Arc::new(watch::Sender::new(())),
+            };
+            let connecting = connector.call(Uri::from_static("http://localhost:1"));
+            let mut reading = Box::pin(async { connecting.await?.into_inner().read_u8().await });
+            assert!(reading.as_mut().now_or_never().is_none());
+
+            connector.closing.send_replace(());
+            let error = reading.now_or_never().expect("ended").expect_err("closed");
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
+        }
+    }
+}
