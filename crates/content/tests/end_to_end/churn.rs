@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use test_support::ports::free_port;
 use test_support::server::start_file_server;
@@ -46,9 +47,10 @@ async fn run_server(address: &str, directory: &str) {
 
 /// Uses random layers until the process is killed. Errors are expected while the server is down.
 async fn run_host(url: &str, id: &str, directory: &str) {
-    let node = Node::builder(ClientConfig::new(url, id), directory)
-        .open()
-        .expect("opened");
+    let mut config = ClientConfig::new(url, id);
+    // The final cleanup may have to wait for the whole lease of a killed host.
+    config.ttl = Some(Duration::from_secs(10));
+    let node = Node::builder(config, directory).open().expect("opened");
     let mut random = Random::new(id);
     loop {
         let (resource, content) = content_of(random.below(LAYERS));
