@@ -38,9 +38,14 @@ async fn increment_repeatedly() -> Result<(), Box<dyn std::error::Error>> {
     for _ in 0..times {
         let guard = client.lock("files/counter").ttl(Duration::from_secs(10)).await?;
         let token = guard.fencing_token();
-        let count = counter.read()?.count + 1;
-        counter.write(CounterValue { count, token })?;
-        println!("{count} with token {token}");
+        match counter.increment(token) {
+            Ok(count) => println!("{count} with token {token}"),
+            Err(error) => {
+                // A dropped guard unlocks in the background, but this program ends before that.
+                guard.unlock(Outcome::failure("not written")).await?;
+                return Err(error);
+            }
+        }
         if let Unlocked::AlreadyLost(reason) = guard.unlock(Outcome::success()).await? {
             return Err(format!("the lock was lost during the write: {reason}").into());
         }
@@ -62,6 +67,13 @@ struct CounterValue {
 }
 
 impl Counter {
+    /// Returns the new count.
+    fn increment(&self, token: u64) -> Result<u64, Box<dyn std::error::Error>> {
+        let count = self.read()?.count + 1;
+        self.write(CounterValue { count, token })?;
+        Ok(count)
+    }
+
     fn read(&self) -> Result<CounterValue, Box<dyn std::error::Error>> {
         let text = match std::fs::read_to_string(&self.file) {
             Ok(text) => text,

@@ -52,10 +52,8 @@ async fn a_shared_resource_loses_nothing_and_refuses_old_tokens() {
     assert!(message.contains(&format!("is older than {}", u64::MAX)), "{message}");
     assert_eq!(refused.status.code(), Some(1));
     assert_eq!(fs::read_to_string(&file).expect("the file exists"), newest);
-    // The error dropped the guard, which unlocks.
-    server
-        .wait_for_lock("files/counter", |lock| lock.holders.is_empty())
-        .await;
+    let lock = server.client.get("files/counter").await.expect("the server responds");
+    assert!(lock.holders.is_empty(), "the program must unlock after an error");
 }
 
 /// Of three processes that wait at the same time, one copies the data, and the others learn that this is done. A
