@@ -15,6 +15,7 @@ mod problem;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::Body;
@@ -131,12 +132,16 @@ enum Delivery {
 /// Returns the routes of the HTTP API and the web page. Their requests are passed to `grpc`.
 pub fn router(grpc: Routes) -> Result<Router, DescriptorError> {
     let types = DescriptorPool::decode(ticketlock_proto::FILE_DESCRIPTOR_SET)?;
-    let description = openapi::describe(&types);
+    // Few servers are ever asked for the description, and creating it would be the longest step of their start.
+    let described_types = types.clone();
+    let description = Arc::new(LazyLock::new(move || openapi::describe(&described_types)));
+    let describe = || async move { axum::Json(Value::clone(&description)) };
+
     let mut router = Router::new()
         .route("/", get(page::respond))
         .route("/lock", on(MethodFilter::POST, original_lock))
         .route("/unlock", on(MethodFilter::POST, original_unlock))
-        .route("/openapi.json", get(|| async move { axum::Json(description) }));
+        .route("/openapi.json", get(describe));
     for route in ROUTES {
         let handler = move |State(api): State<HttpApi>, request: Request| async move {
             api.call(route.call, request)
