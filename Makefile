@@ -76,6 +76,7 @@ test-random: export TICKETLOCK_ALL_CASES = 1
 test-random:
 	$(CARGO_TEST) --test rules
 	$(CARGO_TEST) --lib session::model::
+	$(CARGO_TEST) --test api deadlock::
 	@echo "make test-random: passed"
 
 test-databases: test-programs

@@ -80,14 +80,16 @@ async fn take_both(locks: &mut LockClient, owner: &str, keys: [&str; 2]) -> bool
 /// Goal: clients that take keys in the same order are never refused, and clients with different orders never wait forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_clients_cause_no_false_report_and_no_hang() {
-    const ROUNDS: usize = 200;
+    // Each round is another random order of the requests. `make test-random` runs all of them.
+    let has_all_cases = std::env::var_os("TICKETLOCK_ALL_CASES").is_some();
+    let rounds = if has_all_cases { 200 } else { 20 };
     let server = start_server(config(|_| {})).await;
     for (orders, may_be_refused) in [([["a", "b"], ["a", "b"]], false), ([["c", "d"], ["d", "c"]], true)] {
         let clients = (0..8).map(|number| {
             let (server, order) = (&server, if number % 2 == 0 { orders[0] } else { orders[1] });
             async move {
                 let mut locks = server.locks().await;
-                for _ in 0..ROUNDS {
+                for _ in 0..rounds {
                     let is_taken = take_both(&mut locks, &format!("o{number}"), order).await;
                     assert!(is_taken || may_be_refused, "there was no deadlock");
                 }
