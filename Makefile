@@ -214,7 +214,8 @@ release:
 
 package: release
 	scripts/prepare.sh package
-	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose release_files packages production
+	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose \
+	  installation.release_files installation.packages installation.production
 	@echo "make package: passed"
 
 bench:

@@ -171,11 +171,16 @@ def rust_programs() -> list[Program]:
 def python_programs() -> list[Program]:
     """Returns a program for each module of tests in Python. Some of them run the tests of the clients in other languages."""
     unittest = [str(TARGET / "venv/bin/python"), "-m", "unittest", "--verbose"]
-    modules = [*ROOT.glob("clients/*/test*/test_*.py"), *ROOT.glob("tests/*/test_*.py")]
-    return [
-        Program(module.stem, [*unittest, module.stem], module.parent)
-        for module in sorted(modules)
-    ]
+    folders = [*ROOT.glob("clients/*/test*/"), *ROOT.glob("tests/*/")]
+    programs = []
+    for folder in sorted(folders):
+        modules = {file.stem: file.stem for file in folder.glob("test_*.py")}
+        for file in folder.glob("*/test_*.py"):
+            assert file.stem not in modules, f"two programs have the name {file.stem}"
+            modules[file.stem] = f"{file.parent.name}.{file.stem}"
+        for name, module in sorted(modules.items()):
+            programs.append(Program(name, [*unittest, module], folder))
+    return programs
 
 
 def run_all(programs: list[Program]) -> bool:

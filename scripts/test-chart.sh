@@ -9,4 +9,4 @@ TICKETLOCK_BIN=$(realpath "${TICKETLOCK_BIN:-$target/debug/ticketlock}")
 HELM_BIN=$(realpath --no-symlinks "$(command -v helm || echo "$target/tools/helm/bin/helm")")
 export TICKETLOCK_BIN HELM_BIN PROMTOOL_BIN=$target/tools/prometheus/usr/bin/promtool ETCD_BIN=$target/tools/servers/usr/bin/etcd
 cd tests/python
-"$target/venv/bin/python" -B -m unittest --verbose chart_objects chart_servers
+"$target/venv/bin/python" -B -m unittest --verbose chart.objects chart.servers

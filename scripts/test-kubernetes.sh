@@ -8,4 +8,4 @@ programs=$target/tools/kubernetes/bin
 export KUBECTL_BIN=$programs/kubectl KUBE_APISERVER_BIN=$programs/kube-apiserver KUBE_CONTROLLERS_BIN=$programs/kube-controller-manager
 export HELM3_BIN=$target/tools/helm3/bin/helm HELM4_BIN=$programs/helm ETCD_BIN=$target/tools/servers/usr/bin/etcd
 cd tests/python
-"$target/venv/bin/python" -B -m unittest --verbose "$@" chart_releases
+"$target/venv/bin/python" -B -m unittest --verbose "$@" chart.releases

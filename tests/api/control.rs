@@ -1,4 +1,4 @@
-//! Tests of `ControlService`: what streams see, its limits, and its audit records. `tests/python/test_operators.py` has its permissions.
+//! Tests of `ControlService`: what streams see, its limits, and its audit records. `tests/python/operations/test_operators.py` has its permissions.
 
 mod failed_commits;
 mod freezes;

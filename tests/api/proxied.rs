@@ -1,4 +1,4 @@
-//! Tests of what clients behind a proxy need from the server. `tests/python/test_proxies.py` uses real proxies.
+//! Tests of what clients behind a proxy need from the server. `tests/python/proxies/test_proxies.py` uses real proxies.
 
 use std::time::Duration;
 

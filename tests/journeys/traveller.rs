@@ -135,8 +135,8 @@ impl Traveller {
             Interface::TypeScript => Language::TypeScript.agent(&endpoints),
             Interface::Java => Language::Java.agent(&endpoints),
             Interface::Go => Language::Go.agent(&endpoints),
-            Interface::Http => agent_programs::api_agent("http_agent.py", &endpoints),
-            Interface::Stubs => agent_programs::api_agent("stub_agent.py", &endpoints),
+            Interface::Http => agent_programs::api_agent("http_agent", &endpoints),
+            Interface::Stubs => agent_programs::api_agent("stub_agent", &endpoints),
             Interface::Command => panic!("the command has no agent"),
         };
         match self.interface {

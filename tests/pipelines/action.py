@@ -9,11 +9,12 @@ from pathlib import Path
 
 import cases
 import yaml
-from agents import ROOT, TARGET, wait_for
 from cases import PAGE, Changes
 from github_runs import ACTION, ActRun, GithubModelRun, workflow_with
-from manual import blocks
+from manual.examples import blocks
 from project import KEY, Run, output_of
+from support.paths import ROOT, TARGET
+from support.pauses import wait_for
 
 
 class ActTest(cases.EmulatorCases):

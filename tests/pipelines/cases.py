@@ -3,9 +3,9 @@
 import re
 from dataclasses import dataclass, field
 
-from agents import ROOT
-from manual import blocks
+from manual.examples import blocks
 from project import KEY, ProjectTest, Run
+from support.paths import ROOT
 
 PAGE = "docs/deployments.md"
 

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from agents import ROOT
 from cases import PAGE, Changes
-from manual import blocks
+from manual.examples import blocks
 from project import ProjectTest, Run, output_of
+from support.paths import ROOT
 
 ACTION = ROOT / "pipelines/github"
 # Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.

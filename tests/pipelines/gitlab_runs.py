@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml
 from cases import PAGE, Changes
-from manual import blocks
+from manual.examples import blocks
 from project import ProjectTest, Run, output_of
 
 ONE_JOB, SEVERAL_JOBS = blocks(PAGE, "yaml")[1:]

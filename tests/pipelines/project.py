@@ -12,8 +12,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from agents import ROOT, wait_for
 from processes import Server, binary, free_port
+from support.paths import ROOT
+from support.pauses import wait_for
 
 KEY = "deploy/web"
 # A job can take long to start on a busy machine, and can then wait for a lease.

@@ -5,7 +5,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from agents import ROOT
+from support.paths import ROOT
 
 ACTION = ROOT / "pipelines/github"
 

@@ -4,15 +4,15 @@ import json
 import re
 import shlex
 import tempfile
-import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-from agents import wait_for
+import tomllib
 from processes import BOUND_SECONDS, Child
 from stubs import lock_pb2 as api
+from support.pauses import wait_for
 from versions import Server, output_of, run
 
 # `d` is held with TOKEN, and TICKET waits for it.

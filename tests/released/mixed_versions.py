@@ -12,9 +12,10 @@ import databases
 import interface
 import stored_extras
 import stored_locks
-from agents import PROGRAMS, wait_for
+from agents.clients import PROGRAMS
 from processes import Child
 from stubs import lock_pb2 as api
+from support.pauses import wait_for
 from versions import (
     PRESENT,
     ROOT,

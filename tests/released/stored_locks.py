@@ -5,10 +5,10 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from agents import wait_for
 from google.protobuf.json_format import MessageToDict
 from processes import BOUND_SECONDS
 from stubs import lock_pb2 as api
+from support.pauses import wait_for
 from versions import PRESENT, Server, output_of
 
 HOUR = {"seconds": 3600}

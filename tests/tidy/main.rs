@@ -162,7 +162,7 @@ const ANYWHERE: &[BannedWords] = &[
 
 const IN_TESTS: &[BannedWords] = &[BannedWords {
     within: "",
-    except: &["tests/python/pauses.py", "tests/support/src/wait.rs"],
+    except: &["tests/python/support/pauses.py", "tests/support/src/wait.rs"],
     words: &[
         concat!("time::", "sleep("),
         concat!("time::", "sleep_until("),

@@ -4,8 +4,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from agents import ROOT
-from manual import ManualTest, blocks
+from manual.examples import ManualTest, blocks
+from support.paths import ROOT
 
 (INSTALL,) = blocks("clients/go/README.md", "sh")
 SHORTEST, WITH_SIGTERM, *_ = blocks("clients/go/README.md", "go")

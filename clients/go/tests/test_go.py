@@ -3,8 +3,8 @@
 import signal
 import unittest
 
-from agents import ROOT, TARGET
 from new_module import SHORTEST, WITH_SIGTERM, ModuleTest, run
+from support.paths import ROOT, TARGET
 
 
 class PackageTest(unittest.TestCase):

@@ -14,9 +14,9 @@ import unittest
 from unittest import mock
 
 import test_client_java
-from agents import ROOT, TARGET
-from manual import ManualTest, blocks
+from manual.examples import ManualTest, blocks
 from processes import Server
+from support.paths import ROOT, TARGET
 
 README = "clients/java/README.md"
 CHECKS = TARGET / "clients/java-checks"

@@ -8,10 +8,11 @@ import tempfile
 import unittest
 from xml.etree import ElementTree
 
-from agents import ROOT, TARGET, wait_for
 from processes import Child, Server
-from proxy_site import is_ready
-from reverse_proxies import tool_environment
+from proxies.reverse_proxies import tool_environment
+from proxies.site import is_ready
+from support.paths import ROOT, TARGET
+from support.pauses import wait_for
 
 BUILD = TARGET / "clients/java"
 # Most of these tests wait for leases and timeouts, so they run side by side.

@@ -4,8 +4,9 @@ import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from agents import ROOT, wait_for
 from processes import BOUND_SECONDS, Server
+from support.paths import ROOT
+from support.pauses import wait_for
 
 sys.path[:0] = [str(ROOT / "clients/python" / folder) for folder in ("src", "examples")]
 

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from typing import Any
 from unittest import mock
 
-from agents import ROOT
 from processes import Server
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

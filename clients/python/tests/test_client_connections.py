@@ -11,10 +11,11 @@ import tempfile
 import unittest
 from unittest import mock
 
-from agents import ROOT, TARGET, wait_for
 from processes import BOUND_SECONDS, Child, Server, binary
-from proxy_site import is_ready
-from reverse_proxies import tool_environment
+from proxies.reverse_proxies import tool_environment
+from proxies.site import is_ready
+from support.paths import ROOT, TARGET
+from support.pauses import wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

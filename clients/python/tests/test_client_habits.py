@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest import mock
 
-from agents import ROOT
 from processes import BOUND_SECONDS, Server
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -6,9 +6,9 @@ import sys
 import threading
 import unittest
 
-from agents import ROOT
-from pauses import pause
 from processes import BOUND_SECONDS, Server
+from support.paths import ROOT
+from support.pauses import pause
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -7,9 +7,9 @@ from urllib.parse import urlsplit
 import h2.config
 import h2.connection
 import h2.events
-from agents import ROOT
 from h2.settings import SettingCodes
 from hyperframe.frame import GoAwayFrame
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -10,9 +10,9 @@ import urllib.request
 from typing import Any
 
 import test_client_session
-from agents import ROOT
-from manual import blocks
+from manual.examples import blocks
 from processes import BOUND_SECONDS, Server
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -5,7 +5,7 @@ import typing
 import unittest
 from collections.abc import Mapping, MutableMapping, Sequence
 
-from agents import ROOT
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

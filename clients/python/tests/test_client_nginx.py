@@ -8,9 +8,10 @@ import sys
 import tempfile
 import unittest
 
-from agents import ROOT, TARGET, wait_for
 from processes import Child, Server
-from reverse_proxies import tool_environment
+from proxies.reverse_proxies import tool_environment
+from support.paths import ROOT, TARGET
+from support.pauses import wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -9,9 +9,9 @@ import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from agents import ROOT
-from manual import blocks
+from manual.examples import blocks
 from processes import BOUND_SECONDS, Server, binary
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

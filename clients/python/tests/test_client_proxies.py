@@ -11,9 +11,9 @@ from typing import Any
 from unittest import mock
 
 import tomllib
-from agents import ROOT
-from pauses import pause
 from processes import Server
+from support.paths import ROOT
+from support.pauses import pause
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

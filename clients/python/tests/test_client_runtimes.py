@@ -10,10 +10,10 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
-from agents import ROOT
-from manual import blocks
-from pauses import pause
+from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server
+from support.paths import ROOT
+from support.pauses import pause
 
 CLIENT = ROOT / "clients/python"
 sys.path.insert(0, str(CLIENT / "src"))

@@ -6,7 +6,7 @@ import sys
 import unittest
 from typing import Any
 
-from agents import ROOT
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

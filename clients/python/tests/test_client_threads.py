@@ -6,8 +6,8 @@ import sys
 import threading
 import unittest
 
-from agents import ROOT
 from processes import BOUND_SECONDS
+from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

@@ -14,8 +14,9 @@ import threading
 import unittest
 from unittest import mock
 
-from agents import ROOT, wait_for
 from processes import BOUND_SECONDS, Server, binary
+from support.paths import ROOT
+from support.pauses import wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 

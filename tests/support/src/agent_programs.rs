@@ -34,10 +34,11 @@ impl Language {
     }
 }
 
-/// Returns the command that starts an agent of `tests/python`, which uses no client library.
-pub fn api_agent(file: &str, endpoints: &str) -> Command {
+/// Returns the command that starts an agent of `tests/python/agents`, which uses no client library.
+pub fn api_agent(module: &str, endpoints: &str) -> Command {
     let mut command = Command::new(prepared("venv/bin/python"));
-    command.arg("-B").arg(repository().join("tests/python").join(file));
+    command.args(["-B", "-m"]).arg(format!("agents.{module}"));
+    command.env("PYTHONPATH", repository().join("tests/python"));
     command.env("TICKETLOCK_ENDPOINT", endpoints);
     command
 }

@@ -1,0 +1,1 @@
+"""The programs through which tests control the clients."""

@@ -1,0 +1,1 @@
+"""Tests of the Helm chart. `make test-chart` and `make test-kubernetes` run them."""

@@ -1,0 +1,95 @@
+"""Renders the Helm chart for its tests."""
+
+import json
+import re
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import yaml
+from processes import BOUND_SECONDS, binary
+from support.paths import ROOT
+
+CHART = ROOT / "packaging" / "helm" / "ticketlock"
+NOTES = 'kind: Notes\ntext: {{ include "ticketlock/templates/NOTES.txt" . | toJson }}\n'
+Tree = dict[str, Any]
+
+IMAGE: Tree = {"image": {"repository": "registry.example/ticketlock"}}
+SECURE: Tree = {**IMAGE, "tls": {"secret": "server"}, "access": {"secret": "access"}}
+MONITORING: Tree = {
+    name: {"enabled": True}
+    for name in ("serviceMonitor", "prometheusRule", "dashboard")
+}
+
+
+def example(marker: str) -> str:
+    """Returns the only block of code in the chart's manual that contains `marker`."""
+    page = (ROOT / "docs/kubernetes.md").read_text(encoding="utf-8")
+    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    (block,) = (it for it in blocks if marker in it)
+    return block
+
+
+def run(
+    *command: str | Path,
+    stdin: str = "",
+    env: dict[str, str] | None = None,
+    status: int = 0,
+) -> str:
+    """Runs a command, and checks its exit status. Returns its output, or its errors if it was expected to fail."""
+    result = subprocess.run(
+        command,
+        input=stdin,
+        env=env,
+        capture_output=True,
+        text=True,
+        timeout=BOUND_SECONDS,
+    )
+    assert result.returncode == status, (
+        f"{command}: status {result.returncode}\n{result.stdout}\n{result.stderr}"
+    )
+    return result.stderr if status else result.stdout
+
+
+def helm(*arguments: str | Path, values: Tree, status: int = 0) -> str:
+    return run(
+        binary("HELM_BIN"),
+        *arguments,
+        "--values=-",
+        stdin=json.dumps(values),
+        status=status,
+    )
+
+
+class Release:
+    """The rendered chart. `objects` contains the objects by their kind."""
+
+    def __init__(
+        self,
+        values: Tree,
+        name: str = "locks",
+        namespace: str = "apps",
+        chart: Path = CHART,
+        version: str = "1.37",
+    ) -> None:
+        # Only `helm install` prints the notes, but in Helm 3 even its dry run contacts a cluster. So a copy renders them as an object.
+        with tempfile.TemporaryDirectory(prefix="ticketlock-chart-") as folder:
+            copy = Path(shutil.copytree(chart, Path(folder, "ticketlock")))
+            (copy / "templates/notes.yaml").write_text(NOTES, encoding="utf-8")
+            output = helm(
+                "template",
+                name,
+                copy,
+                f"--namespace={namespace}",
+                f"--kube-version={version}.0",
+                values=values,
+            )
+        self.objects: dict[str, Tree] = {
+            it["kind"]: it for it in yaml.safe_load_all(output) if it
+        }
+        self.notes: str = self.objects.pop("Notes")["text"]
+        self.stateful_set: Tree = self.objects["StatefulSet"]["spec"]
+        self.pod: Tree = self.stateful_set["template"]["spec"]
+        self.container: Tree = self.pod["containers"][0]

@@ -1,0 +1,373 @@
+"""Starts real servers with the arguments, variables and files that the Helm chart renders, on a volume, PostgreSQL and etcd.
+
+Only paths, addresses and ports are replaced. Clients use the addresses that the chart prints after an installation.
+"""
+
+import http.client
+import os
+import re
+import tempfile
+import unittest
+from pathlib import Path
+
+from processes import BOUND_SECONDS, Child, binary, free_port
+
+from chart.rendering import IMAGE, SECURE, Release, Tree, example, run
+
+PASSWORD = "p@ss:w/rd?&%$(A)"
+RULE = '[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n'
+Secret = dict[str, str]
+
+
+def write_secret(folder: Path, files: Secret) -> None:
+    """Writes or replaces the files as Kubernetes does: they are links into `..data`, which is a link to the latest version."""
+    version = Path(tempfile.mkdtemp(prefix="..", dir=folder))
+    for name, text in files.items():
+        (version / name).write_text(text, encoding="utf-8")
+        if not (folder / name).is_symlink():
+            (folder / name).symlink_to(f"..data/{name}")
+    (folder / "..data_tmp").symlink_to(version.name)
+    (folder / "..data_tmp").replace(folder / "..data")
+
+
+class Pod:
+    """One pod of a release, with its volumes below `folder`."""
+
+    def __init__(self, release: Release, number: int, folder: Path) -> None:
+        self.release = release
+        metadata = release.objects["StatefulSet"]["metadata"]
+        self.name = f"{metadata['name']}-{number}"
+        self.root = folder / str(number)
+        declared = {
+            it["name"]: it["containerPort"] for it in release.container["ports"]
+        }
+        self.ports = {port: free_port() for port in declared}
+        host = f"{release.stateful_set['serviceName']}.{metadata['namespace']}.svc.cluster.local"
+        if release.objects["Service"]["spec"].get("clusterIP") == "None":
+            host = f"{self.name}.{host}"
+        self.addresses = {
+            f"//{host}:{declared['api']}": f"//127.0.0.1:{self.ports['api']}"
+        }
+        self.addresses |= {
+            f"=:{port}": f"=127.0.0.1:{self.ports[name]}"
+            for name, port in declared.items()
+        }
+        self.env: dict[str, str] = {}
+        for variable in release.container["env"]:
+            is_name = variable.get("valueFrom") == {
+                "fieldRef": {"fieldPath": "metadata.name"}
+            }
+            self.env[variable["name"]] = (
+                self.name if is_name else self.translate(variable["value"])
+            )
+
+    def translate(self, text: str) -> str:
+        """Expands variables as Kubernetes does, and replaces the paths of volumes and the addresses."""
+        text = re.sub(
+            r"\$\$|\$\((\w+)\)",
+            lambda match: self.env.get(match[1], match[0]) if match[1] else "$",
+            text,
+        )
+        mounts = "|".join(
+            re.escape(it["mountPath"]) for it in self.release.container["volumeMounts"]
+        )
+        text = re.sub(rf"(?<=[=:])(?=({mounts})/)", str(self.root), text)
+        for address, replacement in self.addresses.items():
+            text = text.replace(address, replacement)
+        return text
+
+    def mount(self, secrets: dict[str, Secret]) -> None:
+        volumes = {it["name"]: it for it in self.release.pod["volumes"]}
+        volumes |= {
+            it["metadata"]["name"]: {}
+            for it in self.release.stateful_set.get("volumeClaimTemplates", [])
+        }
+        for mount in self.release.container["volumeMounts"]:
+            assert "subPath" not in mount, "Kubernetes does not update such a mount"
+            folder = Path(f"{self.root}{mount['mountPath']}")
+            folder.mkdir(parents=True, exist_ok=True)
+            if source := volumes[mount["name"]].get("secret"):
+                secret = secrets[source["secretName"]]
+                write_secret(
+                    folder,
+                    {it["path"]: secret[it["key"]] for it in source["items"]}
+                    if "items" in source
+                    else secret,
+                )
+
+    def start(self) -> Child:
+        arguments = [self.translate(it) for it in self.release.container["args"]]
+        assert ".svc" not in f"{arguments} {self.env}", (
+            f"the pod does not have this name in the cluster: {arguments} {self.env}"
+        )
+        self.child = Child(binary("TICKETLOCK_BIN"), *arguments, env=self.env)
+        return self.child
+
+    def execute(self, *arguments: str, status: int = 0) -> str:
+        """Runs a command as `kubectl exec` does."""
+        authority = self.translate("--ca=/etc/ticketlock/tls/ca.crt")
+        return run(
+            binary("TICKETLOCK_BIN"), *arguments, authority, env=self.env, status=status
+        )
+
+    def get(self, path: str, port: str = "monitoring") -> int:
+        connection = http.client.HTTPConnection(
+            "127.0.0.1", self.ports[port], timeout=BOUND_SECONDS
+        )
+        try:
+            connection.request("GET", path)
+            return connection.getresponse().status
+        finally:
+            connection.close()
+
+
+class ServersTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(
+            self.enterContext(tempfile.TemporaryDirectory(prefix="ticketlock-chart-"))
+        )
+        self.secrets = {
+            "server": self.certificate("server"),
+            "access": {"access.toml": self.access_file("first")},
+        }
+        self.client = {
+            "TICKETLOCK_CA": f"{self.folder}/server.crt",
+            "TICKETLOCK_TOKEN_FILE": f"{self.folder}/first.token",
+        }
+        servers = Path(binary("ETCD_BIN")).parents[1]
+        self.postgres_programs = servers / "lib/postgresql/15/bin"
+        self.database_env = {
+            "PATH": os.environ["PATH"],
+            "LD_LIBRARY_PATH": str(next(servers.glob("lib/*-linux-gnu"))),
+        }
+
+    def certificate(self, name: str) -> Secret:
+        """Creates NAME.crt, which is its own authority, and NAME.key."""
+        certificate, key = self.folder / f"{name}.crt", self.folder / f"{name}.key"
+        options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -addext basicConstraints=critical,CA:FALSE".split()
+        options += ["-subj", f"/CN={name}", "-addext", "subjectAltName=IP:127.0.0.1"]
+        run("openssl", "req", *options, "-out", certificate, "-keyout", key)
+        return {
+            "tls.crt": certificate.read_text(),
+            "tls.key": key.read_text(),
+            "ca.crt": certificate.read_text(),
+        }
+
+    def access_file(self, identity: str) -> str:
+        """Creates IDENTITY.token, and returns an access file that only accepts this token."""
+        file = self.folder / f"{identity}.toml"
+        (self.folder / f"{identity}.token").write_text(
+            run(binary("TICKETLOCK_BIN"), "new-token", identity, "--access", file)
+        )
+        return file.read_text() + RULE
+
+    def install(self, values: Tree) -> list[Pod]:
+        release = Release(values)
+        self.assertNotIn(PASSWORD, str(release.objects))
+        pods = [
+            Pod(release, number, self.folder)
+            for number in range(release.stateful_set["replicas"])
+        ]
+        (endpoint,) = re.findall(r"TICKETLOCK_ENDPOINT=(\S+)", release.notes)
+        for pod in pods:
+            pod.mount(self.secrets)
+            self.start(pod)
+            endpoint = pod.translate(endpoint)
+        self.assertRegex(endpoint, r"^(https?://127\.0\.0\.1:\d+,?)+$")
+        self.client["TICKETLOCK_ENDPOINT"] = endpoint
+        return pods
+
+    def start(self, pod: Pod) -> None:
+        """Starts the server, and checks its probes."""
+        self.enterContext(pod.start()).expect("listening grpc=")
+        for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
+            self.assertEqual(
+                pod.get(**pod.release.container[probe]["httpGet"]),
+                200,
+                f"{probe} of {pod.name}",
+            )
+
+    def command(self, *arguments: str, status: int = 0) -> str:
+        return run(binary("TICKETLOCK_BIN"), *arguments, env=self.client, status=status)
+
+    def lock(self, key: str, *options: str) -> str:
+        return self.command(
+            "lock", key, "--detach", "--ttl=10m", "--wait=20s", *options
+        ).strip()
+
+    def test_one_server_keeps_its_locks_on_the_volume(self) -> None:
+        """The server needs a token, applies the settings, accepts operators in its pod, and has its locks after a restart."""
+        (pod,) = self.install(
+            {**SECURE, "settings": {"ttl-max": "1h", "permits-max": 2_000_000}}
+        )
+        token = self.lock("demo")
+        self.assertIn(
+            "ttl", self.command("lock", "long", "--detach", "--ttl=2h", status=64)
+        )
+        self.assertIn("token", pod.execute("ls", status=77))
+        pod.execute("hold", "frozen", "--for=1h", "--reason=test")
+        self.assertEqual(pod.child.stop(), 0)
+        self.start(pod)
+        self.assertIn(token, self.command("show", "demo"))
+
+    def test_renewed_secrets_are_loaded(self) -> None:
+        (pod,) = self.install(SECURE)
+        self.secrets["server"] = self.certificate("renewed")
+        pod.mount(self.secrets)
+        pod.child.expect("new connections use the new certificate")
+        self.secrets["access"] = {"access.toml": self.access_file("second")}
+        pod.mount(self.secrets)
+        pod.child.expect("the new tokens and rules apply")
+        self.client["TICKETLOCK_CA"] = f"{self.folder}/renewed.crt"
+        self.lock("demo", f"--token-file={self.folder}/second.token")
+
+    def test_an_insecure_server_needs_no_secrets(self) -> None:
+        self.client = {}
+        (pod,) = self.install({**IMAGE, "insecure": True})
+        self.assertIn("WARNING", pod.release.notes)
+        self.lock("demo")
+
+    def check_two_servers(self, url: str, key: str = "demo", **secrets: Tree) -> None:
+        """The standby passes its probes and leads clients to the active server. A lock survives an update of both."""
+        self.secrets |= {
+            "login": {"secret": PASSWORD},
+            "database": {"ca.crt": (self.folder / "database.crt").read_text()},
+        }
+        database = {
+            "url": url,
+            "password": {"secret": "login", "key": "secret"},
+            "ca": {"secret": "database"},
+            **secrets,
+        }
+        pods = self.install({**SECURE, "replicas": 2, "database": database})
+        token = self.lock(key)
+        active, standby = sorted(pods, key=lambda pod: pod.get("/readyz"))
+        self.assertEqual((active.get("/readyz"), standby.get("/readyz")), (200, 503))
+        health = standby.execute("health")
+        self.assertIn(f"SERVING https://127.0.0.1:{active.ports['api']}", health)
+        active.execute("hold", "frozen", "--for=1h", "--reason=test")
+        for pod in (standby, active):
+            self.assertEqual(pod.child.stop(), 0)
+            self.lock(f"without/{pod.name}")
+            self.start(pod)
+        self.assertIn(token, self.command("show", key))
+
+    def start_postgres(self) -> int:
+        """Starts a database that requires TLS, a client certificate and a password. Returns its port."""
+        self.certificate("database")
+        self.secrets["client"] = self.certificate("client")
+        port = free_port()
+        data, password = self.folder / "postgres", self.folder / "password"
+        password.write_text(PASSWORD)
+        # PostgreSQL refuses to run as root.
+        user = (
+            ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
+            if os.geteuid() == 0
+            else []
+        )
+        options = [
+            "--username=locks",
+            "--auth=scram-sha-256",
+            f"--pwfile={password}",
+            "--no-sync",
+            "--locale=C",
+        ]
+        run(
+            *user,
+            self.postgres_programs / "initdb",
+            *options,
+            data,
+            env=self.database_env,
+        )
+        (data / "pg_hba.conf").write_text(
+            "hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n"
+        )
+        options = [
+            "-h",
+            "127.0.0.1",
+            f"--port={port}",
+            "--unix_socket_directories=",
+            "--ssl=on",
+            "--ssl_ca_file=../client.crt",
+        ]
+        options += ["--ssl_cert_file=../database.crt", "--ssl_key_file=../database.key"]
+        postgres = self.enterContext(
+            Child(
+                *user,
+                self.postgres_programs / "postgres",
+                "-D",
+                data,
+                *options,
+                env=self.database_env,
+            )
+        )
+        postgres.expect("ready to accept connections")
+        return port
+
+    def test_two_servers_on_postgresql(self) -> None:
+        port = self.start_postgres()
+        self.check_two_servers(
+            f"postgres://locks@127.0.0.1:{port}/postgres",
+            clientCertificate={"secret": "client"},
+        )
+
+    def test_locks_move_from_the_volume_to_a_database(self) -> None:
+        """The manual's backup is restored from outside of the pod. The new servers have the lock."""
+        (pod,) = self.install(SECURE)
+        token = self.lock("demo")
+        (file,) = re.findall(r"backup (\S+)", example("ticketlock backup"))
+        backup = f"{pod.root}{file}"
+        pod.execute("backup", backup)
+        self.assertEqual(pod.child.stop(), 0)
+
+        url = f"postgres://locks@127.0.0.1:{self.start_postgres()}/postgres"
+        files = {
+            "password_file": "password",
+            "sslrootcert": "database.crt",
+            "sslcert": "client.crt",
+            "sslkey": "client.key",
+        }
+        query = "&".join(f"{name}={self.folder}/{it}" for name, it in files.items())
+        self.command("restore", backup, f"{url}?{query}")
+        self.check_two_servers(url, key="new", clientCertificate={"secret": "client"})
+        self.assertIn(token, self.command("show", "demo"))
+
+    def test_two_servers_on_etcd(self) -> None:
+        """The cluster requires TLS and a password, and the URL already has a parameter."""
+        self.certificate("database")
+        port = free_port()
+        peer_port = free_port()
+        url, peer, certificate = (
+            f"https://127.0.0.1:{port}",
+            f"http://127.0.0.1:{peer_port}",
+            self.folder / "database.crt",
+        )
+        options = [
+            f"--listen-client-urls={url}",
+            f"--advertise-client-urls={url}",
+            f"--listen-peer-urls={peer}",
+        ]
+        options += [
+            f"--initial-advertise-peer-urls={peer}",
+            f"--initial-cluster=default={peer}",
+            f"--data-dir={self.folder}/etcd",
+        ]
+        options += [
+            f"--cert-file={certificate}",
+            f"--key-file={self.folder}/database.key",
+            "--bcrypt-cost=4",
+        ]
+        self.enterContext(
+            Child(binary("ETCD_BIN"), *options, env=self.database_env)
+        ).expect("serving client requests")
+        etcdctl = [
+            f"{binary('ETCD_BIN')}ctl",
+            f"--endpoints={url}",
+            f"--cacert={certificate}",
+        ]
+        for arguments in (
+            ["user", "add", "root", f"--new-user-password={PASSWORD}"],
+            ["auth", "enable"],
+        ):
+            run(*etcdctl, *arguments, env=self.database_env)
+        self.check_two_servers(f"etcd://root@127.0.0.1:{port}?prefix=locks/")

@@ -1,0 +1,1 @@
+"""Tests in which jobs fail, processes die, or the machine loses power."""

@@ -1,0 +1,1 @@
+"""Tests of the files that `make release` builds. `make package` runs them."""

@@ -1,0 +1,101 @@
+"""Boots hosts for the tests of the packages. Each is a minimal Debian system with systemd, in a network that only these hosts share."""
+
+import os
+import re
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+from processes import Child
+from support.paths import ROOT, TARGET
+
+PACKAGES = TARGET / "package"
+DEBIAN_PACKAGES = f"'{PACKAGES}'/*_amd64.deb"
+
+
+def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
+    command = [*prefix, "bash", "-ec", script]
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+    return done.stdout + done.stderr
+
+
+class Host:
+    """A running system with the address 192.0.2.NUMBER. `system` is a folder that scripts/prepare.sh has created."""
+
+    def __init__(self, test: "HostsTest", number: int, system: str = "debian") -> None:
+        self.root, network = (
+            test.folder / f"host{number}",
+            test.new_network(f"host{number}"),
+        )
+        shell(f"""cp -a '{TARGET}/tools/{system}' {self.root}
+            ip -n {test.switch} link add port{number} type veth peer eth0 netns {network}
+            ip -n {test.switch} link set port{number} master switch up
+            ip -n {network} address add 192.0.2.{number}/24 dev eth0; ip -n {network} link set eth0 up; ip -n {network} link set lo up""")
+        (self.root / "etc/hostname").write_text(f"host{number}\n")
+        (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost host{number}\n")
+        options = [
+            "--boot",
+            "--register=no",
+            "--keep-unit",
+            "--resolv-conf=off",
+            f"--network-namespace-path=/run/netns/{network}",
+        ]
+        # Each systemd needs its own control group. Depending on the machine, it uses one hierarchy or two.
+        mounts = re.findall(
+            r" (\S+) (?:cgroup2 |cgroup \S*name=systemd)",
+            Path("/proc/mounts").read_text(),
+        )
+        groups = " ".join(f"{mount}/{network}" for mount in mounts)
+        shell(f"mkdir {groups}")
+        test.addCleanup(shell, f"find {groups} -type d -delete")
+        script = f'for group in {groups}; do echo $$ >$group/cgroup.procs; done; exec systemd-nspawn "$@"'
+        machine = test.enterContext(
+            Child(
+                "sh",
+                "-ec",
+                script,
+                "sh",
+                *options,
+                "-D",
+                self.root,
+                stdin=subprocess.DEVNULL,
+            )
+        )
+        machine.expect("Reached target.*Multi-User")
+        init = shell(f"pgrep --parent {machine.process.pid}").strip()
+        # The start of a command line that runs a program on this host.
+        self.enter = [
+            "nsenter",
+            "--all",
+            "--target",
+            init,
+            "env",
+            "-i",
+            "PATH=/usr/sbin:/usr/bin",
+        ]
+        self.run("systemctl stop cron")
+
+    def run(self, script: str) -> str:
+        return shell(f"cd /root\n{script}", *self.enter)
+
+
+class HostsTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.switch = self.new_network("switch")
+        shell(f"ip -n {self.switch} link add switch up type bridge")
+
+    def new_network(self, name: str) -> str:
+        name = f"ticketlock-{os.getpid()}-{name}"
+        shell(f"ip netns add {name}")
+        self.addCleanup(shell, f"ip netns delete {name}")
+        return name

@@ -1,0 +1,144 @@
+"""Tests the Debian packages and the static program that `make release` has built for x86-64."""
+
+import os
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from manual.examples import blocks
+from processes import Child
+from support.paths import ROOT
+from support.pauses import wait_for
+
+from installation.hosts import DEBIAN_PACKAGES, PACKAGES, Host, HostsTest, shell
+
+NIGHTS = 20
+
+
+class JobHost(Host):
+    """Has the packages, and records its mails and the runs of its nightly job."""
+
+    def __init__(self, test: HostsTest, number: int) -> None:
+        super().__init__(test, number)
+        shell(f"cp {DEBIAN_PACKAGES} {self.root}/root")
+        for program, script in [
+            ("usr/sbin/sendmail", "cat >>/root/mail"),
+            ("usr/local/bin/nightly", "echo >>/root/runs"),
+        ]:
+            (self.root / program).write_text(f"#!/bin/sh\n{script}\n")
+            (self.root / program).chmod(0o755)
+        self.run("echo 192.0.2.1 locks.example.com >>/etc/hosts; touch mail runs")
+
+    def read(self, name: str) -> str:
+        return (self.root / "root" / name).read_text()
+
+    def night(self, second: int) -> None:
+        """Runs cron with a clock that shows this second before three o'clock, until its job has ended."""
+        count = "journalctl -q -t CRON | grep -c 'session closed' || true"
+        before = self.run(count)
+        self.run(
+            f"systemd-run --collect --unit=night faketime '02:59:{second}' cron -f"
+        )
+        wait_for("the end of the job", lambda: self.run(count) != before, 0.5)
+        self.run("systemctl stop night")
+
+
+class PackagesTest(HostsTest):
+    def test_a_nightly_job_runs_once(self) -> None:
+        on_server, on_others, everywhere, job = blocks(
+            "docs/jobs.md", "sh", "A job on several hosts"
+        )
+        server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
+        server.run(on_server)
+        self.assertIn(
+            "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
+        )
+        self.assertIn(
+            "no endpoint is set",
+            others[0].run(
+                "ticketlock lock jobs/nightly --quiet --no-wait --min-hold 1m true"
+            ),
+        )
+        for host in others:
+            for name in ("server.pem", "jobs.token"):
+                shutil.copy(server.root / "root" / name, host.root / "root")
+            host.run(
+                on_others
+                + "test -s /usr/share/doc/ticketlock/docs/jobs.md; ! pgrep -x ticketlock"
+            )
+        for host in hosts:
+            self.assertIn(
+                "acquired from https://locks.example.com:8476",
+                host.run(everywhere + job),
+            )
+        with ThreadPoolExecutor() as threads:
+            for night in range(NIGHTS):
+                seconds = [
+                    54 + (night + number) % 3 if night % 2 else 56
+                    for number in range(3)
+                ]
+                list(threads.map(JobHost.night, hosts, seconds))
+                self.assertEqual(
+                    sum(len(host.read("runs")) for host in hosts), night + 1
+                )
+                self.assertEqual([host.read("mail") for host in hosts], [""] * 3)
+                # Only cron has the false clock, so the next night needs another id.
+                for host in hosts:
+                    host.run("sed -i 's/%F/%F./' /etc/cron.d/nightly")
+            server.run("systemctl stop ticketlock")
+            list(threads.map(JobHost.night, hosts, [56] * 3))
+        for host in hosts:
+            self.assertIn("locks.example.com", host.read("mail"))
+
+    def test_an_update_keeps_the_service_its_settings_and_its_locks(self) -> None:
+        """EARLIER_PACKAGE can name the package of a release."""
+        host = JobHost(self, 1)
+        shutil.copy(
+            os.environ.get("EARLIER_PACKAGE")
+            or next(PACKAGES.glob("ticketlock_*_amd64.deb")),
+            host.root / "root/earlier.deb",
+        )
+        host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
+            token=$(ticketlock lock demo --detach --ttl 10m); echo '# mine' >>/etc/ticketlock.toml
+            dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml
+            ticketlock unlock demo --token "$token"; ticketlock lock demo --quiet true""")
+
+    def test_the_static_program_locks_over_tls_without_any_library(self) -> None:
+        root = self.folder / "root"
+        for name in "etc", "proc", "dev":
+            (root / name).mkdir(parents=True)
+        program = shutil.copy(
+            next(PACKAGES.glob("*-x86_64-static")), root / "ticketlock"
+        )
+        certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks.example.com \
+            -addext subjectAltName=DNS:locks.example.com -addext basicConstraints=critical,CA:FALSE -keyout server.key -out root/ca.pem"""
+        shell(certificate, folder=self.folder)
+        network = ["ip", "netns", "exec", self.new_network("static")]
+        shell("ip link set lo up", *network)
+        serve = [program, "serve", "--tls-cert=root/ca.pem", "--tls-key=server.key"]
+        self.enterContext(Child(*network, *serve, cwd=self.folder)).expect("listening")
+
+        def check_lock() -> None:
+            # Each container has these mounts. `ip netns exec` gives them a namespace of their own.
+            script = """mount -t proc proc root/proc
+                for device in /dev/null /dev/random /dev/urandom; do touch root$device; mount --bind $device root$device; done
+                env -i "$(command -v chroot)" root /ticketlock lock deploy/web --verbose --ca /ca.pem \
+                --endpoint https://locks.example.com:8476 -- /ticketlock lock --help"""
+            output = shell(script, *network, folder=self.folder)
+            self.assertIn("acquired from https://locks.example.com:8476", output)
+            self.assertIn("Usage: ticketlock lock", output)
+
+        (root / "etc/hosts").write_text("127.0.0.1 locks.example.com\n")
+        check_lock()
+
+        (root / "etc/hosts").unlink()
+        (root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
+        name_server = Child(
+            *network, sys.executable, ROOT / "tests/python/installation/name_server.py"
+        )
+        self.enterContext(name_server).expect("listening")
+        check_lock()
+
+        # These services are libraries of the host, which the program must not load.
+        (root / "etc/nsswitch.conf").write_text("hosts: mdns4 myhostname\n")
+        check_lock()

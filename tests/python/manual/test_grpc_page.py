@@ -1,0 +1,125 @@
+"""Tests docs/grpc.md: its table of calls, its lines for protoc and buf, and its client."""
+
+import json
+import re
+import shutil
+import subprocess
+
+from support.paths import ROOT
+
+from manual.examples import ManualTest, Terminal, blocks
+
+PROTOC, BUF = blocks("docs/grpc.md", "sh")
+LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
+(CLIENT,) = blocks("docs/grpc.md", "python")
+API = "".join(path.read_text() for path in ROOT.glob("proto/ticketlock/v1/*.proto"))
+MESSAGES = ["DeadlockStep", "Welcome", "DrainRequest", "HoldRequest"]
+SERVICES = [f"ticketlock.v1.{name}Service" for name in ("Lock", "Admin", "Operator")]
+JARS = [
+    "grpc-api",
+    "grpc-protobuf",
+    "grpc-stub",
+    "protobuf",
+    "guava",
+    "geronimo-annotation-1.3-spec",
+]
+# The same modules and the same cache as for the client, so that only the stubs are compiled.
+GO = json.loads(
+    subprocess.check_output(["go", "env", "-json", "GOCACHE", "GOMODCACHE"])
+)
+COMPILE_SECONDS = 300
+
+
+class StubsTest(ManualTest):
+    def generate(self, line: str) -> None:
+        """Runs a line with a new folder `gen`, and checks that it contains messages of each file, and the services."""
+        shutil.rmtree(self.folder / "gen", ignore_errors=True)
+        self.output_of(f"mkdir gen && {line}")
+        code = "".join(
+            path.read_text("latin-1")
+            for path in (self.folder / "gen").rglob("*")
+            if path.is_file()
+        )
+        for name in MESSAGES if line == LINES["C#"] else MESSAGES + SERVICES:
+            self.assertTrue(name in code, f"{line}: {name} is missing")
+
+    def compile(self, script: str, **variables: str) -> None:
+        status, output = self.start(script, **variables).finish(COMPILE_SECONDS)
+        self.assertEqual(status, 0, output)
+
+    def start_client(self, work: str = "pass") -> Terminal:
+        self.generate(LINES["Python"])
+        (self.folder / "gen/client.py").write_text(
+            CLIENT.replace("  # Your work.", f"; {work}  #")
+        )
+        return self.start("python3 gen/client.py")
+
+    def test_the_page_lists_all_calls(self) -> None:
+        cells = re.findall(
+            r"^\| (`.*?) \|", (ROOT / "docs/grpc.md").read_text(), re.MULTILINE
+        )
+        self.assertEqual(
+            set(re.findall(r"\w+", " ".join(cells))),
+            set(re.findall(r"rpc (\w+)\(", API)),
+        )
+
+    def test_protoc_generates_each_language(self) -> None:
+        self.assertEqual(
+            set(LINES), {"Python", "Go", "Java", "C++", "C#", "Ruby", "PHP"}
+        )
+        for language, line in LINES.items():
+            with self.subTest(language):
+                self.generate(line)
+
+    def test_java_compiles(self) -> None:
+        self.generate(LINES["Java"])
+        jars = ":".join(f"/usr/share/java/{name}.jar" for name in JARS)
+        self.compile(
+            f"javac -J-XX:TieredStopAtLevel=1 -proc:none -nowarn -d classes -cp {jars} $(find gen -name '*.java')"
+        )
+        self.assertTrue(
+            (
+                self.folder / "classes/io/ticketlock/v1/OperatorServiceGrpc.class"
+            ).exists()
+        )
+
+    def test_go_compiles_from_protoc_and_buf(self) -> None:
+        for line in (LINES["Go"], BUF):
+            with self.subTest(line):
+                self.generate(line)
+                self.compile(
+                    f"cd gen/ticketlock && cp {ROOT}/clients/go/go.{{mod,sum}} . && go build ./v1",
+                    **GO,
+                )
+
+    def test_the_client_waits_works_and_unlocks(self) -> None:
+        release = self.take("reports/daily")
+        client = self.start_client()
+        self.assertIsNotNone(self.wait_for_ticket("reports/daily", client))
+        self.output_of(release)
+        status, output = client.finish()
+        self.assertEqual(status, 0, output)
+        self.assertRegex(output, r"^token \d+$")
+        self.assertRegex(
+            self.output_of("ticketlock history reports/daily"),
+            r"(?m)^released .* ann ",
+        )
+
+    def test_the_client_does_not_work_after_a_refusal(self) -> None:
+        self.take("reports/daily")
+        status, output = self.refuse("reports/daily", self.start_client())
+        self.assertEqual(status, 1)
+        self.assertRegex(output, "^not acquired: refused")
+
+    def test_the_client_reports_a_loss(self) -> None:
+        revoke = "import os; os.system(f'ticketlock force-unlock reports/daily --token {token} --reason test')"
+        status, output = self.start_client(work=revoke).finish()
+        self.assertEqual(status, 1)
+        self.assertRegex(output, "(?s)the lock was lost.*LOST_REASON_REVOKED")
+
+    def test_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
+        losses = "curl -sS localhost:8477/metrics | grep '^ticketlock_losses_total.*disconnected' | cut -d ' ' -f 2"
+        for work, expected in [("pass", "0"), ("raise SystemExit", "1")]:
+            self.assertEqual(self.start_client(work).finish()[0], 0)
+            self.output_of("ticketlock wait reports/daily")
+            self.assertEqual(self.output_of(losses), expected)

@@ -1,0 +1,239 @@
+"""The examples of the README and of docs/http.md do what the pages show, and no example of the manual works without its lock."""
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from support.paths import ROOT, TARGET
+
+from manual.examples import ManualTest, Terminal, blocks, on_terminal
+
+FOLDERS = [
+    ".",
+    "docs/**",
+    "client-rs",
+    "clients/*",
+    "crates/*",
+    "examples/*",
+    "grafana",
+]
+PAGES = sorted(
+    str(page.relative_to(ROOT))
+    for folder in FOLDERS
+    for page in ROOT.glob(f"{folder}/*.md")
+)
+PYTHON_CLIENT = str(ROOT / "clients/python/src")
+ERASE_LINE = "\x1b[K"
+TAKES_A_LOCK = re.compile(
+    r'ticketlock lock (?P<key>[a-z][\w/]*) |(?s:/lock\b.*?)"key": "(?P<json_key>[^"]+)"'
+)
+
+
+def without_variable_parts(output: str) -> str:
+    """Replaces what differs between two runs: the owner, the id of the store, durations, and numbers other than 0 to 4."""
+    output = re.sub(r"\S+@\S+,|\"[\w+/]{22}==\"", "NAME", output)
+    return re.sub(r"\b\d[\d.]*(m?s\b|[\d.])|\b[5-9]\b", "NUMBER", output).strip()
+
+
+class ReadmeTest(ManualTest):
+    def hold(self) -> Terminal:
+        """Starts the job that holds the lock. Its `sleep` lasts until `end_sleep`, so that a slow machine cannot miss it."""
+        (self.folder / "sleep").write_text(
+            "#!/bin/sh\necho started\nread -r line <wake\n"
+        )
+        (self.folder / "sleep").chmod(0o755)
+        job = self.start(
+            on_terminal(blocks("README.md", "sh")[1]),
+            PATH=f"{self.folder}:{self.variables['PATH']}",
+        )
+        job.expect("started")
+        self.assertEqual(job.seen, ["started"])
+        return job
+
+    def end_sleep(self) -> None:
+        self.output_of("echo >wake")
+
+    def check_output(self, shown: str, output: str) -> None:
+        self.assertEqual(without_variable_parts(output), without_variable_parts(shown))
+
+    def test_the_commands_print_what_the_readme_shows(self) -> None:
+        self.assertEqual(
+            blocks("README.md", "sh")[0].split("#")[0].split(),
+            ["cargo", "run", "--", *self.server.command[-1:]],
+        )
+        os.mkfifo(self.folder / "wake")
+        job, stream, metrics = (
+            block.removeprefix("$ ").split("\n", 1)
+            for block in blocks("README.md", "console")
+        )
+
+        self.hold()
+        waiting = self.start(on_terminal(job[0]))
+        waiting.expect("waiting for")
+        self.end_sleep()
+        status, output = waiting.finish()
+        self.assertEqual(status, 0, output)
+        # The command draws its line several times, and erases it before the job prints.
+        before, first_drawing, *_, after = output.split(ERASE_LINE)
+        self.check_output(job[1], before + first_drawing)
+        self.assertEqual(after, "deploying")
+
+        self.hold()
+        grpcurl = self.start(stream[0])
+        grpcurl.expect("queued")
+        self.end_sleep()
+        grpcurl.expect("granted")
+        grpcurl.expect("^}")
+        grpcurl.stop()
+        self.check_output(stream[1], "\n".join(grpcurl.seen))
+
+        self.output_of("ticketlock wait deploy/web")
+        self.check_output(metrics[1], self.output_of(metrics[0]))
+
+    def test_curl_shows_the_events(self) -> None:
+        for key, command in [
+            ("deploy/web", blocks("README.md", "sh")[2]),
+            ("backup", blocks("docs/http.md", "sh")[1]),
+        ]:
+            release = self.take(key)
+            curl = self.start(command)
+            curl.expect('^data: {"queued"')
+            self.output_of(release)
+            curl.expect('^data: {"granted"')
+
+    def test_the_programs_take_and_release_a_lock(self) -> None:
+        (rust,), (python,) = blocks("README.md", "rust"), blocks("README.md", "python")
+        self.assertTrue(
+            (ROOT / "client-rs/examples/first_lock.rs").read_text().endswith(rust)
+        )
+        for command in [
+            str(TARGET / "debug/examples/first_lock"),
+            'python3 -c "$PROGRAM"',
+        ]:
+            self.assertRegex(
+                self.output_of(command, PROGRAM=python, PYTHONPATH=PYTHON_CLIENT),
+                r"^token \d+$",
+            )
+            self.output_of("ticketlock lock reports/daily --no-wait -- true")
+
+
+class Example(NamedTuple):
+    page: str
+    key: str
+    script: str
+
+
+def shell_examples() -> Iterator[Example]:
+    """Finds the scripts that take a lock. A line that runs a command under a lock is a script of its own."""
+    for page in PAGES:
+        for block in blocks(page, "sh") + blocks(page, "console"):
+            for script in [block] if block.startswith("#!") else block.split("\n\n"):
+                lines = re.findall(
+                    r"^[^#\n]*?((?:\S*/)?ticketlock lock .* -- .*?)(?: &| & +#.*)?$",
+                    script,
+                    re.MULTILINE,
+                )
+                for part in lines or [script]:
+                    # The examples that only print events run no work, and `ReadmeTest` covers them.
+                    if (
+                        found := TAKES_A_LOCK.search(part)
+                    ) and "text/event-stream" not in part:
+                        yield Example(page, found["key"] or found["json_key"], part)
+
+
+class RefusalTest(ManualTest):
+    def with_work(self, script: str, work: str = "") -> str:
+        """Creates the programs `./NAME.sh` that a script runs. They print their name and arguments."""
+        for name in re.findall(r"\./(\w+\.sh)", script):
+            (self.folder / name).write_text(
+                f'#!/bin/sh\necho "working in {name}" "$@"\n{work}\n'
+            )
+            (self.folder / name).chmod(0o755)
+        return script
+
+    def check_refusal(self, key: str, script: str, **variables: str) -> None:
+        if "--permits" in script and "--capacity" not in script:
+            # Without a pool, the server would reject this request before it waits.
+            self.output_of(f"ticketlock pool set {key} --members a,b")
+        release = self.take(key)
+        status, output = self.refuse(
+            key, self.start(self.with_work(script), **variables)
+        )
+        self.output_of(release)
+        self.assertNotRegex(output, r"(?m)^(working|deploying|token)")
+        if "-E 0" in script:
+            # This job skips its run on purpose. Its program does not exist here, so running it would fail.
+            self.assertEqual(status, 0, output)
+        else:
+            self.assertNotEqual(status, 0, output)
+            self.assertRegex(output, "(?i)revoked|removed|error: 409")
+
+    def test_no_shell_example_continues_without_its_lock(self) -> None:
+        examples = list(shell_examples())
+        self.assertLessEqual(
+            {"README.md", "docs/command.md", "docs/http.md", "docs/jobs.md"},
+            {it.page for it in examples},
+        )
+        for page, key, script in examples:
+            with self.subTest(page=page, script=script):
+                self.check_refusal(key, script)
+
+    def test_no_program_continues_without_its_lock(self) -> None:
+        (self.folder / "Example.java").write_text(
+            blocks("clients/java/README.md", "java")[0]
+        )
+        for key, command in [
+            ("reports/daily", f"{TARGET}/debug/examples/first_lock"),
+            ("reports/daily", f"{TARGET}/clients/go/example"),
+            ("reports/daily", f"java @{TARGET}/clients/java/options Example.java"),
+            (
+                "leader/mailer",
+                f"TICKETLOCK_ENDPOINT=http://127.0.0.1:8476 {TARGET}/debug/examples/leader",
+            ),
+        ]:
+            with self.subTest(command):
+                self.check_refusal(key, command)
+        for key, (program,) in [
+            ("reports/daily", blocks("README.md", "python")),
+            ("leader/mailer", blocks("docs/clients.md", "python", "Leader election")),
+        ]:
+            with self.subTest(key):
+                self.check_refusal(
+                    key,
+                    'python3 -c "$PROGRAM"',
+                    PROGRAM=program,
+                    PYTHONPATH=PYTHON_CLIENT,
+                )
+
+    def test_scripts_with_two_steps_release_their_lock_and_stop_after_a_loss(
+        self,
+    ) -> None:
+        examples = [
+            example for example in shell_examples() if "renew" in example.script
+        ]
+        self.assertEqual(
+            [example.page for example in examples], ["docs/command.md", "docs/http.md"]
+        )
+        for page, key, script in examples:
+            with self.subTest(page):
+                self.assertEqual(
+                    self.output_of(self.with_work(script)).count("working in"), 2
+                )
+                self.assertFalse(
+                    json.loads(
+                        self.output_of(f"curl -sS localhost:8476/v1/locks/{key}")
+                    )["held"]
+                )
+
+                token = f"$(curl -sS localhost:8476/v1/locks/{key} | jq -r '.lock.holders[0].fencing_token')"
+                status, output = self.start(
+                    self.with_work(
+                        script,
+                        f"ticketlock force-unlock {key} --token {token} --reason test",
+                    )
+                ).finish()
+                self.assertEqual(
+                    (status != 0, output.count("working in")), (True, 1), output
+                )

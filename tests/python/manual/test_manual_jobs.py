@@ -1,0 +1,69 @@
+"""The examples of docs/jobs.md run unchanged, and have the effects that the page describes. test_job_alerts.py covers its alert."""
+
+from manual.examples import ManualTest, blocks
+
+# installation/packages.py runs the setup for several hosts.
+REPORT = blocks("docs/jobs.md", "sh")[0]
+(HISTORY,) = blocks("docs/jobs.md", "sh", "What ran")
+FORGET_ID, LOWER_NUMBER = blocks("docs/jobs.md", "sh", "Correcting the record")
+(SETTINGS,) = blocks("docs/jobs.md", "toml")
+
+
+class JobsPageTest(ManualTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.variables["TICKETLOCK_ENDPOINT"] = "http://127.0.0.1:8476"
+        # The date is fixed, so that the test also passes at midnight.
+        self.write_script("date", "echo 2030-01-31")
+        self.variables["PATH"] = f"{self.folder}:{self.variables['PATH']}"
+        self.write_script("report.sh", "echo reporting")
+
+    def write_script(self, name: str, script: str) -> None:
+        (self.folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.folder / name).chmod(0o755)
+
+    def deploy(self, sequence: int) -> int:
+        """Returns the exit status of a deployment with this number."""
+        script = f"ticketlock lock deploy/web --newest --sequence {sequence} -- true"
+        status, _ = self.start(script).finish()
+        return status
+
+    def test_a_success_skips_the_job_until_it_is_forgotten(self) -> None:
+        self.assertEqual(self.output_of(REPORT), "reporting")
+        self.assertEqual(self.output_of(REPORT), "")
+        of_key, failed, runs, record = map(self.output_of, HISTORY.splitlines())
+        self.assertIn("skipped", of_key)
+        self.assertNotIn("jobs/report", failed)
+        self.assertEqual(runs.count("jobs/report"), 1, runs)
+        self.assertIn("2030-01-31", record)
+
+        self.output_of(FORGET_ID)
+        self.assertIn("the report was empty", self.output_of(HISTORY))
+        self.assertEqual(self.output_of(REPORT), "reporting")
+
+    def test_a_mistyped_number_can_be_lowered(self) -> None:
+        self.assertEqual(self.deploy(4300), 0)
+        self.assertEqual(self.deploy(44), 75)
+        self.output_of(LOWER_NUMBER)
+        self.assertEqual([self.deploy(number) for number in (42, 43, 44)], [75, 0, 0])
+
+    def test_a_job_that_is_told_to_stop_runs_again(self) -> None:
+        self.write_script(
+            "report.sh", "trap 'exit 0' TERM; echo started; while :; do sleep 0.1; done"
+        )
+        job = self.start(f"exec {REPORT}")
+        job.expect("started")
+        job.process.terminate()
+        job.finish()
+
+        self.write_script("report.sh", "echo reporting")
+        self.assertEqual(self.output_of(REPORT), "reporting")
+
+    def test_the_command_trims_an_id(self) -> None:
+        self.output_of(REPORT)
+        self.write_script("date", "echo ' 2030-01-31 '")
+        self.assertEqual(self.output_of(REPORT), "")
+
+    def test_the_server_accepts_the_settings(self) -> None:
+        (self.folder / "server.toml").write_text(SETTINGS)
+        self.output_of("ticketlock serve --config server.toml --check-config")

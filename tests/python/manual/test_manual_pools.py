@@ -1,0 +1,158 @@
+"""The examples of docs/pools.md run unchanged, and have the effects that the page describes."""
+
+import json
+import time
+
+from manual.examples import ManualTest, Terminal, blocks
+
+(
+    DEFINE,
+    RESIZE,
+    TAKE_OUT,
+    PUT_BACK,
+    TWO_MEMBERS,
+    FREEZE,
+    THAW,
+    FREEZE_UNTIL,
+    LET_THROUGH,
+    HOTFIX,
+    PROMOTE,
+    CANCEL,
+) = blocks("docs/pools.md", "sh")
+(CRON_LINE,) = blocks("docs/pools.md", "text")
+TRY_MEMBER = (
+    "ticketlock lock staging --permits 1 --no-wait --detach --ttl 10m --quiet -o json"
+)
+
+
+class PoolsPageTest(ManualTest):
+    def setUp(self) -> None:
+        super().setUp()
+        for name, script in [
+            ("test.sh", 'echo "testing on $1"'),
+            ("deploy.sh", 'echo deploying; echo "${1:-hotfix}" >>deployed'),
+        ]:
+            (self.folder / name).write_text(f"#!/bin/sh\n{script}\n")
+            (self.folder / name).chmod(0o755)
+
+    def take_free_members(self) -> list[str]:
+        """Takes members until none is free, and returns their names in the order of the grants."""
+        output = self.output_of(f"while {TRY_MEMBER}; do :; done")
+        return [
+            json.loads(line)["member"]
+            for line in output.splitlines()
+            if line.startswith("{")
+        ]
+
+    def start_waiting(self, script: str) -> Terminal:
+        job = self.start(script)
+        job.expect("waiting for")
+        return job
+
+    def start_frozen(self, key: str, owner: str) -> Terminal:
+        job = self.start(
+            f"ticketlock lock {key} --owner {owner} -- ./deploy.sh {owner}"
+        )
+        job.expect(r"frozen by .* until .*release 4\.2")
+        return job
+
+    def check_success(self, job: Terminal, line: str) -> None:
+        status, output = job.finish()
+        self.assertEqual(status, 0, output)
+        self.assertIn(line, output.splitlines())
+
+    def test_a_job_gets_the_member_that_has_been_free_for_the_longest_time(
+        self,
+    ) -> None:
+        for member in "abca":
+            self.check_success(self.start(DEFINE), f"testing on {member}")
+
+    def test_a_pool_grows_and_shrinks_while_it_is_in_use(self) -> None:
+        self.output_of(DEFINE)
+        self.assertEqual(self.take_free_members(), ["b", "c", "a"])
+        job = self.start_waiting(DEFINE)
+        self.output_of(RESIZE)
+        self.check_success(job, "testing on d")
+
+        pool = json.loads(
+            self.output_of("curl -sS localhost:8476/v1/pool?key=staging")
+        )["pool"]
+        (removed,) = (member for member in pool["members"] if member["is_removed"])
+        self.assertEqual(removed["name"], "c")
+        self.output_of(
+            f"ticketlock unlock staging --token {removed['holder']['fencing_token']}"
+        )
+        self.assertEqual(self.take_free_members(), ["d"])
+
+    def test_no_job_gets_a_member_that_is_out(self) -> None:
+        self.output_of(DEFINE)
+        self.assertRegex(self.output_of(TAKE_OUT), r"(?m)^b +out .*disk is full$")
+        self.assertEqual(self.take_free_members(), ["c", "a"])
+        self.output_of("ticketlock pool set staging --members a,c")
+        self.output_of("ticketlock pool set staging --members a,b,c")
+        self.assertEqual(self.take_free_members(), [])
+        self.output_of(PUT_BACK)
+        self.assertEqual(self.take_free_members(), ["b"])
+
+    def test_a_job_with_two_permits_gets_two_names(self) -> None:
+        self.output_of(DEFINE)
+        self.check_success(self.start(TWO_MEMBERS), "testing on b,c")
+        self.assertIn("b,c", self.output_of("ticketlock history staging"))
+
+    def test_jobs_wait_until_the_thaw(self) -> None:
+        self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*release 4\.2$")
+        status, output = self.start(
+            "ticketlock lock deploy/new --no-wait -- ./deploy.sh"
+        ).finish()
+        self.assertEqual(status, 75, output)
+        self.assertIn("release 4.2", output)
+
+        job = self.start_frozen("deploy/web", "ci/1041")
+        self.output_of(THAW)
+        self.check_success(job, "deploying")
+
+    def test_no_replace_keeps_another_freeze(self) -> None:
+        # In this time zone, it is about noon, so the end of the example lies ahead.
+        self.variables["TZ"] = f"TEST{time.gmtime().tm_hour - 12:+}"
+        *_, weekend = CRON_LINE.split(maxsplit=6)
+        for script in (FREEZE_UNTIL, weekend):
+            with self.subTest(script):
+                self.output_of(FREEZE)
+                status, output = self.start(script).finish()
+                self.assertNotEqual(status, 0, output)
+                self.assertIn("release 4.2", self.output_of("ticketlock freezes"))
+
+                self.output_of(THAW)
+                self.output_of(script)
+                self.output_of(script)
+
+    def test_a_job_that_needs_a_second_lock_can_be_let_through(self) -> None:
+        inner = "ticketlock lock deploy/db --owner release -- echo migrated"
+        job = self.start(
+            f"ticketlock lock deploy/web --owner release -- sh -c '{FREEZE}{inner}'"
+        )
+        job.expect(r"frozen by .*release 4\.2")
+        self.assertIn("ticketlock promote deploy/db", self.output_of(LET_THROUGH))
+        self.check_success(job, "migrated")
+
+    def test_the_hotfix_is_deployed_last(self) -> None:
+        """Two deployments wait before the hotfix, and one starts after it."""
+        release = self.take("deploy/web")
+        self.output_of(FREEZE)
+        earlier = [self.start_frozen("deploy/web", f"ci/{n}") for n in (1041, 1042)]
+        hotfix = self.start_waiting(HOTFIX)
+        later = self.start_frozen("deploy/web", "ci/1043")
+
+        self.assertRegex(self.output_of(PROMOTE), r"(?s)ci/1041.*ci/1042")
+        self.assertRegex(
+            self.output_of("ticketlock show deploy/web"), r"(?m)^holding +other "
+        )
+        self.output_of(release)
+        self.check_success(hotfix, "deploying")
+
+        self.output_of(CANCEL)
+        self.output_of(THAW)
+        for job in (*earlier, later):
+            status, output = job.finish()
+            self.assertEqual(status, 75, output)
+        self.assertEqual((self.folder / "deployed").read_text(), "hotfix\n")

@@ -1,0 +1,1 @@
+"""Tests of what operators use: their commands, the dashboard and the alerts."""

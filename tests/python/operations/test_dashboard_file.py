@@ -1,0 +1,165 @@
+"""Tests that the dashboard file matches Grafana's schema and has the intended layout. These tests start no processes."""
+
+import itertools
+import unittest
+from typing import Any
+
+import dashboard
+
+from operations import dashboard_schema
+
+Json = dict[str, Any]
+
+GRID_WIDTH = 24
+SCREEN_HEIGHT = 20
+FIRST_SCREEN = [
+    *("Ready", "Accepts new locks", "Grants", "Held", "Waiting"),
+    *("Freezes", "Frozen waiters", "Losses"),
+    *("Acquisitions by outcome", "Hold time", "Contention"),
+    *("Wait time", "Oldest hold and oldest wait", "Losses by reason"),
+]
+
+REMOVE = object()
+# Each entry has the title of a panel or row (empty for the dashboard), a path in it, the new value, and the expected problem.
+DEFECTS: list[tuple[str, str, object, str]] = [
+    ("", "refesh", "10s", "unknown field"),
+    ("", "schemaVersion", "39", "not of type int"),
+    ("", "schemaVersion", REMOVE, "missing field"),
+    ("", "graphTooltip", 3, "not one of"),
+    ("", "graphTooltip", True, "not one of"),
+    ("", "tags", "ticketlock", "not of type list"),
+    ("", "templating.list.1.type", "querry", "not one of"),
+    ("Overview", "colapsed", True, "unknown field"),
+    ("Overview", "collapsed", "false", "not of type bool"),
+    ("Overview", "panels", REMOVE, "missing field"),
+    ("Ready", "options.graphMode", "bars", "not one of"),
+    ("Ready", "options.legend", {}, "unknown field"),
+    (
+        "Ready",
+        "fieldConfig.defaults.mappings.0.options.1.txt",
+        "ready",
+        "unknown field",
+    ),
+    ("Hold time", "type", "timeserie", "not one of"),
+    ("Hold time", "gridPos.w", 7.5, "not of type int"),
+    ("Hold time", "gridPos.h", None, "not of type int"),
+    ("Hold time", "fieldConfig.defaults.min", False, "not of type float"),
+    ("Hold time", "fieldConfig.defaults.thresholds.mode", "relative", "not one of"),
+    # These panels are in collapsed rows.
+    ("Commit latency", "titel", "Commits", "unknown field"),
+    ("Commit latency", "options.legend.placement", "left", "not one of"),
+    ("Commit latency", "fieldConfig.defaults.custom.drawStyle", "curve", "not one of"),
+    ("Commit latency", "fieldConfig.defaults.custom.line_width", 1, "unknown field"),
+    ("Commit latency", "targets.1.expr", REMOVE, "missing field"),
+    ("Commit latency", "targets.1.instant", 0, "not of type bool"),
+    ("Commit latency", "targets.1.datasource.uuid", "a", "unknown field"),
+    ("Releases and stores", "options.cellHeight", "small", "not one of"),
+    ("Releases and stores", "transformations.0.id", 1, "not of type str"),
+]
+
+
+class SchemaTest(unittest.TestCase):
+    def test_the_dashboard_matches_the_schema(self) -> None:
+        found = dashboard_schema.find_problems(dashboard.load())
+        self.assertEqual(found, [], "\n" + "\n".join(found))
+
+    def test_each_defect_is_noticed(self) -> None:
+        """Each defect in a copy of the dashboard causes exactly one problem, which names the field."""
+        for title, path, value, expected in DEFECTS:
+            with self.subTest(title=title, path=path, value=value):
+                board = dashboard.load()
+                change(find_panel(board, title) if title else board, path, value)
+                found = dashboard_schema.find_problems(board)
+                self.assertEqual(len(found), 1, found)
+                self.assertRegex(found[0], rf"\.{path.split('.')[-1]}: .*{expected}")
+
+
+class LayoutTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.board = dashboard.load()
+        self.rows = [panel for panel in self.board["panels"] if panel["type"] == "row"]
+
+    def test_the_first_screen_has_the_essential_panels(self) -> None:
+        """Only these panels are outside of collapsed rows, and all of them are visible without scrolling."""
+        visible = [panel for panel in self.board["panels"] if panel["type"] != "row"]
+        self.assertEqual([panel["title"] for panel in visible], FIRST_SCREEN)
+        self.assertLessEqual(
+            max(rows_of_grid(panel).stop for panel in visible), SCREEN_HEIGHT
+        )
+
+    def test_all_other_panels_are_in_collapsed_rows(self) -> None:
+        """In Grafana's format, a collapsed row contains its panels, and an open row is followed by them."""
+        overview, *others = self.rows
+        self.assertEqual((overview["collapsed"], overview["panels"]), (False, []))
+        self.assertEqual(self.board["panels"][-len(others) :], others)
+        for row in others:
+            self.assertTrue(
+                row["collapsed"] and row["title"] and row["panels"], row["title"]
+            )
+
+    def test_panels_fill_the_grid_without_overlap(self) -> None:
+        """This holds for the initial view, and for the contents of each collapsed row."""
+        self.check_grid(self.board["panels"])
+        for row in self.rows:
+            self.check_grid([row, *row["panels"]])
+
+    def test_ids_and_titles_are_unique(self) -> None:
+        for key in ("id", "title"):
+            values = [
+                panel[key] for panel in (*self.rows, *dashboard.panels(self.board))
+            ]
+            self.assertCountEqual(values, set(values))
+
+    def test_no_query_is_skipped(self) -> None:
+        """The list of queries that test_dashboard.py runs on Prometheus includes those in collapsed rows."""
+        self.assertEqual(
+            len(list(dashboard.queries(self.board))),
+            dashboard.PATH.read_text(encoding="utf-8").count('"expr"'),
+        )
+
+    def check_grid(self, panels: list[Json]) -> None:
+        """Checks that the panels are in reading order, and cover a rectangle of the full width exactly once."""
+        corners = [(panel["gridPos"]["y"], panel["gridPos"]["x"]) for panel in panels]
+        self.assertEqual(corners, sorted(corners))
+        titles: dict[tuple[int, int], str] = {}
+        for panel in panels:
+            left, width = panel["gridPos"]["x"], panel["gridPos"]["w"]
+            for cell in itertools.product(
+                rows_of_grid(panel), range(left, left + width)
+            ):
+                self.assertIsNone(
+                    titles.get(cell), f"this panel overlaps with {panel['title']}"
+                )
+                titles[cell] = panel["title"]
+        rectangle = itertools.product(
+            range(rows_of_grid(panels[0]).start, rows_of_grid(panels[-1]).stop),
+            range(GRID_WIDTH),
+        )
+        self.assertEqual(
+            set(titles),
+            set(rectangle),
+            f"a gap or a panel outside of the grid below {panels[0]['title']}",
+        )
+
+
+def rows_of_grid(panel: Json) -> range:
+    return range(panel["gridPos"]["y"], panel["gridPos"]["y"] + panel["gridPos"]["h"])
+
+
+def find_panel(board: Json, title: str) -> Json:
+    return next(
+        panel
+        for panel in (*board["panels"], *dashboard.panels(board))
+        if panel["title"] == title
+    )
+
+
+def change(node: Any, path: str, value: object) -> None:
+    """Sets or removes the field at a path such as `targets.0.expr`."""
+    *parents, name = path.split(".")
+    for parent in parents:
+        node = node[int(parent) if isinstance(node, list) else parent]
+    if value is REMOVE:
+        del node[name]
+    else:
+        node[name] = value

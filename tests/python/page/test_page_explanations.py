@@ -1,0 +1,319 @@
+"""Tests that the web page gives the true reasons for waits and skips, and says what freezes and promotions do."""
+
+import shutil
+import urllib.error
+from typing import Any
+
+from playwright.sync_api import expect
+
+from page.site import PageTest
+
+RUN_URL = "https://ci.example/runs/7?attempt=2"
+
+
+class ExplanationsTest(PageTest):
+    def open_key(self, key: str) -> None:
+        self.page.goto(f"{self.url}/#key={key}")
+        expect(self.page.locator("h1")).to_have_text(key)
+
+    def operate(self, path: str, **fields: object) -> Any:
+        return self.post(path, "ops-token", **fields)
+
+    def freeze(self, prefix: str, reason: str) -> None:
+        self.operate("freeze", prefix=prefix, duration="600s", reason=reason)
+
+    def run_job(
+        self, key: str, status: str = "SUCCESS", stopped: bool = False, **fields: object
+    ) -> None:
+        granted = self.post(
+            "lock", key=key, owner="ann", ttl="300s", record_run=True, **fields
+        )["granted"]
+        self.post(
+            "unlock",
+            key=key,
+            fencing_token=granted["fencing_token"],
+            outcome={"status": f"OUTCOME_STATUS_{status}"},
+            stopped=stopped,
+        )
+
+    def test_each_ended_wait_has_its_reason(self) -> None:
+        """A finished job, a higher number, an operator and a freeze are told apart."""
+        holder = self.request_lock("web", "ann", once="monday")["granted"]
+        self.request_lock("web", "twin", once="monday")
+        self.request_lock("web", "old", newest=True, sequence=41)
+        newer = self.request_lock("web", "new", newest=True, sequence=42)["queued"]
+        self.operate(
+            "cancel-ticket", key="web", ticket=newer["ticket"], reason="wrong branch"
+        )
+        self.post(
+            "unlock",
+            key="web",
+            fencing_token=holder["fencing_token"],
+            outcome={"status": "OUTCOME_STATUS_SUCCESS"},
+        )
+        self.freeze("web", "the sale")
+        with self.assertRaises(urllib.error.HTTPError) as refused:
+            self.post("lock", key="web", owner="late", wait_timeout="0.1s")
+        refused.exception.close()
+        self.open_key("web")
+        for owner, reason in [
+            ("twin", "skipped: already done by ann (team)"),
+            ("old", "skipped: number 42 of new (team) was waiting"),
+            ("new", "cancelled by ops: wrong branch"),
+            ("late", "timed out: frozen by ops until"),
+        ]:
+            client = self.page.get_by_role("cell", name=f"team/{owner}", exact=True)
+            expect(self.rows("Recent waits").filter(has=client)).to_contain_text(reason)
+        self.screenshot("ended-waits")
+
+    def test_a_key_says_what_it_remembers(self) -> None:
+        """A key that skips requests is not called free, until an operator has corrected it."""
+        self.run_job("web", newest=True, sequence=9000)
+        self.request_lock("web", "bob", newest=True, sequence=42)
+        self.open_key("web")
+        expect(self.page.locator("#verdict")).to_have_text(
+            "Not held. Requests with a number below 9000 are skipped."
+        )
+        record = self.page.locator("[data-id=record] :is(.tile, .banner)")
+        expect(record).to_contain_text(
+            [
+                "Deployednumber 9000team/ann",
+                "Skips numbers below9000",
+                "Latest skipnumber 42",
+            ]
+        )
+        self.operate("forget", key="web", lower_to=41, reason="a typo")
+        expect(record.last).to_contain_text("ops lowered the number 9000 to 41")
+        self.screenshot("record")
+        self.operate("forget", key="web", lower_to=0, reason="a new pipeline")
+        expect(self.page.locator("#verdict")).to_have_text("Free.")
+        self.run_job("report", once="monday")
+        self.open_key("report")
+        expect(self.page.locator("#verdict")).to_contain_text(
+            "Requests with an id that has succeeded are skipped."
+        )
+        self.operate("forget", key="report", once="monday", reason="it was empty")
+        expect(record.last).to_contain_text("ops removed the success of monday")
+        self.follow("Jobs")
+        expect(self.rows("Jobs").filter(has_text="report")).to_contain_text(
+            "it was empty"
+        )
+
+    def test_runs_show_stops_members_and_links(self) -> None:
+        """A stopped run is no failure in any view."""
+        self.run_job("leader", "FAILURE", stopped=True)
+        self.operate("set-pool", key="gpu", members=["a", "b"])
+        self.run_job(
+            "gpu",
+            "FAILURE",
+            mode="LOCK_MODE_PERMITS",
+            permits=2,
+            metadata={"url": RUN_URL},
+        )
+        self.page.goto(self.url)
+        expect(self.rows("Needs attention")).to_contain_text("Failed jobgpu")
+        expect(self.page.get_by_role("link", name=RUN_URL)).to_be_visible()
+        self.follow("Jobs")
+        expect(self.rows("Jobs")).to_contain_text(["members a, b", "leaderstopped"])
+        expect(self.rows("Jobs").last.locator(".bad")).to_have_count(0)
+        expect(self.page.get_by_role("link", name=RUN_URL)).to_be_visible()
+        self.screenshot("runs")
+        self.follow("leader")
+        expect(self.rows("Recent holds")).to_contain_text("stopped")
+        expect(self.page.locator("#view .bad")).to_have_count(0)
+
+    def test_a_guess_gives_no_advice(self) -> None:
+        """If only the names of owners link waits to holders, the picture has no cause and no buttons."""
+        self.request_lock("accounts", "ann")
+        self.request_lock("orders", "bob")
+        self.request_lock("orders", "ann")
+        self.open_key("accounts")
+        picture = self.page.locator("[data-id=chain]")
+        expect(picture).to_contain_text("may wait for (a guess)")
+        expect(picture.locator("button, .cause")).to_have_count(0)
+        self.request_lock("accounts", "bob")
+        expect(picture).to_contain_text("Possible deadlockThis is a guess.")
+        expect(picture.locator("button, .cause")).to_have_count(0)
+        expect(self.page.locator("#verdict")).not_to_contain_text("deadlock")
+        self.screenshot("guess")
+        self.follow("Overview")
+        expect(self.rows("Needs attention")).to_contain_text("This is a guess")
+        self.screenshot("guess-overview")
+
+    def test_a_nested_request_can_have_another_owner(self) -> None:
+        """The picture follows the enclosing locks, whatever the names of the clients are."""
+        self.request_lock("accounts", "ann")
+        self.request_lock("orders", "bob")
+        self.request_lock("orders", "inner-1", enclosing={"keys": ["accounts"]})
+        self.request_lock("accounts", "inner-2", enclosing={"keys": ["orders"]})
+        self.open_key("accounts")
+        picture = self.page.get_by_role("region", name="Deadlock", exact=True)
+        expect(picture.locator(".box")).to_contain_text(
+            ["accounts", "ann", "orders", "bob", "deadlock"]
+        )
+        expect(picture).not_to_contain_text("guess")
+
+    def test_a_freeze_only_replaces_one_that_the_user_has_seen(self) -> None:
+        """The dialog shows the earlier freeze, and asks again if that has appeared or changed since."""
+        self.page.goto(f"{self.url}/#view=freezes&prefix=deploy/")
+        self.sign_in("ops")
+        warning = self.page.locator("#action-warning")
+        confirm = self.page.locator("#confirm")
+        self.open_action("Freeze", "a short test")
+        for reason in ["the sale", "the audit"]:
+            self.freeze("deploy/", reason)
+            confirm.click()
+            expect(warning).to_contain_text(reason)
+            expect(self.page.locator("#action-problem")).to_contain_text(
+                "Nothing was changed"
+            )
+        self.page.keyboard.press("Escape")
+        self.open_action("Freeze", "a short test")
+        expect(warning).to_contain_text("the audit")
+        self.page.locator("#key").fill("deploy/web")
+        expect(warning).to_be_empty()
+        self.page.locator("#key").fill("deploy/")
+        expect(confirm).to_have_text("Replace freeze")
+        self.screenshot("replace-freeze")
+        confirm.click()
+        expect(self.page.locator("#result")).to_contain_text(
+            "This has replaced the freeze by ops"
+        )
+        expect(self.page.locator("#result")).to_contain_text("the audit")
+        expect(self.page.locator("#result")).to_contain_text("It covers no known key")
+
+    def test_a_freeze_that_cannot_be_read_is_not_replaced(self) -> None:
+        """The server refuses the request if the user may freeze the keys, but not inspect them."""
+        rule = '[[rule]]\nidentity = "shop"\nprefix = "shop/"\nallow = ["inspect"]\n'
+        self.write_access(permissions={"shop": ["freeze"]}, text=rule)
+        self.start("--access", str(self.folder / "access.toml"))
+        self.post(
+            "freeze", "shop-token", prefix="db/", duration="600s", reason="the move"
+        )
+        self.page.goto(f"{self.url}/#view=freezes")
+        self.sign_in("shop")
+        self.open_action("Freeze")
+        self.page.locator("#key").fill("db/")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#action-problem")).to_contain_text("already frozen")
+
+    def test_freeze_and_thaw_say_what_they_have_done(self) -> None:
+        """The result names longer keys, leaders and nested waits, and later the freezes that remain."""
+        self.start(
+            "--access",
+            str(self.folder / "access.toml"),
+            "--permanent-prefixes=deploy/web/leader/",
+        )
+        self.request_lock("deploy/web", "ann")
+        self.request_lock("deploy/webhooks", "bob")
+        self.request_lock("build", "eve")
+        self.request_lock("deploy/web", "eve", enclosing={"keys": ["build"]})
+        self.page.goto(f"{self.url}/#view=freezes")
+        self.sign_in("ops")
+        self.act("Freeze", "the sale", "It covers 2 known keys.", key="deploy/web")
+        expect(self.page.locator("#result .bad")).to_contain_text(
+            [
+                "longer names: deploy/webhooks",
+                "the leaders below deploy/web/leader/",
+                "team/eve keeps build while it waits for deploy/web",
+            ]
+        )
+        self.screenshot("covered-keys")
+        self.freeze("deploy/webhooks", "the audit")
+        self.act("Thaw", "the sale is over", "1 waiting client of 1 key can go on")
+        expect(self.page.locator("#result")).to_contain_text(
+            "Still frozen: all keys that start with deploy/webhooks"
+        )
+
+    def test_promote_names_and_skips_the_overtaken(self) -> None:
+        """Skipping needs the permission `cancel`, and leaves later requests in the queue."""
+        self.freeze("web", "the sale")
+        for owner in ["old", "fix-1", "fix-2", "later"]:
+            self.request_lock("web", owner)
+        self.open_key("web")
+        self.sign_in("no-cancel")
+        self.open_action("Promote: team/fix-1")
+        expect(self.page.locator("#action-warning")).to_contain_text(
+            "It overtakes team/old. Unless you skip them"
+        )
+        self.screenshot("promote")
+        self.page.locator("#skip").check()
+        expect(self.page.locator("#refusal")).to_contain_text('the permission "cancel"')
+        expect(self.page.locator("#command")).to_contain_text("--skip-overtaken")
+        self.page.keyboard.press("Escape")
+        self.act(
+            "Promote: team/fix-1",
+            "urgent",
+            "1 overtaken request will get the lock after it",
+        )
+        self.page.locator("#account").click()
+        self.sign_in("ops")
+        self.open_action("Promote: team/fix-2", "more urgent")
+        self.page.locator("#skip").check()
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#result")).to_contain_text(
+            "It has overtaken team/old.Skipped: 1 request."
+        )
+        expect(self.rows("Queue").locator("td:first-child")).to_have_text(
+            ["team/fix-2", "team/later"]
+        )
+
+    def test_free_means_that_a_request_would_be_granted(self) -> None:
+        """A pool that is frozen or has no member in service names that obstacle. A holder is shown with all its members."""
+        self.operate("set-pool", key="empty", members=["a"])
+        self.operate(
+            "set-member", key="empty", member="a", is_out=True, reason="broken"
+        )
+        self.open_key("empty")
+        expect(self.page.locator("#verdict")).to_have_text(
+            "Not held. A request would wait, because too few members of the pool are in service."
+        )
+        self.operate("set-pool", key="gpu", members=["a", "b", "c"])
+        self.request_lock("gpu", "ann", mode="LOCK_MODE_PERMITS", permits=2)
+        self.open_key("gpu")
+        badges = self.rows("Members of gpu").locator(".badge")
+        expect(badges).to_have_text(["in use", "in use", "free"])
+        expect(self.rows("Holders")).to_contain_text("members a, b")
+        expect(self.page.locator("#view")).to_contain_text("1 of 3 free.")
+        self.freeze("gpu", "new drivers")
+        expect(badges).to_have_text(["in use", "in use", "unused"])
+        expect(self.page.locator("#view")).to_contain_text(
+            "0 of 3 free. A request would wait for the end of the freeze."
+        )
+        self.screenshot("frozen-pool")
+
+    def test_a_pause_is_shown(self) -> None:
+        """A copy of a store that is in use looks like one after a power loss."""
+        store, copy = self.folder / "store", self.folder / "copy"
+        self.start(
+            "--sync=background", "--unsynced-lease-max=1h", store=f"file:{store}"
+        )
+        shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*.sock"))
+        self.start(store=f"file:{copy}")
+        self.open_key("web")
+        expect(self.page.locator("#notices")).to_contain_text("grants nothing")
+        expect(self.page.locator("#view")).to_contain_text("the server's pause")
+
+    def test_only_web_addresses_become_links(self) -> None:
+        """The metadata `url` of holders and waiters is a link for HTTP and HTTPS, and otherwise text."""
+        links = [RUN_URL, "http://ci.example/8"]
+        texts = [
+            "javascript:alert(1)",
+            "java\tscript:alert(1)",
+            "data:text/html,x",
+            "//ci.example/9",
+            "https://",
+        ]
+        for number, url in enumerate(links + texts):
+            self.request_lock("web", f"run-{number}", metadata={"url": url})
+        self.open_key("web")
+        anchors = self.page.locator("#view a:not([href^='#'])")
+        expect(anchors).to_have_text(links)
+        for anchor, url in zip(anchors.all(), links, strict=True):
+            expect(anchor).to_have_attribute("href", url)
+            expect(anchor).to_have_attribute("rel", "noopener noreferrer")
+        expect(self.rows("Queue").nth(1)).to_contain_text("url=javascript:alert(1)")
+        self.screenshot("links")
+        self.follow("Locks")
+        expect(anchors).to_have_text([RUN_URL])
+        self.screenshot("links-list")

@@ -1,0 +1,158 @@
+"""Tests that a new user finds the answers to everyday questions on the page of a busy server, and stays signed in."""
+
+import base64
+import http.client
+import http.server
+import threading
+
+from playwright.sync_api import Locator, expect
+from processes import BOUND_SECONDS
+
+from page.scene import SceneTest
+
+
+class TasksTest(SceneTest):
+    def region(self, name: str) -> Locator:
+        return self.page.get_by_role("region", name=name, exact=True)
+
+    def test_the_questions_of_a_working_day(self) -> None:
+        """What is frozen, skipped, hanging and deployed, and how is a wrong number undone?"""
+        self.stage_working_day()
+        self.page = self.new_page(width=1280, height=700)
+        self.page.goto(self.url)
+        expect(self.region("Freezes")).to_contain_text("during the sale")
+        expect(self.region("Pools with nothing free")).to_contain_text(
+            "staging0 of 3 free"
+        )
+        expect(self.region("Skipped deployments")).to_contain_text(
+            "skipped: number 8700"
+        )
+        expect(self.rows("Needs attention").first).to_contain_text(
+            "Unusual holddeploy/web"
+        )
+        expect(self.rows("Needs attention").first).to_contain_text(
+            "waits for db/schema"
+        )
+        self.screenshot("manual-overview")
+        self.follow("deploy/web")
+        expect(self.region("What this key remembers")).to_contain_text(
+            "Deployednumber 41"
+        )
+        self.screenshot("manual-key")
+        # The hold that hangs does not flatten the bars of the others.
+        bars = self.rows("Recent holds").locator(".bar")
+        widths = bars.evaluate_all(
+            "bars => bars.map(bar => parseFloat(bar.style.width))"
+        )
+        self.assertGreaterEqual(max(widths[1:]), 49)
+        self.follow("Jobs")
+        expect(self.rows("Jobs").first).to_contain_text("deploy/webrunning for")
+        expect(self.rows("Jobs").filter(has_text="release/ios")).to_contain_text(
+            "waiting for"
+        )
+        expect(self.rows("Jobs").first).to_contain_text("waits for db/schema")
+        self.screenshot("jobs")
+        self.follow("Locks")
+        expect(self.rows("Locks").filter(has_text="deploy/")).to_contain_text(
+            "unusual hold"
+        )
+        self.follow("Overview", "deploy/api")
+        expect(self.region("What this key remembers")).to_contain_text(
+            "skipped: number 8700"
+        )
+        self.sign_in("ops")
+        expect(self.rows("Recent runs").nth(1)).to_contain_text("number 86")
+        self.open_action("Lower the number")
+        self.page.locator("#number").fill("9000")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#action-problem")).to_contain_text(
+            "Nothing was changed"
+        )
+        self.page.keyboard.press("Escape")
+        self.act("Lower the number", "a typo", "Numbers from 87 on", number="87")
+        record = self.region("What this key remembers")
+        expect(record).to_contain_text("Skips numbers below87ops")
+        expect(record).to_contain_text("It can run now")
+        self.follow("Overview")
+        expect(self.region("Skipped deployments")).to_contain_text("It can run now")
+        self.follow("deploy/api")
+        self.deploy("deploy/api", 88)
+        expect(self.region("What this key remembers")).to_contain_text(
+            "Deployednumber 88"
+        )
+
+    def test_a_search_only_offers_what_exists(self) -> None:
+        self.run_job("jobs/report", "cron@db1", "./report.sh", once="monday")
+        self.post("set-pool", "ops-token", key="reporters", capacity=1)
+        self.post(
+            "freeze",
+            "ops-token",
+            prefix="reports/",
+            duration="600s",
+            reason="the audit",
+        )
+        self.page.goto(self.url)
+        self.sign_in("ops")
+        self.page.get_by_role("searchbox").fill("report")
+        expect(self.rows("Pools")).to_have_text("reporters")
+        expect(self.rows("Freezes")).to_contain_text("the audit")
+        expect(self.page.locator("#view a[href='#key=report']")).to_have_count(0)
+        self.follow("jobs/report")
+        expect(self.region("What this key remembers")).to_contain_text("Doneid monday")
+        self.act("Forget an id", "it was empty", "The id monday can run again")
+
+    def test_a_new_tab_is_signed_in_and_out_with_the_others(self) -> None:
+        self.page.goto(self.url)
+        self.sign_in("ops")
+        tab = self.page.context.new_page()
+        tab.goto(f"{self.url}/#key=web")
+        expect(tab.locator("#account")).to_have_text("Sign out (ops)")
+        tab.locator("#account").click()
+        expect(self.page.locator("#account")).to_have_text("Sign in")
+
+    def test_a_reload_works_without_site_data(self) -> None:
+        self.page.add_init_script(
+            "Object.defineProperty(window, 'sessionStorage', { get() { throw new Error('blocked'); } })"
+        )
+        self.page.goto(self.url)
+        self.sign_in("ops")
+        self.page.reload()
+        expect(self.page.locator("h1")).to_have_text("Overview")
+
+    def test_a_proxy_can_have_its_own_password(self) -> None:
+        """The proxy replaces its password with the token of the page, as the manual says."""
+        upstream = self.server.grpc
+        password = "Basic " + base64.b64encode(b"ann:tiger").decode()
+
+        class Proxy(http.server.BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                if self.headers["authorization"] != password:
+                    self.send_response(401)
+                    self.send_header("www-authenticate", 'Basic realm="tools"')
+                    self.end_headers()
+                    return
+                token = self.headers["ticketlock-authorization"]
+                server = http.client.HTTPConnection(upstream, timeout=BOUND_SECONDS)
+                server.request(
+                    "GET", self.path, headers={"authorization": token} if token else {}
+                )
+                response = server.getresponse()
+                self.send_response(response.status)
+                self.send_header("content-type", response.headers["content-type"])
+                self.end_headers()
+                self.wfile.write(response.read())
+                server.close()
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        self.stack.callback(proxy.server_close)
+        self.stack.callback(proxy.shutdown)
+        self.url = f"http://127.0.0.1:{proxy.server_port}"
+        self.page = self.new_page(
+            http_credentials={"username": "ann", "password": "tiger"}
+        )
+        self.page.goto(self.url)
+        self.sign_in("ops")

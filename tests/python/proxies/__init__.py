@@ -1,0 +1,1 @@
+"""Tests of all clients behind nginx and HAProxy."""

@@ -1,0 +1,1 @@
+"""What the tests of all subjects share. It only needs the standard library and `processes.py`."""

@@ -1,0 +1,25 @@
+"""The only place where a test lets time pass."""
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from processes import BOUND_SECONDS
+
+T = TypeVar("T")
+
+
+def pause(seconds: float) -> None:
+    """For the length of an outage, and between two attempts. Never assume that something has happened afterwards."""
+    time.sleep(seconds)
+
+
+def wait_for(
+    expected: str, probe: Callable[[], T | None], pause_seconds: float = 0.1
+) -> T:
+    """Returns the first result of `probe` that is true."""
+    deadline = time.monotonic() + BOUND_SECONDS
+    while not (result := probe()):
+        assert time.monotonic() < deadline, f"timeout while waiting for {expected}"
+        pause(pause_seconds)
+    return result
