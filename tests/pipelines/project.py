@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from processes import Server, binary, free_port
+from support import commands
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -45,9 +46,7 @@ allow = ["acquire"]
 
 
 def output_of(*command: str | Path, **options: Any) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, **options)
-    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-    return done.stdout.strip()
+    return commands.run(*command, timeout_seconds=300, **options).stdout.strip()
 
 
 def processes_with(variable: str, value: str) -> list[int]:

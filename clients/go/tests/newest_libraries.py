@@ -1,6 +1,6 @@
 """Goal: a module with the Go client can add the newest libraries. Their versions change, so only clients/go/check.sh runs this."""
 
-from new_module import SHORTEST, ModuleTest, run
+from new_module import SHORTEST, ModuleTest, shell
 
 IMPORTS = """package main
 
@@ -16,11 +16,11 @@ class NewestLibrariesTest(ModuleTest):
         self.install(SHORTEST)
         (self.module / "imports.go").write_text(IMPORTS)
         # An old gRPC would lead to "ambiguous import" in the first step.
-        run(
+        shell(
             "go get google.golang.org/genproto/googleapis/rpc@latest; go mod tidy; go list -deps .",
             self.module,
         )
-        run(
+        shell(
             "go get google.golang.org/grpc@latest google.golang.org/protobuf@latest; go mod tidy; go build",
             self.module,
         )

@@ -3,14 +3,14 @@
 import signal
 import unittest
 
-from new_module import SHORTEST, WITH_SIGTERM, ModuleTest, run
+from new_module import SHORTEST, WITH_SIGTERM, ModuleTest, shell
 from support.paths import ROOT, TARGET
 
 
 class PackageTest(unittest.TestCase):
     def test_tests_and_examples_pass(self) -> None:
         # Most tests wait for leases and servers. `make lint` runs `go vet`.
-        run(
+        shell(
             "go test -count 1 -parallel 8 -vet off .",
             ROOT / "clients/go",
             CARGO_TARGET_DIR=str(TARGET),

@@ -8,7 +8,6 @@ import os
 import pathlib
 import re
 import shutil
-import subprocess
 import tempfile
 import unittest
 from unittest import mock
@@ -16,6 +15,7 @@ from unittest import mock
 import test_client_java
 from manual.examples import ManualTest, blocks
 from processes import Server
+from support.commands import run
 from support.paths import ROOT, TARGET
 
 README = "clients/java/README.md"
@@ -69,15 +69,7 @@ def dependency(name: str, version: str, rest: str = "") -> str:
 
 def shell(script: str, folder: pathlib.Path) -> None:
     environment = os.environ | {"MAVEN_OPTS": MAVEN_OPTS}
-    done = subprocess.run(
-        ["bash", "-ec", script],
-        cwd=folder,
-        env=environment,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-    assert done.returncode == 0, done.stdout[-5000:]
+    run("bash", "-ec", script, cwd=folder, env=environment, timeout_seconds=3600)
 
 
 def new_java_home() -> pathlib.Path:
@@ -200,12 +192,10 @@ class VirtualThreadTest(unittest.TestCase):
         environment = os.environ | {
             "TICKETLOCK_ENDPOINT": self.enterContext(Server()).grpc
         }
-        subprocess.run(
-            [
-                new_java_home() / "bin/java",
-                f"@{test_client_java.BUILD}/options",
-                "VirtualThreads",
-            ],
+        run(
+            new_java_home() / "bin/java",
+            f"@{test_client_java.BUILD}/options",
+            "VirtualThreads",
             env=environment,
-            check=True,
+            timeout_seconds=300,
         )

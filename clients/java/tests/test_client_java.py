@@ -3,7 +3,6 @@
 import os
 import pathlib
 import re
-import subprocess
 import tempfile
 import unittest
 from xml.etree import ElementTree
@@ -11,6 +10,7 @@ from xml.etree import ElementTree
 from processes import Child, Server
 from proxies.reverse_proxies import tool_environment
 from proxies.site import is_ready
+from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -55,15 +55,13 @@ class JavaTest(unittest.TestCase):
             f"--config=junit.jupiter.execution.{name}={value}"
             for name, value in SETTINGS.items()
         ]
-        done = subprocess.run(
-            command,
+        done = run(
+            *command,
             env=os.environ | variables,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
+            merge_stderr=True,
+            timeout_seconds=1800,
         )
         print(done.stdout)
-        self.assertEqual(done.returncode, 0)
         found, passed = (
             int(re.findall(rf"(\d+) tests {word}", done.stdout)[0])
             for word in ("found", "successful")

@@ -5,7 +5,6 @@ import contextlib
 import os
 import pathlib
 import ssl
-import subprocess
 import sys
 import tempfile
 import unittest
@@ -14,6 +13,7 @@ from typing import Any
 from unittest import mock
 
 from processes import Server
+from support.commands import run
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -85,12 +85,7 @@ class CertificateTest(unittest.TestCase):
         """Starts the server with a self-signed certificate for these names, and returns the certificate."""
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out cert -subj /CN=test"
-        subprocess.run(
-            [*command.split(), "-addext", f"subjectAltName={names}"],
-            cwd=folder,
-            check=True,
-            capture_output=True,
-        )
+        run(*command.split(), "-addext", f"subjectAltName={names}", cwd=folder)
         self.server = self.enterContext(
             Server("--tls-cert", folder / "cert", "--tls-key", folder / "key")
         )
@@ -116,7 +111,7 @@ class CertificateTest(unittest.TestCase):
         )
         expectation = contextlib.nullcontext() if is_accepted else refusal
 
-        async def run() -> None:
+        async def scenario() -> None:
             async with await asyncio.start_server(self.tunnel, "127.0.0.1") as proxy:
                 variables = {
                     "grpc_proxy": f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}",
@@ -135,7 +130,7 @@ class CertificateTest(unittest.TestCase):
                         ):
                             await lock(url, ca)
 
-        asyncio.run(run())
+        asyncio.run(scenario())
 
     def test_openssl_accepts_a_trusted_certificate(self) -> None:
         self.check(is_accepted=True, ca=self.serve())

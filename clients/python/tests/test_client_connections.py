@@ -5,15 +5,15 @@ import os
 import pathlib
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import unittest
 from unittest import mock
 
-from processes import BOUND_SECONDS, Child, Server, binary
+from processes import Child, Server, binary
 from proxies.reverse_proxies import tool_environment
 from proxies.site import is_ready
+from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -28,9 +28,7 @@ class ConnectionTest(unittest.TestCase):
 
     def command(self, *arguments: object) -> str:
         command = [binary("TICKETLOCK_BIN"), *map(str, arguments)]
-        return subprocess.run(
-            command, check=True, capture_output=True, text=True, timeout=BOUND_SECONDS
-        ).stdout
+        return run(*command).stdout
 
     def new_certificate(self) -> list[object]:
         """Replaces the one certificate that servers and clients use and trust. Returns the options of a server."""
@@ -41,12 +39,7 @@ class ConnectionTest(unittest.TestCase):
             "-addext",
             "basicConstraints=critical,CA:FALSE",
         ]
-        subprocess.run(
-            [*command.split(), *extensions],
-            cwd=self.folder,
-            check=True,
-            capture_output=True,
-        )
+        run(*command.split(), *extensions, cwd=self.folder)
         return ["--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key"]
 
     def test_renewed_certificates_and_authorities_are_used(self) -> None:
@@ -140,7 +133,7 @@ class ConnectionTest(unittest.TestCase):
             writer.close()
             has_ended.set()
 
-        async def run() -> None:
+        async def scenario() -> None:
             async with await asyncio.start_server(relay, "127.0.0.1") as listener:
                 async with (
                     ticketlock.aio.Client(
@@ -152,7 +145,7 @@ class ConnectionTest(unittest.TestCase):
                 await has_ended.wait()
 
         has_ended = asyncio.Event()
-        asyncio.run(run())
+        asyncio.run(scenario())
 
     def start_etcd(self) -> str:
         """Returns the URL of the store."""

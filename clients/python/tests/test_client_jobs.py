@@ -3,7 +3,6 @@
 import asyncio
 import datetime
 import json
-import subprocess
 import sys
 import unittest
 import urllib.request
@@ -12,6 +11,7 @@ from typing import Any
 import test_client_session
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Server
+from support.commands import run
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -84,7 +84,7 @@ class JobTest(unittest.TestCase):
                 sys.exit(0)
 
     def test_a_cancelled_job_has_failed(self) -> None:
-        async def run() -> None:
+        async def scenario() -> None:
             async with ticketlock.aio.Client(self.server.grpc) as client:
                 for owner, day in ((client, "monday"), (self.client, "tuesday")):
 
@@ -102,7 +102,7 @@ class JobTest(unittest.TestCase):
                     with self.assertRaises(ticketlock.aio.AlreadyDone):
                         await client.try_lock("k", once=day)
 
-        asyncio.run(run())
+        asyncio.run(scenario())
         self.check_runs("FAILURE", "SUCCESS", "FAILURE", "SUCCESS")
 
     def test_invalid_options_are_named(self) -> None:
@@ -176,7 +176,7 @@ class JobTest(unittest.TestCase):
         lock.lost()
         self.assertRaises(ticketlock.LockLost, lock.release, success=True)
 
-        async def run() -> None:
+        async def scenario() -> None:
             client = ticketlock.aio.Client(self.server.grpc)
             with self.assertRaisesRegex(ticketlock.LockLost, "^CLOSED"):
                 async with client.lock("closed", once="monday"):
@@ -189,7 +189,7 @@ class JobTest(unittest.TestCase):
                     self.server.process.kill()
                     self.server.process.wait()
 
-        asyncio.run(run())
+        asyncio.run(scenario())
 
     def test_the_example_of_the_readme(self) -> None:
         (program,) = (
@@ -206,12 +206,7 @@ class JobTest(unittest.TestCase):
         for expected in ("token", "already done"):
             self.assertIn(
                 expected,
-                subprocess.check_output(
-                    command,
-                    cwd=ROOT / "clients/python/src",
-                    text=True,
-                    timeout=BOUND_SECONDS,
-                ),
+                run(*command, cwd=ROOT / "clients/python/src").stdout,
             )
 
 

@@ -3,7 +3,6 @@
 import datetime
 import json
 import queue
-import subprocess
 import sys
 import tempfile
 import unittest
@@ -11,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Server, binary
+from support.commands import run
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -35,9 +35,7 @@ class PoolTest(unittest.TestCase):
             "--owner",
             "ann",
         ]
-        return subprocess.run(
-            command, capture_output=True, text=True, check=True, timeout=BOUND_SECONDS
-        ).stdout
+        return run(*command).stdout
 
     def test_a_lock_names_its_member(self) -> None:
         semaphore = self.client.lock("other", capacity=2)
@@ -137,10 +135,5 @@ class PoolTest(unittest.TestCase):
         ]
         self.assertIn(
             "deploying to a",
-            subprocess.check_output(
-                command,
-                cwd=ROOT / "clients/python/src",
-                text=True,
-                timeout=BOUND_SECONDS,
-            ),
+            run(*command, cwd=ROOT / "clients/python/src").stdout,
         )

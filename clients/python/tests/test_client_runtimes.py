@@ -4,7 +4,6 @@ import asyncio
 import http.client
 import os
 import socket
-import subprocess
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,7 @@ from unittest import mock
 
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server
+from support.commands import run
 from support.paths import ROOT
 from support.pauses import pause
 
@@ -40,13 +40,7 @@ class RuntimeTest(unittest.TestCase):
             "runtimes",
             program,
         ]
-        done = subprocess.run(
-            command,
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            timeout=BOUND_SECONDS,
-        )
+        done = run(*command, env=self.environment)
         self.assertEqual(
             (done.returncode, done.stdout, done.stderr), (0, "done\n", ""), done.stderr
         )
@@ -70,7 +64,7 @@ class RuntimeTest(unittest.TestCase):
         self.check("finalizer")
 
     def test_other_work_slows_down_the_event_loop(self) -> None:
-        async def run() -> None:
+        async def scenario() -> None:
             async with ticketlock.aio.Client(self.server.grpc) as client:
                 request = asyncio.ensure_future(client.lock("k"))
 
@@ -82,7 +76,7 @@ class RuntimeTest(unittest.TestCase):
                 work()
                 self.assertTrue((await request).is_held)
 
-        asyncio.run(run())
+        asyncio.run(scenario())
 
     def test_the_name_server_is_slower_than_a_call(self) -> None:
         resolve = socket.getaddrinfo

@@ -7,7 +7,6 @@ import itertools
 import os
 import pathlib
 import socket
-import subprocess
 import sys
 import tempfile
 import threading
@@ -15,6 +14,7 @@ import unittest
 from unittest import mock
 
 from processes import BOUND_SECONDS, Server, binary
+from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -32,9 +32,7 @@ class TokenFunctionTest(unittest.TestCase):
         self.tokens = {}
         for name in ("first", "second"):
             command = [binary("TICKETLOCK_BIN"), "new-token", name, "--access", access]
-            self.tokens[name] = subprocess.check_output(
-                command, text=True, stderr=subprocess.DEVNULL
-            )
+            self.tokens[name] = run(*command).stdout
         self.access = access
         self.store = f"file:{folder}/store"
         self.server = self.enterContext(Server("--access", access, store=self.store))
@@ -187,7 +185,7 @@ class TokenFunctionTest(unittest.TestCase):
                 await asyncio.Event().wait()
             return self.tokens["first"]
 
-        async def run() -> None:
+        async def scenario() -> None:
             async with ticketlock.aio.Client(
                 self.server.grpc, token_function=token, timeout=1
             ) as client:
@@ -197,7 +195,7 @@ class TokenFunctionTest(unittest.TestCase):
                 self.assertTrue(tasks[0].cancelled())
 
         with self.assertLogs("ticketlock"):
-            asyncio.run(asyncio.wait_for(run(), BOUND_SECONDS))
+            asyncio.run(asyncio.wait_for(scenario(), BOUND_SECONDS))
 
     def test_a_coroutine_function_runs_in_the_loop_of_the_client(self) -> None:
         loops = set()
@@ -206,11 +204,11 @@ class TokenFunctionTest(unittest.TestCase):
             loops.add(asyncio.get_running_loop())
             return self.tokens["first"]
 
-        async def run() -> None:
+        async def scenario() -> None:
             client = ticketlock.aio.Client(self.server.grpc, token_function=token)
             async with client, client.lock("k"):
                 self.assertEqual(loops, {asyncio.get_running_loop()})
 
-        asyncio.run(asyncio.wait_for(run(), BOUND_SECONDS))
+        asyncio.run(asyncio.wait_for(scenario(), BOUND_SECONDS))
         with self.assertRaisesRegex(TypeError, "^token_function: a coroutine"):
             ticketlock.Client(token_function=token)

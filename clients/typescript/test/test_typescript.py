@@ -3,12 +3,12 @@
 import os
 import re
 import shutil
-import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
 from processes import Child, Server
+from support.commands import run
 
 HERE = Path(__file__).resolve().parent
 CLIENT = HERE.parent
@@ -53,22 +53,14 @@ IMPORT, REQUIRE = (
 )
 
 
-def run(*command: str | Path, cwd: Path, **variables: str) -> str:
-    done = subprocess.run(
-        command,
-        cwd=cwd,
-        env=os.environ | variables,
-        capture_output=True,
-        text=True,
-        timeout=900,
-    )
-    assert done.returncode == 0, f"{command}:\n{done.stdout}{done.stderr}"
+def output_of(*command: str | Path, cwd: Path, **variables: str) -> str:
+    done = run(*command, cwd=cwd, env=os.environ | variables, timeout_seconds=900)
     return done.stdout
 
 
 class ClientTest(unittest.TestCase):
     def test_the_tests_of_the_client_pass(self) -> None:
-        self.assertRegex(run("npm", "test", cwd=CLIENT), r"pass [1-9]")
+        self.assertRegex(output_of("npm", "test", cwd=CLIENT), r"pass [1-9]")
 
 
 class PackageTest(unittest.TestCase):
@@ -94,7 +86,7 @@ class PackageTest(unittest.TestCase):
         line = re.findall(r"```sh\n(.*)", README)[0].replace(
             "PATH/TO/ticketlock/clients/typescript", str(source)
         )
-        run(
+        output_of(
             "sh",
             "-c",
             line,
@@ -114,7 +106,7 @@ class PackageTest(unittest.TestCase):
     def check(self, *command: str | Path) -> None:
         self.assertIn(
             "has run",
-            run(*command, cwd=self.project, TICKETLOCK_ENDPOINT=self.endpoint),
+            output_of(*command, cwd=self.project, TICKETLOCK_ENDPOINT=self.endpoint),
         )
 
     def test_import_and_require(self) -> None:
@@ -124,7 +116,7 @@ class PackageTest(unittest.TestCase):
     def test_types_for_commonjs(self) -> None:
         program = self.write("typed.cts", f"{IMPORT}{MAIN}main();")
         options = "--strict --skipLibCheck --target es2022 --module node16".split()
-        run(CLIENT / "node_modules/.bin/tsc", *options, program, cwd=self.project)
+        output_of(CLIENT / "node_modules/.bin/tsc", *options, program, cwd=self.project)
         self.check("node", program.with_suffix(".cjs"))
 
     def test_bundles(self) -> None:
@@ -138,14 +130,14 @@ class PackageTest(unittest.TestCase):
                     f"--format={form}",
                     f"--outfile={elsewhere}/{name}",
                 ]
-                run(TOOLS / "esbuild", program, *options, cwd=self.project)
+                output_of(TOOLS / "esbuild", program, *options, cwd=self.project)
                 self.check("node", Path(elsewhere, name))
 
     def test_errors_of_another_minified_copy(self) -> None:
         source = self.write("all.mjs", "export * from 'ticketlock';")
         for name in ("one.cjs", "other.cjs"):
             options = ["--bundle", "--minify", "--platform=node", f"--outfile={name}"]
-            run(TOOLS / "esbuild", source, *options, cwd=self.project)
+            output_of(TOOLS / "esbuild", source, *options, cwd=self.project)
         self.check("node", self.write("copies.cjs", TWO_COPIES))
 
     def test_jest(self) -> None:
@@ -160,6 +152,6 @@ class PackageTest(unittest.TestCase):
         at_once = first.replace('daily", ', 'daily", { waitTimeoutMs: 0 }, ')
         self.assertNotEqual(at_once, first)
         self.assertRegex(
-            run("node", self.write("first.mjs", at_once), cwd=self.project),
+            output_of("node", self.write("first.mjs", at_once), cwd=self.project),
             r"token \d+",
         )

@@ -15,9 +15,10 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from processes import Child, binary, free_port
+from support.commands import run
 from support.pauses import pause
 
-from chart.rendering import Tree, run
+from chart.rendering import Tree
 
 # Only a failing test waits this long.
 TIMEOUT_SECONDS = 180

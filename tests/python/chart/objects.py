@@ -10,9 +10,10 @@ from pathlib import Path
 import kubernetes_validate
 import yaml
 from processes import binary
+from support.commands import run
 from support.paths import ROOT
 
-from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Release, Tree, helm, run
+from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Release, Tree, helm
 
 SEVERAL: Tree = {
     **SECURE,
@@ -294,7 +295,7 @@ class ObjectsTest(unittest.TestCase):
             tempfile.TemporaryDirectory(prefix="ticketlock-chart-")
         )
         run(binary("HELM_BIN"), "package", CHART, "--destination", folder)
-        version = run(binary("TICKETLOCK_BIN"), "--version").split()[1]
+        version = run(binary("TICKETLOCK_BIN"), "--version").stdout.split()[1]
         run(
             "tar",
             "--extract",

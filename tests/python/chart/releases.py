@@ -8,17 +8,17 @@ import itertools
 import json
 import os
 import re
-import subprocess
 import tempfile
 import unittest
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from processes import binary
+from support.commands import run
 from support.paths import ROOT
 
 from chart.cluster import BROKEN_TAG, TIMEOUT_SECONDS, Cluster, Node, is_ready
-from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Tree, example, run
+from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Tree, example
 
 # The commit of the release 0.3.0.
 RELEASED_COMMIT = "d2929fd"
@@ -115,17 +115,14 @@ class Helm4Test(unittest.TestCase):
 
     def execute(self, *command: str | Path, status: int = 0) -> str:
         """Checks the exit status, and returns the output together with the warnings and errors."""
-        result = subprocess.run(
-            command,
+        result = run(
+            *command,
+            status=status,
             cwd=self.folder,
             env=self.env,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=2 * TIMEOUT_SECONDS,
+            merge_stderr=True,
+            timeout_seconds=2 * TIMEOUT_SECONDS,
         )
-        self.assertEqual(result.returncode, status, f"{command}\n{result.stdout}")
         return result.stdout
 
     def shell(self, script: str) -> None:

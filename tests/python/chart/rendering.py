@@ -3,13 +3,13 @@
 import json
 import re
 import shutil
-import subprocess
 import tempfile
 from pathlib import Path
 from typing import Any
 
 import yaml
-from processes import BOUND_SECONDS, binary
+from processes import binary
+from support.commands import run
 from support.paths import ROOT
 
 CHART = ROOT / "packaging" / "helm" / "ticketlock"
@@ -32,35 +32,16 @@ def example(marker: str) -> str:
     return block
 
 
-def run(
-    *command: str | Path,
-    stdin: str = "",
-    env: dict[str, str] | None = None,
-    status: int = 0,
-) -> str:
-    """Runs a command, and checks its exit status. Returns its output, or its errors if it was expected to fail."""
-    result = subprocess.run(
-        command,
-        input=stdin,
-        env=env,
-        capture_output=True,
-        text=True,
-        timeout=BOUND_SECONDS,
-    )
-    assert result.returncode == status, (
-        f"{command}: status {result.returncode}\n{result.stdout}\n{result.stderr}"
-    )
-    return result.stderr if status else result.stdout
-
-
 def helm(*arguments: str | Path, values: Tree, status: int = 0) -> str:
-    return run(
+    """Returns the output, or the errors if Helm is expected to fail."""
+    done = run(
         binary("HELM_BIN"),
         *arguments,
         "--values=-",
         stdin=json.dumps(values),
         status=status,
     )
+    return done.stderr if status else done.stdout
 
 
 class Release:

@@ -11,8 +11,9 @@ import unittest
 from pathlib import Path
 
 from processes import BOUND_SECONDS, Child, binary, free_port
+from support.commands import run
 
-from chart.rendering import IMAGE, SECURE, Release, Tree, example, run
+from chart.rendering import IMAGE, SECURE, Release, Tree, example
 
 PASSWORD = "p@ss:w/rd?&%$(A)"
 RULE = '[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n'
@@ -106,9 +107,10 @@ class Pod:
     def execute(self, *arguments: str, status: int = 0) -> str:
         """Runs a command as `kubectl exec` does."""
         authority = self.translate("--ca=/etc/ticketlock/tls/ca.crt")
-        return run(
+        done = run(
             binary("TICKETLOCK_BIN"), *arguments, authority, env=self.env, status=status
         )
+        return done.stderr if status else done.stdout
 
     def get(self, path: str, port: str = "monitoring") -> int:
         connection = http.client.HTTPConnection(
@@ -157,7 +159,9 @@ class ServersTest(unittest.TestCase):
         """Creates IDENTITY.token, and returns an access file that only accepts this token."""
         file = self.folder / f"{identity}.toml"
         (self.folder / f"{identity}.token").write_text(
-            run(binary("TICKETLOCK_BIN"), "new-token", identity, "--access", file)
+            run(
+                binary("TICKETLOCK_BIN"), "new-token", identity, "--access", file
+            ).stdout
         )
         return file.read_text() + RULE
 
@@ -188,7 +192,8 @@ class ServersTest(unittest.TestCase):
             )
 
     def command(self, *arguments: str, status: int = 0) -> str:
-        return run(binary("TICKETLOCK_BIN"), *arguments, env=self.client, status=status)
+        done = run(binary("TICKETLOCK_BIN"), *arguments, env=self.client, status=status)
+        return done.stderr if status else done.stdout
 
     def lock(self, key: str, *options: str) -> str:
         return self.command(

@@ -5,16 +5,16 @@ device. The test needs root.
 """
 
 import os
-import subprocess
 import tempfile
 import time
 import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
-from processes import BOUND_SECONDS, Server, binary
+from processes import Server, binary
 from stubs import lock_pb2 as api
 from stubs import service_pb2_grpc
+from support.commands import run
 
 import grpc
 
@@ -24,15 +24,9 @@ OPTIONS = ["--sync", "background", "--unsynced-lease-max", f"{LEASE_SECONDS}s"]
 ATTEMPTS = 20
 
 
-def run(*command: str | Path) -> str:
-    return subprocess.run(
-        command, check=True, capture_output=True, text=True, timeout=BOUND_SECONDS
-    ).stdout
-
-
 def ticketlock(server: Server, *arguments: str) -> str:
     endpoint = f"--endpoint=http://{server.grpc}"
-    return run(binary("TICKETLOCK_BIN"), arguments[0], endpoint, *arguments[1:])
+    return run(binary("TICKETLOCK_BIN"), arguments[0], endpoint, *arguments[1:]).stdout
 
 
 def run_job(server: Server) -> str:

@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 
 from processes import Child
+from support.commands import run
 from support.paths import ROOT, TARGET
 
 PACKAGES = TARGET / "package"
@@ -15,16 +16,7 @@ DEBIAN_PACKAGES = f"'{PACKAGES}'/*_amd64.deb"
 
 
 def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
-    command = [*prefix, "bash", "-ec", script]
-    done = subprocess.run(
-        command,
-        cwd=folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+    done = run(*prefix, "bash", "-ec", script, cwd=folder, timeout_seconds=300)
     return done.stdout + done.stderr
 
 

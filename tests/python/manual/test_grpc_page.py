@@ -3,8 +3,8 @@
 import json
 import re
 import shutil
-import subprocess
 
+from support.commands import run
 from support.paths import ROOT
 
 from manual.examples import ManualTest, Terminal, blocks
@@ -24,9 +24,7 @@ JARS = [
     "geronimo-annotation-1.3-spec",
 ]
 # The same modules and the same cache as for the client, so that only the stubs are compiled.
-GO = json.loads(
-    subprocess.check_output(["go", "env", "-json", "GOCACHE", "GOMODCACHE"])
-)
+GO = json.loads(run("go", "env", "-json", "GOCACHE", "GOMODCACHE").stdout)
 COMPILE_SECONDS = 300
 
 

@@ -3,12 +3,12 @@
 import contextlib
 import os
 import signal
-import subprocess
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from processes import BOUND_SECONDS, Child, Server
+from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -35,9 +35,7 @@ def check(command: list) -> None:
             return int(worker.expect(r"working with token (\d+)")[1])
 
         def ask(subcommand: str) -> str:
-            return subprocess.check_output(
-                ["ticketlock", subcommand, "leader/mailer"], env=variables, text=True
-            )
+            return run("ticketlock", subcommand, "leader/mailer", env=variables).stdout
 
         first = start()
         tokens = [token(first)]

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import subprocess
 import tempfile
 import unittest
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import dashboard
 import tomllib
 from processes import BOUND_SECONDS, Child, Server, binary
+from support.commands import run
 
 from manual.examples import NEW_NETWORK, ManualTest, blocks, section
 
@@ -208,20 +208,15 @@ class QueriesTest(unittest.TestCase):
             os.environ | {"TICKETLOCK_ENDPOINT": f"http://{server.grpc}"},
         )
 
-        def run(command: str) -> str:
-            return subprocess.check_output(
-                [program, *command.split()],
-                env=variables,
-                text=True,
-                timeout=BOUND_SECONDS,
-            )
+        def ticketlock(command: str) -> str:
+            return run(program, *command.split(), env=variables).stdout
 
-        token = run("lock key --detach --quiet --ttl 10m")
+        token = ticketlock("lock key --detach --quiet --ttl 10m")
         waiter = self.enterContext(
             Child(program, "lock", "key", "--", "true", env=variables)
         )
         waiter.expect("waiting for")
-        run(f"force-unlock key --token {token} --reason test")
+        ticketlock(f"force-unlock key --token {token} --reason test")
         self.assertEqual(waiter.process.wait(BOUND_SECONDS), 0)
         samples = re.findall(
             r"(?m)^(ticketlock_.*) (\S+)$",
@@ -260,10 +255,4 @@ class QueriesTest(unittest.TestCase):
         }
         path = Path(self.enterContext(tempfile.TemporaryDirectory()), "queries.yml")
         path.write_text(json.dumps({"tests": [test]}))
-        done = subprocess.run(
-            [binary("PROMTOOL_BIN"), "test", "rules", path],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        run(binary("PROMTOOL_BIN"), "test", "rules", path)

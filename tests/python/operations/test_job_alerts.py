@@ -12,6 +12,7 @@ from pathlib import Path
 import dashboard
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server, binary
+from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -90,13 +91,7 @@ class JobAlertsTest(unittest.TestCase):
         }
         path = self.folder / "test.yml"
         path.write_text(json.dumps(tests))
-        done = subprocess.run(
-            [binary("PROMTOOL_BIN"), "test", "rules", path],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        run(binary("PROMTOOL_BIN"), "test", "rules", path, timeout_seconds=300)
 
     def test_a_failure_during_a_restart_fires_and_an_old_one_does_not(self) -> None:
         """The server restarts after one hour, and again after two. Only the first restart hides a failure from the counter."""

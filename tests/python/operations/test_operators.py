@@ -3,12 +3,12 @@
 import json
 import os
 import pathlib
-import subprocess
 import tempfile
 import unittest
 from typing import Any
 
-from processes import BOUND_SECONDS, Child, Server, binary
+from processes import Child, Server, binary
+from support.commands import run
 from support.pauses import wait_for
 from test_partition import Namespace
 
@@ -66,15 +66,7 @@ class OperatorsTest(unittest.TestCase):
             else self.environment
         )
         command = [*self.program, *map(str, arguments)]
-        done = subprocess.run(
-            command,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=BOUND_SECONDS,
-        )
-        self.assertEqual(done.returncode, status, done.stderr)
+        done = run(*command, status=status, env=environment)
         return (done.stderr if status else done.stdout).strip()
 
     def show(self, key: str, token: str = "") -> Any:

@@ -13,6 +13,7 @@ import yaml
 from page.site import PageTest
 from playwright.sync_api import expect
 from processes import BOUND_SECONDS, Child, Server, binary, free_port
+from support.commands import run
 from support.pauses import wait_for
 from test_dashboard import GRAFANA
 
@@ -78,15 +79,13 @@ class PartitionViewsTest(PageTest):
     def command(
         self, *arguments: str, status: int = 0
     ) -> subprocess.CompletedProcess[str]:
-        done = subprocess.run(
-            [binary("TICKETLOCK_BIN"), *arguments],
+        return run(
+            binary("TICKETLOCK_BIN"),
+            *arguments,
+            status=status,
             env=self.environment,
-            capture_output=True,
-            text=True,
-            timeout=60,
+            timeout_seconds=60,
         )
-        self.assertEqual(done.returncode, status, done)
-        return done
 
     def get(self, path: str) -> Any:
         with urllib.request.urlopen(

@@ -5,12 +5,12 @@ import functools
 import http.server
 import os
 import re
-import subprocess
 import threading
 import urllib.parse
 
 from playwright.sync_api import expect
-from processes import BOUND_SECONDS, binary
+from processes import binary
+from support.commands import run
 
 from page.site import PERMISSIONS, PageTest
 
@@ -396,14 +396,7 @@ class ActionsTest(PageTest):
                 "no access file"
             )
             self.page.keyboard.press("Escape")
-            subprocess.check_output(
-                command,
-                shell=True,
-                env=self.environment,
-                cwd=self.folder,
-                input=b"",
-                timeout=BOUND_SECONDS,
-            )
+            run("sh", "-c", command, cwd=self.folder, env=self.environment)
             expect(self.page.locator("#verdict")).to_contain_text(
                 f"step {then}" if then.isdigit() else then
             )
@@ -423,14 +416,7 @@ class ActionsTest(PageTest):
                 )
             command = self.page.locator("#command").inner_text()
             self.page.keyboard.press("Escape")
-            subprocess.check_output(
-                command,
-                shell=True,
-                env=self.environment,
-                cwd=self.folder,
-                input=b"",
-                timeout=BOUND_SECONDS,
-            )
+            run("sh", "-c", command, cwd=self.folder, env=self.environment)
             expect(
                 self.page.locator("#view" if then == "no pool" else ".badge")
             ).to_contain_text(then)

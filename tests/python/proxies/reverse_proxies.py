@@ -15,6 +15,7 @@ import time
 
 from agents.clients import CLIENTS, HTTP
 from processes import BOUND_SECONDS
+from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -124,9 +125,7 @@ class ReverseProxy(abc.ABC):
         )
 
     def _workers(self) -> set[int]:
-        children = subprocess.run(
-            ["pgrep", "-P", str(self.process.pid)], capture_output=True, check=False
-        )
+        children = run("pgrep", "-P", str(self.process.pid), status=None)
         return set(map(int, children.stdout.split()))
 
     def _is_listening(self) -> bool:

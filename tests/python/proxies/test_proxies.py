@@ -9,7 +9,6 @@ import json
 import os
 import re
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -19,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from agents.clients import CLIENTS, COMMAND, HTTP, Agent
 from processes import BOUND_SECONDS
+from support.commands import run
 from support.pauses import pause, wait_for
 
 from proxies.events import (
@@ -241,7 +241,7 @@ class ProxiesTest(unittest.TestCase):
                 runs.append(pool.submit(run_rows, site, events))
                 # Spreads the load: otherwise, all clients would reconnect at the same time.
                 pause(1)
-        rows = [row for run in runs for row in run.result()]
+        rows = [row for future in runs for row in future.result()]
         table, failures = (
             ["", " " * 27 + "".join(f"{client:12}" for client in CLIENTS)],
             [],
@@ -307,13 +307,7 @@ class ProxiesTest(unittest.TestCase):
                 ]
                 browser += ["--no-sandbox"] if os.geteuid() == 0 else []
                 browser += ["--dump-dom", f"http://{host}/locks#view=locks&client=ann"]
-                page = subprocess.run(
-                    browser,
-                    capture_output=True,
-                    text=True,
-                    timeout=4 * BOUND_SECONDS,
-                    check=True,
-                )
+                page = run(*browser, timeout_seconds=4 * BOUND_SECONDS)
                 self.assertIn(">./deploy.sh<", page.stdout)
                 # HAProxy also forwards paths without the prefix, so the page would work with absolute URLs.
                 if proxy is HaProxy:

@@ -4,13 +4,13 @@ import asyncio
 import contextlib
 import ctypes
 import socket
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 import hpack
 from processes import Server, binary
 from proxies.stream_relay import HEADER_BYTES, HEADERS, PREFACE
+from support.commands import run
 
 from settings.user_files import SAVED
 
@@ -54,10 +54,6 @@ SERVER_OPTIONS = {
 }
 
 
-def run(line: str, folder: Path) -> None:
-    subprocess.run(line.split(), cwd=folder, check=True, capture_output=True)
-
-
 def enter_own_network(folder: Path) -> None:
     """Moves this thread and its future children into a network that reaches nothing else, and has its own names."""
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET | CLONE_NEWNS) != 0:
@@ -69,33 +65,33 @@ def enter_own_network(folder: Path) -> None:
     hosts += [f"{SERVER_ADDRESSES[0]} {name}" for name in NAMES]
     (folder / "hosts").write_text("\n".join(hosts) + "\n")
     (folder / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    run("mount --make-rprivate /", folder)
-    run("mount --bind hosts /etc/hosts", folder)
-    run("mount --bind resolv.conf /etc/resolv.conf", folder)
-    run("ip link set lo up", folder)
+    run("mount", "--make-rprivate", "/")
+    run("mount", "--bind", folder / "hosts", "/etc/hosts")
+    run("mount", "--bind", folder / "resolv.conf", "/etc/resolv.conf")
+    run("ip", "link", "set", "lo", "up")
     for address in [*SERVER_ADDRESSES, PROXY_ADDRESS]:
-        run(f"ip address add {address} dev lo", folder)
+        run("ip", "address", "add", address, "dev", "lo")
 
 
 def write_credentials(folder: Path) -> str:
     """Creates the certificates and token files in all their forms. Returns the token."""
     create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     for name in ("ca", "other"):
-        run(f"{create} -subj /CN={name} -keyout {name}.key -out {name}.pem", folder)
+        files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
+        run(*create.split(), "-subj", f"/CN={name}", *files, cwd=folder)
     subjects = [f"DNS:{name}" for name in CERTIFIED_NAMES]
     subjects += [f"IP:{address}" for address in CERTIFIED_ADDRESSES]
     create += " -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE"
     create += f" -addext subjectAltName={','.join(subjects)}"
     for name in ("server", "client"):
-        run(f"{create} -subj /CN={name} -keyout {name}.key -out {name}.pem", folder)
+        files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
+        run(*create.split(), "-subj", f"/CN={name}", *files, cwd=folder)
 
     (folder / "access.toml").write_text(
         '[[rule]]\nidentity = "*"\nallow = ["acquire"]\n'
     )
     new_token = [binary("TICKETLOCK_BIN"), "new-token", "ann", "--access=access.toml"]
-    token = subprocess.check_output(
-        new_token, cwd=folder, text=True, stderr=subprocess.DEVNULL
-    ).strip()
+    token = run(*new_token, cwd=folder).stdout.strip()
     (folder / "token").write_text(f"{token}\n")
     (folder / "empty").touch()
     authorities = [(folder / name).read_text() for name in ("other.pem", "ca.pem")]

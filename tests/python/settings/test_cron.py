@@ -1,8 +1,7 @@
 """What a job of cron needs: the server from a file, silence, and a warning if its lock may protect nothing."""
 
-import subprocess
-
-from processes import BOUND_SECONDS, binary
+from processes import binary
+from support.commands import run
 
 from settings.user_files import UserFilesTest
 
@@ -36,9 +35,7 @@ class CronTest(UserFilesTest):
             binary("TICKETLOCK_BIN"),
         ]
         variables = {"PATH": "/usr/bin:/bin:/usr/sbin", "TICKETLOCK_TOKEN": self.token}
-        lines = subprocess.check_output(
-            command, cwd=self.folder, env=variables, text=True, timeout=BOUND_SECONDS
-        ).splitlines()
+        lines = run(*command, cwd=self.folder, env=variables).stdout.splitlines()
         expected = [".1:8476", "no endpoint is set", ".1:8476", ".2:1", ".2:1", ".3:1"]
         expected += [
             "anonymous",

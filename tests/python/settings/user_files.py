@@ -1,13 +1,13 @@
 """A temporary folder with certificates and a token, in which tests run `ticketlock` as a user does."""
 
 import os
-import subprocess
 import tempfile
 import unittest
 from collections.abc import Callable
 from pathlib import Path
 
-from processes import BOUND_SECONDS, Server, binary
+from processes import Server, binary
+from support.commands import run
 
 # The ways in which editors and shells save the same text.
 SAVED: dict[str, Callable[[str], bytes]] = {
@@ -32,17 +32,15 @@ class UserFilesTest(unittest.TestCase):
     def new_certificate(self, name: str, *prefix: str) -> tuple[str, str]:
         line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -addext subjectAltName=IP:127.0.0.1"
         line += f" -addext basicConstraints=CA:FALSE -subj /CN={name} -keyout {name}.key -out {name}.pem"
-        subprocess.run(
-            [*prefix, *line.split()], cwd=self.folder, check=True, capture_output=True
-        )
+        run(*prefix, *line.split(), cwd=self.folder)
         return (self.folder / f"{name}.pem").read_text(), (
             self.folder / f"{name}.key"
         ).read_text()
 
     def openssl(self, line: str) -> bytes:
-        return subprocess.run(
-            ["openssl", *line.split()], cwd=self.folder, check=True, capture_output=True
-        ).stdout
+        output = self.folder / "openssl-output"
+        run("openssl", *line.split(), "-out", output, cwd=self.folder)
+        return output.read_bytes()
 
     def file(self, content: str | bytes, name: str = "file") -> str:
         (self.folder / name).write_bytes(
@@ -66,17 +64,12 @@ class UserFilesTest(unittest.TestCase):
             f"TICKETLOCK_{name}": value
             for name, value in (self.variables | variables).items()
         }
-        options = {
-            "cwd": self.folder,
-            "env": {"PATH": os.environ["PATH"], **named},
-            "timeout": BOUND_SECONDS,
-            "errors": "replace",
-        }
-        done = subprocess.run(
-            [binary("TICKETLOCK_BIN"), *arguments],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            **options,
+        done = run(
+            binary("TICKETLOCK_BIN"),
+            *arguments,
+            status=None,
+            cwd=self.folder,
+            env={"PATH": os.environ["PATH"], **named},
         )
         return done.returncode, done.stdout + done.stderr
 
