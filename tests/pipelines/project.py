@@ -61,11 +61,20 @@ def processes_with(variable: str, value: str) -> list[int]:
 
 def kill_processes_with(variable: str, value: str) -> None:
     """Kills them as if at once: none of them can react to the end of another."""
-    while pids := processes_with(variable, value):
+
+    def kill_remaining() -> list[int]:
+        pids = processes_with(variable, value)
         for number in signal.SIGSTOP, signal.SIGKILL:
             for pid in pids:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, number)
+        return pids
+
+    wait_for(
+        f"the end of the processes with {variable}={value}",
+        lambda: not kill_remaining(),
+        pause_seconds=0.001,
+    )
 
 
 class Run:

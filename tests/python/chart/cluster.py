@@ -9,14 +9,13 @@ import secrets
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from processes import Child, binary, free_port
 from support.commands import run
-from support.pauses import pause
+from support.pauses import wait_for
 
 from chart.rendering import Tree
 
@@ -86,14 +85,21 @@ class Cluster:
 
     def _wait_until_ready(self) -> None:
         """The controllers would only wait 10 s. The API server has no event for its readiness, so this polls."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while True:
+
+        def problem() -> str:
             with closing(self.send("GET", "/readyz")) as connection:
                 response = connection.getresponse()
                 if response.status == 200:
-                    return
-                assert time.monotonic() < deadline, response.read()
-            pause(0.2)
+                    return ""
+                return f"status {response.status}: {response.read().decode()}"
+
+        wait_for(
+            "the API server",
+            lambda: not problem(),
+            pause_seconds=0.2,
+            timeout_seconds=TIMEOUT_SECONDS,
+            details=problem,
+        )
 
     def _start_controllers(self, stack: ExitStack) -> None:
         controllers = Child(

@@ -3,7 +3,6 @@
 import json
 import shlex
 import subprocess
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -12,7 +11,7 @@ import yaml
 from manual.examples import Terminal, blocks
 from processes import BOUND_SECONDS
 from support.paths import ROOT
-from support.pauses import pause, wait_for
+from support.pauses import wait_for
 
 from installation.hosts import DEBIAN_PACKAGES, Host, HostsTest, shell
 
@@ -122,10 +121,13 @@ class ProductionTest(HostsTest):
         return wait_for(f"an active server, and one that is {other_role}", roles)
 
     def wait_for_alerts(self, query: str, is_expected: Callable[[str], bool]) -> None:
-        deadline = time.monotonic() + ALERT_SECONDS
-        while not is_expected(alerts := self.monitor.type(query)):
-            self.assertLess(time.monotonic(), deadline, alerts)
-            pause(2)
+        wait_for(
+            "the expected alerts",
+            lambda: is_expected(self.monitor.type(query)),
+            pause_seconds=2,
+            timeout_seconds=ALERT_SECONDS,
+            details=lambda: self.monitor.type(query),
+        )
 
     def wait_for_log(self, message: str) -> None:
         def has_message(name: str) -> bool:

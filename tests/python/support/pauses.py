@@ -15,11 +15,18 @@ def pause(seconds: float) -> None:
 
 
 def wait_for(
-    expected: str, probe: Callable[[], T | None], pause_seconds: float = 0.1
+    expected: str,
+    probe: Callable[[], T | None],
+    pause_seconds: float = 0.1,
+    *,
+    timeout_seconds: float = BOUND_SECONDS,
+    details: Callable[[], str] = lambda: "",
 ) -> T:
-    """Returns the first result of `probe` that is true."""
-    deadline = time.monotonic() + BOUND_SECONDS
+    """Returns the first result of `probe` that is true. After the timeout, it fails with `expected` and `details`."""
+    deadline = time.monotonic() + timeout_seconds
     while not (result := probe()):
-        assert time.monotonic() < deadline, f"timeout while waiting for {expected}"
+        assert time.monotonic() < deadline, (
+            f"timeout while waiting for {expected}\n{details()}".rstrip()
+        )
         pause(pause_seconds)
     return result
