@@ -4,12 +4,12 @@ import json
 import re
 import shlex
 import tempfile
+import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-import tomllib
 from processes import BOUND_SECONDS, Child
 from stubs import lock_pb2 as api
 from support.pauses import wait_for

@@ -6,13 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import databases
+import grpc
 from processes import BOUND_SECONDS
 from stored_locks import HOUR, try_lock
 from stubs import lock_pb2 as api
 from support.pauses import wait_for
 from versions import PRESENT, Server, output_of
-
-import grpc
 
 DATABASES = {"postgres": databases.postgres, "etcd": databases.etcd}
 PREFIX = "shop/orders/"

@@ -6,11 +6,11 @@ import socket
 import socketserver
 import sys
 import threading
+import tomllib
 import unittest
 from typing import Any
 from unittest import mock
 
-import tomllib
 from processes import Server
 from support.paths import ROOT
 from support.pauses import pause

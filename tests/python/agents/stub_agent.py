@@ -3,10 +3,10 @@
 import contextlib
 from collections.abc import Iterator
 
+import grpc
 from google.protobuf import json_format, message
 from stubs import lock_pb2, service_pb2_grpc
 
-import grpc
 from agents.api_agent import CALL_SECONDS, CallError, Message, endpoints, serve
 
 # By default, a channel waits for up to two minutes before it connects again.

@@ -11,12 +11,11 @@ import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
+import grpc
 from processes import Server, binary
 from stubs import lock_pb2 as api
 from stubs import service_pb2_grpc
 from support.commands import run
-
-import grpc
 
 LEASE_SECONDS = 3
 OPTIONS = ["--sync", "background", "--unsynced-lease-max", f"{LEASE_SECONDS}s"]

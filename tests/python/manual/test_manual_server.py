@@ -4,11 +4,11 @@ import json
 import os
 import re
 import tempfile
+import tomllib
 import unittest
 from pathlib import Path
 
 import dashboard
-import tomllib
 from processes import BOUND_SECONDS, Child, Server, binary
 from support.commands import run
 

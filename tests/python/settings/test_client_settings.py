@@ -11,12 +11,12 @@ import os
 import re
 import sys
 import tempfile
+import tomllib
 import unittest
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, STDOUT
 
-import tomllib
 from agents.clients import COMMAND, PROGRAMS, PYTHON_CLIENT
 from processes import binary
 from support.paths import ROOT
