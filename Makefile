@@ -45,6 +45,8 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+# scripts/prepare.sh links Node.js and Go there if those of the system are too old.
+export PATH := $(TARGET)/toolchains:$(PATH)
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
 RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside test-repeated \

@@ -5,8 +5,9 @@
 # It leaves out the files in tools/lint/unchecked.txt, the bundle of the action, and the programs of earlier releases, which have checksums.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/lint
-PATH=$tools/bin:$PWD/tools/lint/node_modules/.bin:$PATH
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+tools=$target/lint
+PATH=$target/toolchains:$tools/bin:$PWD/tools/lint/node_modules/.bin:$PATH
 files=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard |
   grep -vxFf tools/lint/unchecked.txt | grep -vE '^(tests/released/[0-9][^/]*|pipelines/github/generated)/')
 

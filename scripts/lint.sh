@@ -4,8 +4,8 @@
 # The Python and TypeScript files in tools/lint/unchecked.txt are older than these checks. Do not add files to that list.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=${CARGO_TARGET_DIR:-target}
-PATH=$(realpath "$target")/lint/bin:$PWD/tools/lint/node_modules/.bin:$PATH
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+PATH=$target/toolchains:$target/lint/bin:$PWD/tools/lint/node_modules/.bin:$PATH
 all=$(git -c core.quotePath=false ls-files --cached --others --exclude-standard | grep -vxFf tools/lint/unchecked.txt)
 sources=$(grep -vE '(^|/)tests?/' <<<"$all")
 

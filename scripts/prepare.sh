@@ -5,6 +5,9 @@
 # Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
 # databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
 # virtual environment in the same folder.
+#
+# If the Node.js or Go on the PATH is too old, as those of Debian 12 are, a newer one is linked into target/toolchains.
+# The Makefile and the scripts search that folder first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goals="check test servers chart kubernetes pipelines action systems lint verify crates compatibility image release arm64 package bench"
@@ -12,7 +15,8 @@ goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
 venv=$target/venv
-PATH=$PATH:/usr/sbin:/sbin
+toolchains=$(realpath -m "$target/toolchains")
+PATH=$toolchains:$PATH:/usr/sbin:/sbin
 mkdir -p "$tools"
 
 apt_updated=
@@ -86,8 +90,7 @@ offline_packages() {
 
 # Installs the object store for the tests of the fencing package. All packages are pinned with hashes, and none runs a script.
 azurite() {
-  need node nodejs
-  need npm npm
+  node_toolchain
   local folder=$tools/azurite
   if cmp -s crates/fencing/tests/azurite/package-lock.json "$folder/installed.json"; then return; fi
   rm -rf "$folder"
@@ -107,14 +110,55 @@ conda() {
   micromamba create --quiet --yes --prefix "$(realpath "$tools")/$1" --override-channels --channel conda-forge "${@:2}"
 }
 
+# has_version MINIMUM COMMAND…: succeeds if the command exists, and prints at least this version.
+has_version() {
+  local output
+  output=$("${@:2}" 2>/dev/null) || return 1
+  [[ $output =~ [0-9]+(\.[0-9]+)+ ]] || return 1
+  printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort --version-sort --check=quiet
+}
+
+# link_toolchain PROGRAMS…: puts only these programs on the PATH, because their folder has others, such as openssl.
+link_toolchain() {
+  mkdir -p "$toolchains"
+  ln --symbolic --relative --force "$@" "$toolchains"
+  hash -r
+}
+
+# The TypeScript client needs Node.js 20, and ESLint needs 20.19.
+node_toolchain() {
+  if has_version 20.19 node --version && command -v npm >/dev/null; then return; fi
+  local version=20.20.2
+  echo "prepare: installing Node.js $version in $tools"
+  if command -v micromamba >/dev/null; then
+    conda "node-$version" "nodejs=$version"
+    link_toolchain "$tools/node-$version"/bin/{node,npm,npx}
+    return
+  fi
+
+  # `make test` also works without micromamba. Debian's npm only runs on Debian's Node.js, so this installs both.
+  need npm npm
+  npm install --prefix "$tools/node-from-npm" --ignore-scripts --no-audit --no-fund --loglevel=error \
+    "node-linux-$(node --print process.arch)@$version" npm@10.8.2
+  link_toolchain "$tools/node-from-npm"/node_modules/.bin/{node,npm,npx}
+}
+
+# Staticcheck and the benchmark need Go 1.26.
+go_toolchain() {
+  if has_version 1.26 go version; then return; fi
+  local version=1.26.3
+  echo "prepare: installing Go $version in $tools"
+  conda "go-$version" "go-nocgo=$version"
+  link_toolchain "$tools/go-$version"/bin/{go,gofmt}
+}
+
 # node_packages FOLDER: installs the packages of its lock file, unless they are newer than that.
 node_packages() {
   if ! [ "$1/node_modules" -nt "$1/package-lock.json" ]; then npm ci --prefix "$1" --silent --ignore-scripts; fi
 }
 
 typescript() {
-  need node nodejs
-  need npm npm
+  node_toolchain
   node_packages clients/typescript
   # The build writes this file last. It deletes the old one first, which would disturb tests that are running.
   local built=clients/typescript/dist/commonjs/package.json
@@ -151,6 +195,8 @@ packages() {
 clients() {
   packages default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java libprotobuf-java \
     libguava-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go protoc-gen-go-grpc
+  # The client and its tests also work with Debian's Go, so `make test` does not need micromamba.
+  if command -v micromamba >/dev/null; then go_toolchain; fi
   typescript
   node_packages clients/typescript/test/tools
   need mvn maven
@@ -199,7 +245,7 @@ check() {
   command -v cargo >/dev/null || missing+=("Rust: the command 'cargo' is missing")
   command -v cc >/dev/null || missing+=("a C compiler: the command 'cc' is missing")
   if ! command -v apt-get >/dev/null || ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
-    missing+=("Debian 12, whose packages contain the databases, the proxies, Chromium, Node.js, Java and Go")
+    missing+=("Debian 12, whose packages contain the databases, the proxies, Chromium, npm, Java and Go")
   fi
   [ "$(id -u)" = 0 ] || missing+=("root, to install packages, mount file systems and change the network")
   unshare --user true 2>/dev/null || missing+=("user namespaces, in which PostgreSQL runs: 'unshare --user true' fails")
@@ -261,20 +307,19 @@ case $goal in
     need ip iproute2
     need openssl openssl
     need rsync rsync
-    need npm npm
+    node_toolchain
     node_packages tests/pipelines
     python tests/python/requirements.txt
     ;;
   action)
-    need node nodejs
-    need npm npm
+    node_toolchain
     node_packages pipelines/github
     ;;
   systems)
     conda systems rust=1.94 rust-std-{aarch64-apple-darwin,aarch64-unknown-linux-gnu,x86_64-pc-windows-msvc}=1.94 zig
     ;;
   lint)
-    need go golang-go
+    go_toolchain
     java_linters
     typescript
     node_packages tools/lint
@@ -304,8 +349,7 @@ case $goal in
     command -v helm >/dev/null || conda helm kubernetes-helm
     packages default-jdk-headless
     need mvn maven
-    need node nodejs
-    need npm npm
+    node_toolchain
     node_packages clients/typescript
     python scripts/requirements.txt
     ;;

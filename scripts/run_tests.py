@@ -188,7 +188,7 @@ def run_all(programs: list[Program]) -> bool:
     LOGS.mkdir(exist_ok=True)
     os.environ.setdefault("RUST_TEST_THREADS", str((os.cpu_count() or 1) + 1))
     os.environ.update(
-        PATH=os.environ["PATH"] + ":/usr/sbin:/sbin",
+        PATH=f"{TARGET}/toolchains:{os.environ['PATH']}:/usr/sbin:/sbin",
         CARGO_TARGET_DIR=str(TARGET),
         TICKETLOCK_BIN=str(TARGET / "debug/ticketlock"),
         PROMETHEUS_BIN=str(TARGET / "tools/prometheus/usr/bin/prometheus"),
