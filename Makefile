@@ -7,6 +7,10 @@
 #   action           builds the bundle of the GitHub Action, which contains the TypeScript client. `generate` includes this.
 #
 # Continuous integration (.ci/run) runs `cargo test --workspace`, lint, and these:
+#   check-format     checks only the formatting.
+#   check-dependencies
+#                    checks the licences and sources of the Rust dependencies with cargo-deny. Needs micromamba.
+#   check-advisories looks these dependencies up in the RustSec database. Needs micromamba, and access to GitHub.
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
 #   test-random      runs all random cases of the rules and the Rust client, of which `cargo test` runs a tenth.
@@ -54,6 +58,7 @@ RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems t
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
   test-random release release-checks $(RELEASE_CHECKS) samples bench bench-clients
+.PHONY: check-format check-dependencies check-advisories
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -148,7 +153,22 @@ lint:
 	scripts/lint.sh
 	@echo "make lint: passed"
 
-verify:
+# rustfmt needs no installation, so it runs first.
+check-format:
+	scripts/format.sh --check rust
+	scripts/prepare.sh lint
+	scripts/format.sh --check
+
+CARGO_DENY = $(TARGET)/tools/cargo-deny/bin/cargo-deny --locked
+check-dependencies:
+	scripts/prepare.sh dependencies
+	$(CARGO_DENY) check bans licenses sources
+
+check-advisories:
+	scripts/prepare.sh dependencies
+	$(CARGO_DENY) check advisories
+
+verify: check-dependencies
 	scripts/prepare.sh verify
 	scripts/verify.sh
 	@echo "make verify: passed"

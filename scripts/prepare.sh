@@ -10,7 +10,8 @@
 # The Makefile and the scripts search that folder first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goals="check test servers chart kubernetes pipelines action systems lint verify crates compatibility image release arm64 package bench"
+goals="check test servers chart kubernetes pipelines action systems lint verify dependencies crates compatibility"
+goals+=" image release arm64 package bench"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
@@ -329,7 +330,9 @@ case $goal in
     prometheus
     python tests/python/requirements.txt
     python scripts/requirements.txt
-    crate cargo-deny 0.20.2
+    ;;
+  dependencies)
+    conda cargo-deny cargo-deny=0.19.0
     ;;
   compatibility)
     # The clients of the releases are built with these.

@@ -10,9 +10,31 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  format:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 20
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # The image has neither Node.js nor Go, so scripts/prepare.sh installs them with micromamba.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add rustfmt
+      - run: .ci/run format
+
+  test:
+    name: ${{ matrix.stage }}
+    needs: format
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [dependencies, advisories, workspace, random, integration, long, chart, pipelines, lint, crates]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     # The tests need Debian 12. They mount file systems, create networks, and leave orphans for an init process to collect.
     container:
       image: rust:1.95-bookworm
@@ -28,7 +50,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stage }}
 
   release:
     if: github.ref_type == 'tag'
