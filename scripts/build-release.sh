@@ -11,7 +11,8 @@ case ${1:-} in
   # This release also has the version number 0.2.0.
   43d8861) commit=43d8861 ;;
   0.3) commit=d2929fd ;;
-  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3 [--unpack]" >&2; exit 2 ;;
+  0.4) commit=0ca09f7 ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4 [--unpack]" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1

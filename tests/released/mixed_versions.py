@@ -11,7 +11,9 @@ import client_programs
 import databases
 import interface
 import stored_extras
+import stored_jobs
 import stored_locks
+import stored_sync_mark
 from agents.clients import PROGRAMS
 from processes import Child
 from stubs import lock_pb2 as api
@@ -113,7 +115,7 @@ class MixedWith43d8861Test(MixedVersionsTest):
     version = "43d8861"
 
 
-class MixedWithLatestReleaseTest(MixedVersionsTest):
+class MixedWith03Test(MixedVersionsTest):
     version = "0.3"
 
     def test_the_release_opens_runs_freezes_and_pools_of_this_version(self) -> None:
@@ -204,6 +206,25 @@ class MixedWithLatestReleaseTest(MixedVersionsTest):
             lambda: run(*lock, env=standby.environment).returncode == 0,
             0.2,
         )
+
+
+class MixedWithLatestReleaseTest(MixedVersionsTest):
+    version = "0.4"
+
+    def test_the_release_opens_runs_freezes_and_pools_of_this_version(self) -> None:
+        stored_extras.write(PRESENT, self.folder, viewer=self.old)
+        output_of("tar", "-xf", "extras-killed.tar.gz", cwd=self.folder)
+        stored_extras.check(self.folder, self.folder, server_program=self.old)
+
+    def test_the_release_opens_skips_and_members_of_this_version(self) -> None:
+        stored_jobs.write(PRESENT, self.folder, viewer=self.old)
+        output_of("tar", "-xf", "jobs-killed.tar.gz", cwd=self.folder)
+        stored_jobs.check(self.folder, self.folder, server_program=self.old)
+
+    def test_the_release_pauses_for_the_mark_of_this_version(self) -> None:
+        stored_sync_mark.write(PRESENT, self.folder)
+        output_of("tar", "-xf", "background-killed.tar.gz", cwd=self.folder)
+        stored_sync_mark.check(self.folder, is_marked=True, server_program=self.old)
 
 
 class EarlyReleasesTest(unittest.TestCase):

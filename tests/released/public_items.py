@@ -1,7 +1,7 @@
 """Checks with cargo-semver-checks that the published crates still have all public items of the releases.
 
 It compares the descriptions that rustdoc writes as JSON. That needs the history, but neither the program of a release nor a test program.
-After `make lint`, no dependency is compiled for the latest release or for this tree.
+After `make lint`, only those dependencies are compiled in which the latest release differs from this tree.
 """
 
 import functools
@@ -114,8 +114,8 @@ def compare(test: unittest.TestCase, version: str, published_crates: int) -> Non
 
 
 class LatestReleaseTest(unittest.TestCase):
-    def test_the_items_of_0_3_are_kept(self) -> None:
-        compare(self, "0.3", published_crates=13)
+    def test_the_items_of_0_4_are_kept(self) -> None:
+        compare(self, "0.4", published_crates=13)
 
 
 class EarlierReleasesTest(unittest.TestCase):
@@ -124,3 +124,6 @@ class EarlierReleasesTest(unittest.TestCase):
 
     def test_the_items_of_43d8861_are_kept(self) -> None:
         compare(self, "43d8861", published_crates=13)
+
+    def test_the_items_of_0_3_are_kept(self) -> None:
+        compare(self, "0.3", published_crates=13)

@@ -6,8 +6,10 @@ from pathlib import Path
 
 import interface
 import stored_extras
+import stored_jobs
 import stored_locks
 import stored_partitions
+import stored_sync_mark
 from versions import BUF, HERE, PROTO_MODULES, cargo_test_in_release, output_of, release
 
 
@@ -49,6 +51,9 @@ def main(version: str) -> None:
             write_interface(program, samples)
         stored_extras.write(program, samples)
         stored_partitions.write(program, samples)
+        if version not in ("43d8861", "0.3"):
+            stored_jobs.write(program, samples)
+            stored_sync_mark.write(program, samples)
     write_checksums(samples)
 
 

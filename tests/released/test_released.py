@@ -8,15 +8,18 @@ from pathlib import Path
 import client_programs
 import interface
 import stored_extras
+import stored_jobs
 import stored_locks
 import stored_partitions
+import stored_sync_mark
 from stubs import lock_pb2 as api
 from versions import BUF, HERE, PRESENT, PROTO_MODULES, ROOT, TARGET, Server, output_of
 
 # The stores of 0.1 need a conversion, so test_migration.py checks them.
-RELEASES = ["0.2", "43d8861", "0.3"]
+RELEASES = ["0.2", "43d8861", "0.3", "0.4"]
 RELEASES_AFTER_0_2 = RELEASES[1:]
-RELEASES_WITH_INTERFACE = ["0.2", "0.3"]
+RELEASES_AFTER_0_3 = RELEASES[3:]
+RELEASES_WITH_INTERFACE = ["0.2", "0.3", "0.4"]
 
 
 class StoredDataTest(unittest.TestCase):
@@ -48,6 +51,24 @@ class StoredDataTest(unittest.TestCase):
                     stored_extras.check(self.unpack(samples / name), samples)
             with self.subTest(f"{version}/extras.backup"):
                 stored_extras.check(self.restore(samples / "extras.backup"), samples)
+
+    def test_skips_corrections_and_several_members_are_kept(self) -> None:
+        for version in RELEASES_AFTER_0_3:
+            samples = HERE / version
+            for name in ("jobs-killed.tar.gz", "jobs-stopped.tar.gz"):
+                with self.subTest(f"{version}/{name}"):
+                    stored_jobs.check(self.unpack(samples / name), samples)
+            with self.subTest(f"{version}/jobs.backup"):
+                store = self.restore(samples / "jobs.backup")
+                stored_jobs.check(store, samples, is_restored=True)
+
+    def test_the_mark_of_background_syncing_causes_a_pause(self) -> None:
+        for version in RELEASES_AFTER_0_3:
+            with self.subTest(version):
+                killed = self.unpack(HERE / version / "background-killed.tar.gz")
+                stored_sync_mark.check(killed, is_marked=True)
+                stopped = self.unpack(HERE / version / "background-stopped.tar.gz")
+                stored_sync_mark.check(stopped, is_marked=False)
 
     def test_partitions_keep_their_keys(self) -> None:
         for version in RELEASES_AFTER_0_2:
