@@ -13,7 +13,8 @@ copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 
 echo "go: the race detector"
-(cd clients/go && go "${run[@]}" -race)
+# It needs cgo, which is off in the Go that scripts/prepare.sh installs.
+(cd clients/go && CGO_ENABLED=1 CC=${CC:-cc} go "${run[@]}" -race)
 
 echo "go: $(env -u GOROOT "$oldest" version)"
 (cd clients/go && env -u GOROOT "$oldest" "${run[@]}")
