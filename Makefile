@@ -13,7 +13,7 @@
 #   check-advisories looks these dependencies up in the RustSec database. Needs micromamba, and access to GitHub.
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
-#   test-random      runs all random cases of the rules and the Rust client, of which `cargo test` runs a tenth.
+#   test-random      runs all random cases of the rules, the Rust client and deadlocks, of which `cargo test` runs a tenth.
 #   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 #   test-pipelines   runs the GitHub Action and the template for GitLab in emulators and in models of the runners. Needs micromamba.
 #   test-crates      compares the public items of the crates with those of the latest release. Needs the whole history.
