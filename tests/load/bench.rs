@@ -26,9 +26,12 @@ fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {
 }
 
 fn check_every_workload(options: &[&str]) {
+    let server = ServerProcess::start();
+    wait_until("the server answers", || server.run(&["health"]).status.success());
+
     side_by_side(["pairs", "hot", "handoff", "waiters", "mixed"], |workload| {
-        let server = ServerProcess::start();
-        let report = bench(&server, &[&[workload], options].concat());
+        let prefix = format!("--prefix={workload}/");
+        let report = bench(&server, &[&[workload, &prefix], options].concat());
         assert_eq!(report["errors"], 0, "{report}");
         let phases = report["phases"].as_array().expect("phases");
         assert!(phases.iter().all(|phase| phase["count"].as_u64() > Some(0)), "{report}");
