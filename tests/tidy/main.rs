@@ -142,7 +142,8 @@ const ANYWHERE: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        except: &[],
+        // It shares code with the build script of a published crate, which cannot depend on an unpublished one.
+        except: &["tools/proto-check/build.rs"],
         words: &[concat!("#[", "path")],
         why: "code that tests share belongs in tests/support",
     },
