@@ -92,7 +92,8 @@ async fn invalid_jobs_name_their_field() {
 
 #[tokio::test]
 async fn a_store_without_runs_only_refuses_what_depends_on_them() {
-    let (server, _) = start_server_with_faults(|_| {}).await;
+    let (server, faults) = start_server_with_faults(|_| {}).await;
+    faults.lose_options();
     let (mut locks, mut request) = (server.locks().await, request("k", "o"));
     request.record_run = true;
     drop(lock(&mut locks, request.clone()).await.expect("accepted"));
