@@ -8,13 +8,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
-use test_support::side_by_side;
 use test_support::wait::wait_until;
 
 /// Runs a workload, and returns its JSON output. Only operations within the duration count, so it must be longer than a stall of a busy
 /// machine.
 fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {
-    let settings = ["bench", "-o", "json", "--duration", "3s", "--workers", "8"];
+    let settings = ["bench", "-o", "json", "--duration", "2s", "--workers", "8"];
     let output = server.run(&[&settings, arguments].concat());
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
@@ -29,13 +28,12 @@ fn check_every_workload(options: &[&str]) {
     let server = ServerProcess::start();
     wait_until("the server answers", || server.run(&["health"]).status.success());
 
-    side_by_side(["pairs", "hot", "handoff", "waiters", "mixed"], |workload| {
-        let prefix = format!("--prefix={workload}/");
-        let report = bench(&server, &[&[workload, &prefix], options].concat());
+    for workload in ["pairs", "hot", "handoff", "waiters", "mixed"] {
+        let report = bench(&server, &[&[workload], options].concat());
         assert_eq!(report["errors"], 0, "{report}");
         let phases = report["phases"].as_array().expect("phases");
         assert!(phases.iter().all(|phase| phase["count"].as_u64() > Some(0)), "{report}");
-    });
+    }
 }
 
 #[test]
