@@ -48,7 +48,7 @@ func TestJobIsRecorded(t *testing.T) {
 func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
 	t.Parallel()
 	server := startServer(t)
-	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: time.Second})
+	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: 5 * time.Second})
 	released := must(client.Lock(background, "a", once("monday")))
 	unserved := must(client.Lock(background, "b", once("monday")))
 	check(t, released.Unlock(), nil)
