@@ -1,19 +1,22 @@
 //! Goal: each way to request a lock reports that its job is done, and no server accepts options that it cannot honour.
 
 mod causes;
+mod earlier_store;
 mod forget;
 mod history;
 
+use std::sync::Arc;
+
 use test_support::calls::{code_and_reason, expect_error, lock, request};
-use test_support::server::{config, start_server};
+use test_support::server::{config, memory_store, start_server, start_server_over};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_client::{Client, Outcome};
 use ticketlock_proto::v1;
 use tonic::Code;
 
 use crate::access::with_token;
-use crate::errors::start_server_with_faults;
 use crate::site::{Site, unlock_with};
+use earlier_store::EarlierStore;
 
 fn try_once(key: &str, id: &str) -> v1::TryLockRequest {
     v1::TryLockRequest {
@@ -92,8 +95,8 @@ async fn invalid_jobs_name_their_field() {
 
 #[tokio::test]
 async fn a_store_without_runs_only_refuses_what_depends_on_them() {
-    let (server, faults) = start_server_with_faults(|_| {}).await;
-    faults.lose_options();
+    let config = config(|_| {});
+    let server = start_server_over(Arc::new(EarlierStore(memory_store(&config))), config).await;
     let (mut locks, mut request) = (server.locks().await, request("k", "o"));
     request.record_run = true;
     drop(lock(&mut locks, request.clone()).await.expect("accepted"));
