@@ -19,16 +19,16 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 UNSYNCED = [*CORE, "unsynced::"]
-SERVICE = ["-p", "ticketlock", "--lib", "--test", "service_faults"]
-SESSIONS = ["-p", "ticketlock", "--test", "long", "session_stuck::"]
-STORE = ["-p", "ticketlock", "--test", "stores", "contract::"]
-JOURNAL = ["-p", "ticketlock", "--test", "stores", "journal::"]
+SERVICE = ["--lib", "--test", "service_faults"]
+SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
+STORE = ["--workspace", "--test", "stores", "contract::"]
+JOURNAL = ["--workspace", "--test", "stores", "journal::"]
 CLIENT = ["-p", "ticketlock-client", "--lib"]
 MODEL = [*CLIENT, "model"]
-API = ["-p", "ticketlock", "--test", "api"]
-PARTITIONS = ["-p", "ticketlock", "--test", "long"]
-DATABASES = ["-p", "ticketlock", "--test", "databases", "partitions::"]
-COMMAND = ["-p", "ticketlock", "--test", "cli"]
+API = ["--workspace", "--test", "api"]
+PARTITIONS = ["--workspace", "--test", "long"]
+DATABASES = ["--workspace", "--test", "databases", "partitions::"]
+COMMAND = ["--workspace", "--test", "cli"]
 JOURNEYS = ["--workspace", "--test", "journeys"]
 SCENARIOS = ["--workspace", "--test", "client_scenarios"]
 
@@ -158,7 +158,7 @@ DEFECTS = [
     ("restore-without-assignment", "restored partitions get the newest assignment", "src/store/journal/database.rs",
      "if is_older && !was_used(&present.assignment) {", "if is_older {\n return Ok(());\n } else if false {", DATABASES),
     ("restore-lowers-tokens", "tokens grow over a restore", "src/store/journal/counters.rs",
-     "now.max(of_original).saturating_add", "now.min(of_original).saturating_add", ["-p", "ticketlock", "--lib", "counters"]),
+     "now.max(of_original).saturating_add", "now.min(of_original).saturating_add", ["--lib", "counters"]),
     ("revoke-forgotten", "the deadline of a revoke survives a restart", "src/store/journal/live.rs",
      "is_start_implied && notes.extras.is_none()", "is_start_implied", [*COMMAND, "revoke::"]),
     ("rule-outlives-removal", "a removed rule ends what it has allowed", "src/access/stream.rs",
