@@ -223,12 +223,7 @@ impl LockApi {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let waiters_limit = calls::admit_get(&self.service, &caller, &request, limits)?;
-        let owner = if request.owner.is_empty() {
-            None
-        } else {
-            let stated = requests::owner(&request.owner, limits)?;
-            Some(caller.full_owner(&stated, limits.owner_bytes_max)?)
-        };
+        let owner = calls::owner_of_get(&caller, &request, limits)?;
         let read = self.service.read_key(&request.key, waiters_limit, owner.as_deref());
         let state = read.await?;
         Ok(calls::get_result(&state, limits))

@@ -158,6 +158,19 @@ pub(in crate::grpc) fn admit_get(
     Ok(waiters_limit)
 }
 
+/// Returns the owner about whom a read of a key asks, if it states one.
+pub(in crate::grpc) fn owner_of_get(
+    caller: &Caller,
+    request: &v1::GetLockRequest,
+    limits: &Limits,
+) -> Result<Option<Arc<str>>, Failure> {
+    if request.owner.is_empty() {
+        return Ok(None);
+    }
+    let stated = requests::owner(&request.owner, limits)?;
+    caller.full_owner(&stated, limits.owner_bytes_max).map(Some)
+}
+
 /// Validates a request for a list of keys, and checks that the client may inspect them.
 pub(in crate::grpc) fn admit_list(
     service: &Service,

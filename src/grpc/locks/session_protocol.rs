@@ -215,7 +215,9 @@ impl Protocol {
 
             Some(Call::Get(request)) => {
                 let waiters = calls::admit_get(&self.service, &self.caller, request, limits)?;
-                self.session.get(id, &request.key, waiters, &identity.owner);
+                let stated = calls::owner_of_get(&self.caller, request, limits)?;
+                let owner = stated.as_ref().unwrap_or(&identity.owner);
+                self.session.get(id, &request.key, waiters, owner);
             }
 
             Some(Call::List(request)) if request.most_contended => {

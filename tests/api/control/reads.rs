@@ -36,7 +36,7 @@ async fn get_on_a_session_agrees_with_get_lock() {
     let mut member = lock(&mut locks, one_member).await.expect("accepted");
     granted(&mut member).await;
 
-    let mut session = TestSession::open(&mut locks, "ann", 1).await;
+    let mut session = TestSession::open(&mut locks, "bob", 1).await;
     for (key, expected) in [
         ("free", v1::Availability::Free),
         ("held", v1::Availability::Held),
