@@ -6,7 +6,7 @@
 #   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
 #   action           builds the bundle of the GitHub Action, which contains the TypeScript client. `generate` includes this.
 #
-# Continuous integration (.ci/run) runs `cargo test --workspace`, lint, and these:
+# The stages of continuous integration (.ci/run STAGE) run `cargo test --workspace`, lint, and these:
 #   check-format     checks only the formatting.
 #   check-dependencies
 #                    checks the licences and sources of the Rust dependencies with cargo-deny. Needs micromamba.

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Repeats the tests of `cargo test --workspace` that race threads or use real time, to find those that fail by chance.
 
 Each run is a process of its own. The tests take turns, first on idle cores, and then beside a busy process for each
@@ -198,8 +199,8 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
-    parser.add_argument("--runs", type=int, default=200, help="limit for each test")
-    parser.add_argument("--seconds", type=int, default=300, help="limit for each test")
+    parser.add_argument("--runs", type=int, default=200, help="runs of each test")
+    parser.add_argument("--seconds", type=int, default=300, help="time for each test")
     parser.add_argument(
         "--total-seconds", type=float, default="inf", help="limit for all tests"
     )
