@@ -33,9 +33,9 @@ pub struct ServerConfig {
     pub audit_log: Option<PathBuf>,
     /// The number of shards. It cannot be changed for an existing store. Default 32.
     pub shards: ShardCount,
-    /// The server pings a connection that has been silent for this time. Default 10 s.
+    /// The server pings a connection that has been silent for this time. Default 7 s.
     pub keepalive_interval: Duration,
-    /// The server closes a connection if a ping is not answered within this time. Default 5 s.
+    /// The server closes a connection if a ping is not answered within this time. Default 8 s.
     pub keepalive_timeout: Duration,
     /// The maximum duration of a shutdown, from the first signal to the end of the last stream. Default 10 s.
     pub shutdown_timeout: Duration,
@@ -95,6 +95,13 @@ pub enum AdminAccess {
     AllClients,
 }
 
+/// Together with the timeout, this notices a dead client within 15 s.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(7);
+/// Outside of a call, gRPC's C library only looks for pings every 5 s, and a busy machine adds to that.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The API promises a message on a quiet stream after this time.
+const QUIET_MAX: Duration = Duration::from_secs(15);
+
 impl Default for ServerConfig {
     fn default() -> Self {
         Self {
@@ -105,8 +112,8 @@ impl Default for ServerConfig {
             admin: AdminAccess::UserSocket,
             audit_log: None,
             shards: default_shards(),
-            keepalive_interval: Duration::from_secs(10),
-            keepalive_timeout: Duration::from_secs(5),
+            keepalive_interval: KEEPALIVE_INTERVAL,
+            keepalive_timeout: KEEPALIVE_TIMEOUT,
             shutdown_timeout: Duration::from_secs(10),
             shard_retry_min: Duration::from_millis(50),
             shard_retry_max: Duration::from_secs(2),
@@ -119,7 +126,11 @@ impl Default for ServerConfig {
 impl ServerConfig {
     /// The longest time without a message on a stream. Proxies end quiet streams, and do not count pings.
     pub(crate) fn quiet_max(&self) -> Duration {
-        self.keepalive_interval.min(Duration::from_secs(10)) * 3 / 2
+        // Some clients never read these messages, so they only get more of them if an operator asks for it.
+        if self.keepalive_interval == KEEPALIVE_INTERVAL {
+            return QUIET_MAX;
+        }
+        QUIET_MAX.min(self.keepalive_interval.saturating_mul(3) / 2)
     }
 }
 

@@ -278,6 +278,9 @@ def missing(path: Path, present: set[str]) -> list[str]:
         # Behind a proxy, these defaults let two commands run at the same time, and refused the fifth one.
         "option of lock => --on-disconnect default: release",
         "option of serve => --sessions-per-connection-max default: 4",
+        # gRPC's C library needs up to 5 s to answer a ping, so healthy holders lost their locks.
+        "option of serve => --keepalive-interval default: 10s",
+        "option of serve => --keepalive-timeout default: 5s",
         # The history names the operator who has cancelled a waiting request, and why.
         "ticketlock history d -o json => .by NoneType",
         "ticketlock history d -o json => .message NoneType",

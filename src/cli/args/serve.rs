@@ -126,16 +126,16 @@ pub struct ServeArgs {
         long,
         env = "TICKETLOCK_KEEPALIVE_INTERVAL",
         value_name = "DURATION",
-        default_value = "10s"
+        default_value = "7s"
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_interval: Duration,
-    /// Close the connection to a client that does not answer a ping within this time.
+    /// Close the connection to a client that does not answer a ping within this time. Some gRPC libraries need 5 s.
     #[arg(
         long,
         env = "TICKETLOCK_KEEPALIVE_TIMEOUT",
         value_name = "DURATION",
-        default_value = "5s"
+        default_value = "8s"
     )]
     #[arg(value_parser = parse_positive)]
     pub keepalive_timeout: Duration,
