@@ -14,12 +14,13 @@ pub mod cleanup;
 pub mod ipc;
 pub mod processes;
 mod signal_probe;
+mod start;
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::process::{ExitCode, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -29,13 +30,12 @@ use std::{io, thread};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, setpgid, setsid, wait};
 use ticketlock_client::platform::{BootClock, Clock as _};
 
-use super::args::connection::TOKEN_VARIABLE;
 use super::exit::block_on;
-use super::output::print_message;
 use super::{exit, signals};
 use ipc::{Job, Message, SignalSource};
 use processes::Process;
 use signal_probe::{SENDING_TIME, Witness};
+use start::start_command;
 
 /// Bound: after the machine was suspended, the supervisor notices the end of a lease within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -167,38 +167,6 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     let code = supervisor.run();
     supervisor.finish(code);
     Ok(())
-}
-
-/// Starts the command, or prints why that is not possible and returns an exit code.
-fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
-    let (program, arguments) = job.command.split_first().ok_or(exit::USAGE)?;
-    let started = Command::new(program)
-        .args(arguments)
-        .env_remove(TOKEN_VARIABLE)
-        .envs(job.variables.iter().cloned())
-        .stdin(input.map_or_else(Stdio::null, Stdio::from))
-        .spawn();
-    match started {
-        Ok(child) => Ok(Pid::from_child(&child)),
-        Err(error) => Err(report_start_error(&program.to_string_lossy(), &error)),
-    }
-}
-
-/// Prints why a program could not be started, and returns the exit code that a shell would use.
-fn report_start_error(program: &str, error: &io::Error) -> u8 {
-    if error.kind() != io::ErrorKind::NotFound {
-        print_message(&format!("cannot run {program}: {error}"));
-        return exit::NOT_EXECUTABLE;
-    }
-    match program.split_once(['=', ' ']) {
-        // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a
-        // secret.
-        Some((start, _)) => print_message(&format!(
-            "cannot run {start}…: {error}; to run a text with a shell, use -c"
-        )),
-        None => print_message(&format!("cannot run {program}: {error}")),
-    }
-    exit::NOT_FOUND
 }
 
 /// Installs handlers, so that signals do not end this process. The command does not inherit them.
