@@ -40,7 +40,8 @@ pub fn main() -> ExitCode {
     }
     completions::handle_completion_request();
 
-    let (args, settings) = match Settings::read(std::env::args_os().collect()) {
+    let words: Vec<_> = std::env::args_os().collect();
+    let (args, mut settings) = match Settings::read(words.clone()) {
         Ok(read) => read,
         Err(error) => {
             // The parser also returns the texts of --help and --version as errors, but prints them to standard output.
@@ -59,6 +60,9 @@ pub fn main() -> ExitCode {
         }
     };
 
+    if let Command::Lock(args) = &args.command {
+        settings.warnings.extend(lock::mistakes::warnings(args, &words));
+    }
     // The server reports warnings and problems itself, together with those of its files.
     if !matches!(args.command, Command::Serve(_)) {
         for warning in &settings.warnings {

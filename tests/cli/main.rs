@@ -14,6 +14,7 @@ mod jobs;
 mod lock;
 mod logs;
 mod members;
+mod mistakes;
 mod options;
 mod pools;
 mod proxies;

@@ -3,6 +3,7 @@
 
 mod acquire;
 mod detach;
+pub mod mistakes;
 mod nesting;
 pub mod progress;
 mod refusal;

@@ -1,0 +1,52 @@
+//! Warns about arguments of `ticketlock lock` that are valid, but probably not meant.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::Path;
+
+use rustix::fs::{Access, access};
+
+use crate::cli::args::LockArgs;
+use crate::cli::output::shell_word;
+
+/// Texts that a shell or `date` would have replaced.
+const PLACEHOLDERS: [&str; 11] = ["$(", "${", "`", "%F", "%Y", "%G", "%m", "%d", "%V", "%H", "%s"];
+
+/// `words` are the arguments of this program, from which `args` were parsed.
+pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if is_key_missing(args, words) {
+        warnings.push(format!(
+            "no key stands before --, so the program {} counts as the key, and is not run. \
+             If the key comes from a variable, check that it is set. Otherwise, write the key before --",
+            shell_word(&args.key)
+        ));
+    }
+    if let Some(id) = args.once.as_deref().filter(|id| is_unexpanded(id)) {
+        warnings.push(format!(
+            "--once: the id {} looks as if a shell should have replaced it. It never changes, so the job is skipped \
+             for ever after one success. Let a shell compute it, as in --once \"$(date +%F)\"",
+            shell_word(id)
+        ));
+    }
+    warnings
+}
+
+/// Scripts also put a key after `--` on purpose, because it may start with a hyphen. Such a key is rarely a program.
+fn is_key_missing(args: &LockArgs, words: &[OsString]) -> bool {
+    let words_after_separator = words.iter().skip_while(|word| *word != "--").skip(1).count();
+    !args.command.is_empty() && words_after_separator > args.command.len() && is_program(&args.key)
+}
+
+fn is_program(name: &str) -> bool {
+    let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    if name.contains('/') {
+        return is_executable(Path::new(name));
+    }
+    let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    env::split_paths(&folders).any(|folder| is_executable(&folder.join(name)))
+}
+
+fn is_unexpanded(id: &str) -> bool {
+    id.starts_with('$') || PLACEHOLDERS.iter().any(|placeholder| id.contains(placeholder))
+}
