@@ -18,7 +18,7 @@ use ticketlock::config::values::parse_positive;
 
 use super::args::connection::ConnectionArgs;
 use super::client::{builder_without_owner, default_owner};
-use super::output::{Format, header, print_json, table};
+use super::output::{Format, header, print_json, status_line, table};
 use super::signals::{self, ForwardedSignals};
 use measure::{BenchResult, PhaseResult, Stopwatch};
 
@@ -121,9 +121,8 @@ async fn show_progress(stopwatch: Stopwatch, duration: Duration) {
     }
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let text = format!("\r{} s of about {} s ", stopwatch.time().as_secs(), duration.as_secs());
-        // Ignore errors, because the terminal may have been closed.
-        let _ = std::io::stderr().lock().write_all(text.as_bytes());
+        let text = format!("{} s of about {} s ", stopwatch.time().as_secs(), duration.as_secs());
+        status_line::replace(&text);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reports the progress of a waiting `ticketlock lock`, and describes for whom it waits.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::mem::discriminant;
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::cli::args;
 use crate::cli::client::host_name;
 use crate::cli::output::jobs::StalledJob;
 use crate::cli::output::{
-    describe_freeze, describe_obstacle, describe_promotion, or_another_client, print_message, printable, short_duration,
+    describe_freeze, describe_obstacle, describe_promotion, or_another_client, print_message, printable,
+    short_duration, status_line,
 };
 use crate::cli::supervisor::processes::is_ancestor;
 
@@ -122,27 +123,34 @@ impl<'a> WaitReporter<'a> {
     }
 
     async fn show(&mut self, progress: &Progress) {
-        if !self.is_wait_usual && self.first_shown.is_none() {
+        let is_first = self.first_shown.is_none();
+        if is_first && !self.is_wait_usual {
             self.first_shown = Some(BootClock.now());
         }
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
         let newly_frozen = self.note_freeze(progress);
+        let waits_for_itself = text.contains(WAITS_FOR_ITSELF);
 
-        if self.updates_line {
-            if let Some(ticket) = newly_frozen {
-                replace_line("");
-                self.report_outer_lock(ticket);
-            }
-            replace_line(&text);
-            sleep(REDRAW_EVERY).await;
-            return;
+        let needs_own_line = if self.updates_line {
+            // The reader has to act in these cases, so no part of the text may be left out.
+            let is_news = newly_frozen.is_some() || (waits_for_itself && is_first);
+            is_news && !status_line::fits(&text)
+        } else {
+            !self.is_wait_usual || newly_frozen.is_some() || waits_for_itself
+        };
+        if self.updates_line && (needs_own_line || newly_frozen.is_some()) {
+            status_line::clear();
         }
-
-        if !self.is_wait_usual || newly_frozen.is_some() || text.contains(WAITS_FOR_ITSELF) {
+        if needs_own_line {
             print_message(&text);
         }
         if let Some(ticket) = newly_frozen {
             self.report_outer_lock(ticket);
+        }
+
+        if self.updates_line {
+            status_line::replace(&text);
+            sleep(REDRAW_EVERY).await;
         }
     }
 
@@ -248,7 +256,7 @@ impl<'a> WaitReporter<'a> {
     pub fn finish(self, guard: Option<&Guard>) {
         let server = self.client.server_url();
         match self.first_shown {
-            Some(_) if self.updates_line => replace_line(""),
+            Some(_) if self.updates_line => status_line::clear(),
             Some(first_shown) if guard.is_some() => {
                 print_message(&format!(
                     "{}: acquired after {} from {server}",
@@ -269,13 +277,6 @@ impl<'a> WaitReporter<'a> {
 fn is_caller(holder: &Holder) -> bool {
     let pid = holder.metadata.get("pid").and_then(|pid| pid.parse().ok());
     holder.metadata.get("host") == Some(&host_name()) && pid.is_some_and(is_ancestor)
-}
-
-/// Replaces the current line of the terminal.
-fn replace_line(line: &str) {
-    let mut stderr = std::io::stderr().lock();
-    let _ = write!(stderr, "\r\x1b[K{line}");
-    let _ = stderr.flush();
 }
 
 /// Asks the server why a key is not free. Returns `None` if it names no obstacle, or does not answer within
