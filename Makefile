@@ -25,6 +25,7 @@
 #                    ONLY=NAME selects tests.
 #   test-databases   runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge.
 #   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
+#   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine. ONLY=NAME selects tests.
 #   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
 #   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #   test-outside     builds and runs an application outside of the workspace.
@@ -54,7 +55,7 @@ export PATH := $(TARGET)/toolchains:$(PATH)
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
 RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside test-repeated \
-  models sim journeys soak torture abuse defects package image
+  test-stubs models sim journeys soak torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
   test-random release release-checks $(RELEASE_CHECKS) samples bench bench-clients
@@ -94,6 +95,12 @@ test-clients: test-programs
 	clients/go/check.sh
 	clients/java/check.sh
 	@echo "make test-clients: passed"
+
+test-stubs: test-programs
+	scripts/prepare.sh stubs
+	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock $(TARGET)/venv/bin/python -B -m unittest --verbose \
+	  $(addprefix -k ,$(ONLY)) stub_examples.whole_table stub_examples.busy_machine
+	@echo "make test-stubs: passed"
 
 test-chart: test-programs
 	scripts/test-chart.sh

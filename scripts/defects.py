@@ -54,6 +54,8 @@ DEFECTS = [
      "hold.promised_end = hold.promised_end.max(hold.lease_end);", "", CORE),
     ("expiry-early", "a lease lasts until its end", RULES + "rules/hold_end.rs",
      "self.kept_until.max(hold.promised_end)", "self.kept_until", CORE),
+    ("lease-needs-stream", "a lock with LEASE outlives its stream", RULES + "rules/disconnect.rs",
+     "(OnDisconnect::Lease, Some(_)) => Time::NEVER,", "(OnDisconnect::Lease, Some(_)) => now,", CORE),
     ("stream-renews", "with client_renews, an open stream keeps no lock", RULES + "rules/hold_end.rs",
      "self.options.kept_by == KeptBy::StreamAndGrace", "KeptBy::default() == KeptBy::StreamAndGrace", CORE),
     ("kill-unlocks", "the lock of a dead client ends as a loss", RULES + "rules/end.rs",

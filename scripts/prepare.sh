@@ -11,7 +11,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goals="check test servers chart kubernetes pipelines action systems lint verify dependencies crates compatibility"
-goals+=" image release arm64 package bench"
+goals+=" stubs image release arm64 package bench"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
@@ -276,6 +276,7 @@ case $goal in
     azurite
     clients
     node_packages tests/python
+    node_packages examples/stubs/node
     node_packages pipelines/github
     need git git
     need grpc_cpp_plugin protobuf-compiler-grpc
@@ -285,6 +286,9 @@ case $goal in
     ;;
   servers)
     servers
+    ;;
+  stubs)
+    packages g++ pkg-config libgrpc++-dev ruby ruby-grpc
     ;;
   chart)
     command -v helm >/dev/null || conda helm kubernetes-helm

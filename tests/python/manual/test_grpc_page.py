@@ -7,7 +7,7 @@ import shutil
 from support.commands import run
 from support.paths import ROOT
 
-from manual.examples import ManualTest, Terminal, blocks
+from manual.examples import ManualTest, blocks
 
 PROTOC, BUF = blocks("docs/grpc.md", "sh")
 LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
@@ -44,13 +44,6 @@ class StubsTest(ManualTest):
     def compile(self, script: str, **variables: str) -> None:
         status, output = self.start(script, **variables).finish(COMPILE_SECONDS)
         self.assertEqual(status, 0, output)
-
-    def start_client(self, work: str = "pass") -> Terminal:
-        self.generate(LINES["Python"])
-        (self.folder / "gen/client.py").write_text(
-            CLIENT.replace("  # Your work.", f"; {work}  #")
-        )
-        return self.start("python3 gen/client.py")
 
     def test_the_page_lists_all_calls(self) -> None:
         cells = re.findall(
@@ -90,34 +83,26 @@ class StubsTest(ManualTest):
                     **GO,
                 )
 
-    def test_the_client_waits_works_and_unlocks(self) -> None:
-        release = self.take("reports/daily")
-        client = self.start_client()
-        self.assertIsNotNone(self.wait_for_ticket("reports/daily", client))
-        self.output_of(release)
-        status, output = client.finish()
-        self.assertEqual(status, 0, output)
-        self.assertRegex(output, r"^token \d+$")
+    def test_the_client_is_the_example_and_finds_a_default_server(self) -> None:
+        example = (ROOT / "examples/stubs/python/client.py").read_text()
+        self.assertEqual(example.partition("\n\n")[2], CLIENT)
+
+        self.generate(LINES["Python"])
+        (self.folder / "gen/client.py").write_text(CLIENT)
+        (shown,) = blocks("examples/stubs/README.md", "text")
         self.assertRegex(
-            self.output_of("ticketlock history reports/daily"),
-            r"(?m)^released .* ann ",
+            self.output_of("python3 gen/client.py"),
+            re.sub(r"token \d+", "token [0-9]+", shown.strip()),
         )
 
-    def test_the_client_does_not_work_after_a_refusal(self) -> None:
-        self.take("reports/daily")
-        status, output = self.refuse("reports/daily", self.start_client())
-        self.assertEqual(status, 1)
-        self.assertRegex(output, "^not acquired: refused")
-
-    def test_the_client_reports_a_loss(self) -> None:
-        revoke = "import os; os.system(f'ticketlock force-unlock reports/daily --token {token} --reason test')"
-        status, output = self.start_client(work=revoke).finish()
-        self.assertEqual(status, 1)
-        self.assertRegex(output, "(?s)the lock was lost.*LOST_REASON_REVOKED")
-
-    def test_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
+    def test_by_default_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
+        (command,) = blocks("docs/grpc.md", "console")
         losses = "curl -sS localhost:8477/metrics | grep '^ticketlock_losses_total.*disconnected' | cut -d ' ' -f 2"
-        for work, expected in [("pass", "0"), ("raise SystemExit", "1")]:
-            self.assertEqual(self.start_client(work).finish()[0], 0)
-            self.output_of("ticketlock wait reports/daily")
+        for unlocks, expected in [(True, "0"), (False, "1")]:
+            holder = self.start(command.removeprefix("$ "))
+            token = holder.expect(r'"fencing_?[tT]oken": "(\d+)"')[1]
+            if unlocks:
+                self.output_of(f"ticketlock unlock deploy/web --token {token}")
+            holder.stop()
+            self.output_of("ticketlock wait deploy/web")
             self.assertEqual(self.output_of(losses), expected)

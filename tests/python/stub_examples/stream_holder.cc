@@ -1,0 +1,27 @@
+// Holds the key in its argument with the defaults of the API, and makes no gRPC call until it has read a line.
+
+#include <grpcpp/grpcpp.h>
+
+#include <cstdlib>
+#include <iostream>
+
+#include "ticketlock/v1/service.grpc.pb.h"
+
+namespace v1 = ticketlock::v1;
+
+int main(int, char** arguments) {
+  v1::LockService::Stub locks(grpc::CreateChannel(std::getenv("LOCK_SERVER"), grpc::InsecureChannelCredentials()));
+  v1::LockRequest request;
+  request.set_key(arguments[1]);
+  request.set_owner("ann");
+
+  grpc::ClientContext context;
+  auto stream = locks.Lock(&context, request);
+  v1::LockResponse message;
+  while (!message.has_granted()) {
+    if (!stream->Read(&message)) return 1;
+  }
+
+  std::cout << "token " << message.granted().fencing_token() << std::endl;
+  std::cin.get();
+}

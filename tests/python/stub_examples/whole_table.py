@@ -1,0 +1,16 @@
+"""All situations in all languages, for `make test-stubs`."""
+
+import unittest
+
+from stub_examples.programs import CPP, GO, NODE, PYTHON, RUBY
+from stub_examples.situations import QUICK, SLOW, check_table
+
+LANGUAGES = [PYTHON, GO, NODE, RUBY, CPP]
+
+
+class TableTest(unittest.TestCase):
+    def test_quick_situations(self) -> None:
+        check_table(self, QUICK, LANGUAGES, at_once=3)
+
+    def test_slow_situations(self) -> None:
+        check_table(self, SLOW, LANGUAGES, at_once=10)
