@@ -54,7 +54,7 @@ mod released;
 mod session;
 mod types;
 
-pub use calls::history::{History, HistoryQuery};
+pub use calls::history::{History, HistoryGaps, HistoryQuery};
 pub use calls::operator::{ManualHold, PendingRevoke};
 pub use calls::{Backup, Watch};
 pub use client::Client;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ticketlock_core::Shard as Rules;
+use ticketlock_core::cause::Cause;
 use ticketlock_core::job::{Run, Skip};
 use ticketlock_core::record::{EndReason, TicketEnd};
 use ticketlock_core::types::{LostReason, Outcome, OutcomeStatus, RefusedReason, TicketId};
@@ -14,6 +15,7 @@ use super::shard::Priority;
 use super::{EndDetails, Service};
 use crate::status::ApiError;
 use crate::store::{ExplainedTicket, HistoryQuery, PastTicket};
+use crate::system::clock::unix_seconds;
 
 pub(crate) struct HistoryFilter {
     /// Only this key, or `None` for all keys that begin with `prefix`.
@@ -22,6 +24,29 @@ pub(crate) struct HistoryFilter {
     pub limit: usize,
     pub only_failures: bool,
     pub only_runs: bool,
+}
+
+impl HistoryFilter {
+    /// Returns the runs of each selected key of a shard.
+    fn runs_in<'a>(&'a self, rules: &'a Rules) -> Vec<&'a [Arc<Run>]> {
+        match &self.key {
+            Some(key) => vec![rules.runs_of(key)],
+            None => rules.runs_below(&self.prefix).collect(),
+        }
+    }
+
+    /// Returns the skips and misses of the selected keys of a shard.
+    fn skips_in<'a>(&'a self, rules: &'a Rules) -> Vec<&'a Arc<Skip>> {
+        let prefix = &self.prefix;
+        match &self.key {
+            Some(key) => rules.skips_of(key).iter().chain(rules.misses_of(key)).collect(),
+            None => rules.skips_below(prefix).chain(rules.misses_below(prefix)).collect(),
+        }
+    }
+
+    fn selects_skips(&self) -> bool {
+        !self.only_runs && !self.only_failures
+    }
 }
 
 /// A hold or a wait that has ended.
@@ -36,6 +61,7 @@ pub(crate) struct HistoryEvent {
 #[derive(Clone)]
 pub(crate) enum Recorded {
     Run(Arc<Run>),
+    /// A skip or a miss.
     Skip(Arc<Skip>),
 }
 
@@ -45,8 +71,28 @@ pub(crate) struct History {
     pub events: Vec<HistoryEvent>,
     /// True if the limit has cut off older events.
     pub has_more: bool,
-    /// True if runs that match may have been dropped for lack of room.
-    pub may_lack_runs: bool,
+    /// `None` if the events are not the result of a search.
+    pub gaps: Option<HistoryGaps>,
+}
+
+/// For each kind of event, the time up to which some may be missing, in seconds since 1970.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct HistoryGaps {
+    pub runs: Option<u64>,
+    /// Skipped and missed jobs.
+    pub skips: Option<u64>,
+    /// Holds and waits that are no jobs.
+    pub others: Option<u64>,
+}
+
+impl HistoryGaps {
+    fn merge(self, other: Self) -> Self {
+        Self {
+            runs: self.runs.max(other.runs),
+            skips: self.skips.max(other.skips),
+            others: self.others.max(other.others),
+        }
+    }
 }
 
 impl Service {
@@ -58,18 +104,21 @@ impl Service {
         limit: usize,
     ) -> Result<Vec<ExplainedTicket>, ApiError> {
         self.require_active()?;
-        let context = &self.shards.context;
+        let query = self.history_query(key, prefix, limit);
+        let found = self.store().explained_history(query).await;
+        let found = found.map_err(|error| ApiError::from(&error))?;
+        self.pace_reads(found.len()).await;
+        Ok(found)
+    }
+
+    fn history_query(&self, key: Option<Arc<str>>, prefix: Arc<str>, limit: usize) -> HistoryQuery {
         let shard = key.as_deref().map(|key| self.shards.count().shard_of(key));
-        let query = HistoryQuery {
+        HistoryQuery {
             shard,
             key,
             prefix,
             limit,
-        };
-        let found = context.store.explained_history(query).await;
-        let found = found.map_err(|error| ApiError::from(&error))?;
-        self.pace_reads(found.len()).await;
-        Ok(found)
+        }
     }
 
     /// As [`recent_ends`](Self::recent_ends), together with the runs and skips.
@@ -93,7 +142,8 @@ impl Service {
             Some(key) => vec![self.read(key, Priority::High, |rules, _| find(rules)).await?],
             None => self.read_shards(|_, rules, _| find(rules)).await?,
         };
-        let may_lack_runs = found.iter().any(|of_shard| of_shard.may_lack_runs);
+        let of_store = self.gaps_of_store(filter).await?;
+        let gaps = found.iter().fold(of_store, |gaps, of_shard| gaps.merge(of_shard.gaps));
         let work = found.iter().map(|of_shard| of_shard.searched / 16).sum();
         self.pace_reads(work).await;
 
@@ -105,7 +155,7 @@ impl Service {
         Ok(History {
             events,
             has_more,
-            may_lack_runs,
+            gaps: Some(gaps),
         })
     }
 
@@ -153,21 +203,12 @@ impl Service {
     /// Returns the runs and skips of one shard that match the filter, in any order: the latest ones, and those of the
     /// `recent` tickets. It returns one more than the limit if there are so many.
     fn find_records(&self, rules: &Rules, filter: &HistoryFilter, recent: &BTreeSet<TicketId>) -> FoundRecords {
-        let (of_keys, mut skips) = match &filter.key {
-            Some(key) => (vec![rules.runs_of(key)], Vec::from_iter(rules.skips_of(key))),
-            None => (
-                rules.runs_below(&filter.prefix).collect(),
-                rules.skips_below(&filter.prefix).collect(),
-            ),
-        };
-        let mut runs = Vec::from_iter(self.own_runs(of_keys.into_iter()).flatten());
+        let mut runs = Vec::from_iter(self.own_runs(filter.runs_in(rules).into_iter()).flatten());
+        let mut skips = filter.skips_in(rules);
         let searched = runs.len() + skips.len();
-        let is_known_key = filter.key.is_some() && !runs.is_empty();
-        let has_gap = runs.iter().any(|run| run.follows_gap);
-        let may_lack_runs = has_gap || (!is_known_key && rules.may_have_forgotten_keys());
 
         runs.retain(|run| run.is_failure() || !filter.only_failures);
-        skips.retain(|skip| !filter.only_runs && !filter.only_failures && self.owns_key(&skip.spec.key));
+        skips.retain(|skip| filter.selects_skips() && self.owns_key(&skip.spec.key));
         let count = filter.limit + 1;
         let mut records = Vec::new();
         move_latest_to_front(&mut runs, count, |run| Position::of_run(run));
@@ -185,8 +226,41 @@ impl Service {
         FoundRecords {
             records,
             searched,
-            may_lack_runs,
+            gaps: self.gaps_of_jobs(rules, filter),
         }
+    }
+
+    /// Returns the gap in the recent ends of the store.
+    async fn gaps_of_store(&self, filter: &HistoryFilter) -> Result<HistoryGaps, ApiError> {
+        let mut gaps = HistoryGaps::default();
+        if !filter.only_runs {
+            let query = self.history_query(filter.key.clone(), Arc::clone(&filter.prefix), 0);
+            let until = self.store().history_gap(query).await;
+            let until = until.map_err(|error| ApiError::from(&error))?;
+            gaps.others = until.map(|until| until.min(unix_seconds()));
+        }
+        Ok(gaps)
+    }
+
+    /// Returns the gaps in the runs, skips and misses of one shard.
+    fn gaps_of_jobs(&self, rules: &Rules, filter: &HistoryFilter) -> HistoryGaps {
+        let mut gaps = HistoryGaps::default();
+        let mut has_runs = false;
+        for runs in self.own_runs(filter.runs_in(rules).into_iter()) {
+            has_runs = true;
+            gaps.runs = gaps.runs.max(rules.runs_forgotten_until(runs));
+        }
+        let is_known_key = filter.key.is_some() && has_runs;
+        if !is_known_key && rules.may_have_forgotten_keys() {
+            gaps.runs = Some(unix_seconds());
+        }
+
+        if filter.selects_skips() {
+            let skips = filter.skips_in(rules).into_iter();
+            let own = skips.filter(|skip| self.owns_key(&skip.spec.key));
+            gaps.skips = rules.skips_forgotten_until(own);
+        }
+        gaps
     }
 
     /// Returns false if the key belongs to another partition.
@@ -224,7 +298,7 @@ struct FoundRecords {
     records: Vec<Recorded>,
     /// The number of records that were compared with the filter.
     searched: usize,
-    may_lack_runs: bool,
+    gaps: HistoryGaps,
 }
 
 /// Orders the events of the history.
@@ -300,6 +374,7 @@ impl From<ExplainedTicket> for HistoryEvent {
             details: EndDetails {
                 cause: ended.cause,
                 is_stopped: ended.is_stopped,
+                revoked: ended.revoked,
             },
             recorded: None,
         }
@@ -312,10 +387,14 @@ impl From<Recorded> for HistoryEvent {
         let past = match &recorded {
             Recorded::Run(run) => {
                 details.is_stopped = run.is_stopped;
+                details.revoked.clone_from(&run.revoked);
                 ticket_of_run(run)
             }
             Recorded::Skip(skip) => {
-                details.cause = Some(Arc::clone(&skip.cause));
+                details.cause = match &*skip.cause {
+                    Cause::Missed(miss) => miss.cause.clone(),
+                    _ => Some(Arc::clone(&skip.cause)),
+                };
                 ticket_of_skip(skip)
             }
         };
@@ -338,14 +417,18 @@ fn ticket_of_run(run: &Run) -> PastTicket {
 }
 
 fn ticket_of_skip(skip: &Skip) -> PastTicket {
+    let (reason, token) = match &*skip.cause {
+        Cause::Missed(miss) => (miss.reason.clone(), miss.token),
+        _ => (EndReason::Refused(RefusedReason::Replaced), None),
+    };
     PastTicket {
         unix_seconds: skip.unix_seconds,
         ticket: skip.ticket,
-        token: None,
+        token,
         spec: Arc::clone(&skip.spec),
         end: TicketEnd {
             lasted: skip.waited,
-            reason: Some(EndReason::Refused(RefusedReason::Replaced)),
+            reason: Some(reason),
             outcome: Outcome::default(),
         },
     }

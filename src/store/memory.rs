@@ -172,6 +172,14 @@ impl Store for MemoryStore {
         Box::pin(without_causes(self.explained_history(query)))
     }
 
+    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        let selected = (0..)
+            .zip(&self.shards)
+            .filter(|(shard, _)| query.includes_shard(*shard));
+        let gaps = selected.filter_map(|(_, stored)| stored.lock().records.history_gap());
+        Box::pin(std::future::ready(Ok(gaps.max())))
+    }
+
     fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
         let mut found = Vec::new();
         for (shard, stored) in (0..).zip(&self.shards) {

@@ -192,6 +192,12 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(async move { Ok(history.await?.into_iter().map(ExplainedTicket::from).collect()) })
     }
 
+    /// Returns the time up to which the history may lack ends that match the query, in seconds since 1970, or `None` if
+    /// it is complete. By default, any end may be missing.
+    fn history_gap(&self, _query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        Box::pin(std::future::ready(Ok(Some(u64::MAX))))
+    }
+
     /// Returns a consistent copy of all records, for `ticketlock restore`.
     fn backup(&self) -> BoxFuture<'_, Result<Vec<u8>, StoreError>> {
         let text = format!("the {} store does not support backups", self.name());

@@ -78,6 +78,8 @@ pub(super) struct ShardRecords<Tag> {
     further_members: usize,
     /// The latest tickets that have ended, in their order.
     past: VecDeque<ExplainedTicket>,
+    /// The time of the latest end that `past` lacks, in seconds since 1970.
+    history_gap: Option<u64>,
 }
 
 /// Identifies a record within a shard.
@@ -140,6 +142,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             definitions: 0,
             further_members: 0,
             past: VecDeque::new(),
+            history_gap: None,
         }
     }
 
@@ -217,10 +220,11 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         // Order: a commit applies its extras after its changes, so the ticket of a run has ended. It can stay longer
         // than the run.
         if let Extra::PutRun(run) = &record
-            && run.is_stopped
+            && (run.is_stopped || run.revoked.is_some())
             && let Some(ended) = self.past.iter_mut().rfind(|ended| ended.past.ticket == run.ticket)
         {
-            ended.is_stopped = true;
+            ended.is_stopped = run.is_stopped;
+            ended.revoked.clone_from(&run.revoked);
         }
 
         let inserted_number = record.inserted_number();
@@ -276,6 +280,8 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             Change::DeleteTicket(ticket, end) => {
                 let cause = tag.cause();
                 let Some(Tagged { record, tag }) = self.tickets.remove(&ticket) else {
+                    // The journal no longer has the entry that has written this ticket.
+                    self.history_gap = Some(unix_seconds());
                     return Applied {
                         written: None,
                         earlier: None,
@@ -284,7 +290,8 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                 shrink_if_sparse(&mut self.tickets);
 
                 if self.past.len() >= PAST_TICKETS_MAX {
-                    self.past.pop_front();
+                    let forgotten = self.past.pop_front().map(|ended| ended.past.unix_seconds);
+                    self.history_gap = self.history_gap.max(forgotten);
                 }
                 let past = PastTicket {
                     unix_seconds: unix_seconds(),
@@ -297,6 +304,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                     past,
                     cause,
                     is_stopped: false,
+                    revoked: None,
                 });
 
                 Applied {
@@ -315,6 +323,10 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         let latest_first = self.past.iter().rev();
         let matching = latest_first.filter(|ended| query.matches(&ended.past.spec.key));
         matching.take(query.limit).cloned().collect()
+    }
+
+    pub(super) fn history_gap(&self) -> Option<u64> {
+        self.history_gap
     }
 
     /// Returns the tag of a record, and the change that writes it again.

@@ -46,6 +46,8 @@ pub struct ExplainedTicket {
     pub cause: Option<Arc<Cause>>,
     /// True for a run that was stopped on purpose.
     pub is_stopped: bool,
+    /// The request of an operator because of which a run has stopped.
+    pub revoked: Option<Arc<Notice>>,
 }
 
 impl From<PastTicket> for ExplainedTicket {
@@ -54,6 +56,7 @@ impl From<PastTicket> for ExplainedTicket {
             past,
             cause: None,
             is_stopped: false,
+            revoked: None,
         }
     }
 }
@@ -266,7 +269,8 @@ pub(crate) fn extra_bytes(extra: &Extra) -> usize {
         Extra::PutRun(run) => {
             let members: usize = run.members.iter().map(|name| name.len() + MEMBER_OVERHEAD).sum();
             let correction = run.correction.as_deref().map_or(0, correction_bytes);
-            spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction
+            let revoked = run.revoked.as_deref().map_or(0, notice_bytes);
+            spec_bytes(&run.spec) + job_bytes(&run.job) + end_bytes(&run.end) + members + correction + revoked
         }
         Extra::PutSkip(skip) => spec_bytes(&skip.spec) + job_bytes(&skip.job) + cause_bytes(&skip.cause),
         Extra::PutFreeze(_, freeze) => freeze_bytes(freeze),
@@ -305,6 +309,7 @@ fn cause_bytes(cause: &Cause) -> usize {
         }
         Cause::Cancelled(notice) => notice_bytes(notice),
         Cause::Frozen(freeze) => freeze_bytes(freeze),
+        Cause::Missed(miss) => miss.cause.as_deref().map_or(0, cause_bytes),
         _ => 0,
     };
     RECORD_OVERHEAD + text

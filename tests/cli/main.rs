@@ -9,6 +9,7 @@ mod deadlocks;
 mod exit_status;
 mod freezes;
 mod help;
+mod history;
 mod interruptions;
 mod jobs;
 mod lock;

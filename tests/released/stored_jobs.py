@@ -36,7 +36,7 @@ CANCELLED = {"key": "busy", "owner": "bob", "request_id": b"cancelled".ljust(16)
 OUTER = {"key": "nested", "owner": "ann", "request_id": b"outer".ljust(16)}
 INNER = {"key": "nested", "owner": "ann", "request_id": b"inner".ljust(16)}
 TWO_MEMBERS = {"key": "staging", "owner": "ann", "request_id": b"two".ljust(16)}
-# A backup has no history except for runs and skips.
+# A backup of 0.4 has no history except for runs and skips.
 ENDED_WAITS = "history deploy"
 # These commands print what is stored. Their output must be the same in later versions, except for new fields.
 VIEWS = [
@@ -62,7 +62,7 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
     with tempfile.TemporaryDirectory() as folder:
         with Server(program, f"file:{folder}") as server:
             write_skips_and_corrections(program, server)
-            write_runs(server)
+            write_runs(program, server)
             write_ended_waits(program, server)
             write_members(program, server)
             backup = samples / "jobs.backup"
@@ -79,6 +79,9 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
     for event in views["history site"] + views[ENDED_WAITS]:
         # This text is not stored, so later versions can reword it.
         del event["message"]
+    for event in views[ENDED_WAITS]:
+        # A release without misses has the time of the commit, which can be later.
+        del event["time"]
     expected = {"unix_seconds": int(time.time()), "views": views}
     (samples / "jobs.json").write_text(json.dumps(expected) + "\n")
 
@@ -95,7 +98,7 @@ def write_skips_and_corrections(program: Path, server: Server) -> None:
     first_event(server, owner="bob", sequence=41, **SITE)
 
 
-def write_runs(server: Server) -> None:
+def write_runs(program: Path, server: Server) -> None:
     for once in IDS:
         finish(server, SUCCESS, key="import", once=once, **JOB)
 
@@ -103,6 +106,10 @@ def write_runs(server: Server) -> None:
     token = event.granted.fencing_token
     failure = {"status": FAILURE}
     unlock(server, key="daemon", fencing_token=token, outcome=failure, stopped=True)
+
+    revoked = first_event(server, key="daemon", owner="bob", record_run=True).granted
+    command(program, server, "revoke daemon --within=1h --reason=urgent")
+    unlock(server, key="daemon", fencing_token=revoked.fencing_token, outcome=failure)
 
     first_event(server, once="monday", **OUTER, **JOB)
     first_event(server, same_owner=api.SAME_OWNER_REENTER, **INNER)

@@ -1,5 +1,7 @@
 //! Reads the locks and waits that have ended.
 
+use std::time::SystemTime;
+
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 
@@ -61,6 +63,31 @@ pub struct History {
     pub may_lack_runs: bool,
     /// The keys that the result covers, if the store has partitions.
     pub scope: Option<PartitionScope>,
+    /// The events that the server may have forgotten. `None` if it is too old to tell.
+    pub gaps: Option<HistoryGaps>,
+}
+
+/// For each kind of event, the time up to which a [`History`] may lack some, or `None` if it lacks none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryGaps {
+    /// Recorded runs.
+    pub runs: Option<SystemTime>,
+    /// Jobs that were skipped or missed.
+    pub skips: Option<SystemTime>,
+    /// Locks and waits that are no jobs.
+    pub others: Option<SystemTime>,
+}
+
+impl HistoryGaps {
+    fn new(wire: v1::HistoryGaps) -> Self {
+        let time = |until| convert::time(Some(until));
+        Self {
+            runs: wire.runs_until.map(time),
+            skips: wire.skips_until.map(time),
+            others: wire.others_until.map(time),
+        }
+    }
 }
 
 impl Client {
@@ -91,6 +118,7 @@ impl Client {
             events: answer.events.into_iter().map(convert::events::past_event).collect(),
             has_more: answer.has_more,
             may_lack_runs: answer.may_lack_runs,
+            gaps: answer.gaps.map(HistoryGaps::new),
             scope: answer.scope.map(convert::scope),
         })
     }

@@ -6,7 +6,7 @@ use crate::convert::{UNKNOWN_CAPACITY, duration, lock_info, lost, mode, outcome,
 use crate::types::control::Freeze;
 use crate::types::job_record::{Correction, JobSummary};
 use crate::types::watch_events::{
-    EventDetails, EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, WatchChange, WatchEvent,
+    EventDetails, EventEnd, LockEvent, LockEventKind, PastEvent, RecordedRun, Revocation, WatchChange, WatchEvent,
 };
 
 pub(crate) fn watch_event(wire: v1::WatchLocksResponse) -> Option<(WatchEvent, EventDetails)> {
@@ -39,6 +39,7 @@ pub(crate) fn past_event(wire: v1::PastEvent) -> PastEvent {
         event: lock_event(event),
         run: wire.run.map(recorded_run),
         skipped: wire.skipped.map(JobSummary::new),
+        missed: wire.missed.map(JobSummary::new),
     }
 }
 
@@ -57,6 +58,10 @@ fn event_details(wire: &v1::LockEvent) -> EventDetails {
         winner: refused.winner.map(|winner| JobSummary::new(*winner)),
         freeze: refused.freeze.map(|freeze| Freeze::new(*freeze)),
         is_stopped: wire.stopped,
+        revoked: wire.revoked.clone().map(|operator| Revocation {
+            by: operator.by,
+            message: operator.message,
+        }),
     }
 }
 

@@ -255,6 +255,13 @@ impl Guard {
         self.unlock(outcome).await
     }
 
+    /// Lets the unlock state whether the work has stopped because an operator has asked for the lock. If so, its
+    /// recorded run is [revoked](crate::EventDetails::revoked). Without this call, the server assumes that of any work
+    /// that ends without a success after such a request.
+    pub fn set_stopped_by_revoke(&self, is_stopped: bool) {
+        self.handle.set_stopped_by_revoke(is_stopped);
+    }
+
     fn lost_reason(&self) -> Option<LostReason> {
         self.handle.status.read().lost_reason.clone()
     }

@@ -31,6 +31,15 @@ impl LockHandle {
         });
     }
 
+    /// Lets the next unlock report whether the request of an operator has stopped the work.
+    pub(crate) fn set_stopped_by_revoke(&self, is_stopped: bool) {
+        self.session.update(|state| {
+            if let Some(entry) = state.locks.get_mut(&self.id) {
+                entry.is_stopped_by_revoke = Some(is_stopped);
+            }
+        });
+    }
+
     /// Lets the next unlock report that the work was stopped on purpose.
     pub(crate) fn set_stopped(&self) {
         self.session.update(|state| {

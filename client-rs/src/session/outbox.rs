@@ -55,6 +55,7 @@ pub(super) struct UnlockCall {
     pub abandoned: bool,
     pub max_hold_reached: bool,
     pub stopped: bool,
+    pub stopped_by_revoke: Option<bool>,
 }
 
 impl Outbox {
@@ -103,7 +104,7 @@ impl Outbox {
             request.text(1, &options.key);
             request.number(3, call.fencing_token);
             request.bytes(4, Some(&options.request_id));
-            if call.outcome.is_none() && !call.abandoned && !call.stopped {
+            if call.outcome.is_none() && !call.abandoned && !call.stopped && call.stopped_by_revoke.is_none() {
                 return request;
             }
             request.merge(&v1::UnlockRequest {
@@ -111,6 +112,7 @@ impl Outbox {
                 abandoned: call.abandoned,
                 max_hold_reached: call.max_hold_reached,
                 stopped: call.stopped,
+                stopped_by_revoke: call.stopped_by_revoke,
                 ..v1::UnlockRequest::default()
             })
         });

@@ -133,6 +133,8 @@ pub(super) struct LockEntry<C> {
     pub is_max_hold_reached: bool,
     /// The caller has stopped its work on purpose.
     pub is_stopped: bool,
+    /// Whether the request of an operator has stopped the work, if the application has stated that.
+    pub is_stopped_by_revoke: Option<bool>,
     /// The request was sent, so the server may know it.
     pub was_sent: bool,
     /// The server has reported a position or a grant.
@@ -516,6 +518,7 @@ impl<C: LockObserver> LockEntry<C> {
             has_expired: false,
             is_max_hold_reached: false,
             is_stopped: false,
+            is_stopped_by_revoke: None,
             was_sent: false,
             has_had_ticket: false,
             unlocks_sent: 0,

@@ -282,6 +282,7 @@ impl Drop for SessionTask {
                 let call = unlock_call(entry, &Outcome::default());
                 requests.push(v1::UnlockRequest {
                     stopped: call.stopped,
+                    stopped_by_revoke: call.stopped_by_revoke,
                     max_hold_reached: call.max_hold_reached,
                     key: entry.options.key.clone(),
                     owner: self.owner.clone(),

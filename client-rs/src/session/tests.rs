@@ -399,6 +399,7 @@ fn many_calls_are_split_into_messages() {
         abandoned: false,
         max_hold_reached: false,
         stopped: false,
+        stopped_by_revoke: None,
     };
     let mut large = lock_options();
     large.metadata = (0..900).map(|name| (name.to_string(), String::new())).collect();

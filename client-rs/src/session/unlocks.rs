@@ -113,5 +113,6 @@ pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockC
         abandoned: entry.has_expired,
         max_hold_reached: entry.is_max_hold_reached,
         stopped: entry.is_stopped,
+        stopped_by_revoke: entry.is_stopped_by_revoke,
     }
 }

@@ -47,7 +47,7 @@ pub struct JobSummary {
     pub once: Option<String>,
     /// Its number. If an operator has lowered it, this is the new one.
     pub sequence: Option<u64>,
-    /// The time of its success or its skip, according to the clock of the server.
+    /// The time of its end, according to the clock of the server.
     pub time: Option<SystemTime>,
     /// Set if an operator has corrected the run.
     pub correction: Option<Correction>,
@@ -61,6 +61,7 @@ impl JobSummary {
             v1::JobState::Running => JobState::Running,
             v1::JobState::Succeeded => JobState::Succeeded,
             v1::JobState::Skipped => JobState::Skipped,
+            v1::JobState::Missed => JobState::Missed,
         };
         Self {
             state,
@@ -87,6 +88,8 @@ pub enum JobState {
     Skipped,
     /// A state that this version of the client does not know.
     Unknown,
+    /// It has neither run nor been skipped, for example because its wait has timed out.
+    Missed,
 }
 
 impl JobState {
@@ -98,6 +101,7 @@ impl JobState {
             Self::Running => "RUNNING",
             Self::Succeeded => "SUCCEEDED",
             Self::Skipped => "SKIPPED",
+            Self::Missed => "MISSED",
             Self::Unknown => "UNKNOWN",
         }
     }

@@ -70,6 +70,18 @@ pub struct EventDetails {
     pub freeze: Option<Freeze>,
     /// True if the work was [stopped on purpose](crate::Guard::unlock_stopped).
     pub is_stopped: bool,
+    /// Set if a run has stopped and unlocked because an operator has asked for its lock.
+    pub revoked: Option<Revocation>,
+}
+
+/// The request of an operator because of which a run has stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Revocation {
+    /// The name of the operator.
+    pub by: String,
+    /// The reason given by the operator.
+    pub message: String,
 }
 
 /// A lock or a wait that has ended, from the history of a key.
@@ -86,6 +98,8 @@ pub struct PastEvent {
     pub run: Option<RecordedRun>,
     /// Set if this is a job that was skipped. If that happened at once, its event has the ticket 0.
     pub skipped: Option<JobSummary>,
+    /// Set if this is a job that has neither run nor been skipped, for example because its wait has timed out.
+    pub missed: Option<JobSummary>,
     /// Further facts about the end.
     pub details: EventDetails,
 }

@@ -6,7 +6,8 @@ use alloc::sync::Arc;
 
 use crate::control::{Freeze, Notice};
 use crate::job::{Correction, Job, Run};
-use crate::types::LockSpec;
+use crate::record::EndReason;
+use crate::types::{LockSpec, Token};
 
 /// The cause of a refusal, if there is more to say than its [`RefusedReason`](crate::types::RefusedReason).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub enum Cause {
     Cancelled(Notice),
     /// The key is frozen, and the request must not wait, or not any longer (F1).
     Frozen(Arc<Freeze>),
+    /// Only in a [`Skip`](crate::job::Skip): the job has not run, although no other request has won (R6).
+    Missed(Miss),
 }
 
 impl Cause {
@@ -29,7 +32,30 @@ impl Cause {
     pub fn winner(&self) -> Option<&Winner> {
         match self {
             Self::Done(winner) | Self::Replaced(winner) => Some(winner),
-            Self::Cancelled(_) | Self::Frozen(_) => None,
+            Self::Cancelled(_) | Self::Frozen(_) | Self::Missed(_) => None,
+        }
+    }
+}
+
+/// The end of a job that has neither run nor been skipped (R6).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Miss {
+    pub reason: EndReason,
+    /// The freeze or the operator that has ended the wait.
+    pub cause: Option<Arc<Cause>>,
+    /// The token of a grant that the client has not acknowledged (G3).
+    pub token: Option<Token>,
+}
+
+impl Miss {
+    /// Returns a miss without a cause and a token.
+    #[must_use]
+    pub fn new(reason: EndReason) -> Self {
+        Self {
+            reason,
+            cause: None,
+            token: None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs: requests whose holds are recorded as runs, and which may depend on earlier runs (rules R1 to R5).
+//! Jobs: requests whose holds are recorded as runs, and which may depend on earlier runs (rules R1 to R6).
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -46,6 +46,8 @@ pub struct Run {
     pub follows_gap: bool,
     /// True if the work was stopped on purpose. Never true for a job with conditions.
     pub is_stopped: bool,
+    /// The request of an operator because of which the holder has stopped its work and unlocked (T9).
+    pub revoked: Option<Arc<Notice>>,
     /// The names of the members of the key's pool that the job had (M1).
     pub members: Vec<Arc<str>>,
     /// The latest correction by an operator (R5).
@@ -66,6 +68,7 @@ impl Run {
             unix_seconds: 0,
             follows_gap: false,
             is_stopped: false,
+            revoked: None,
             members: Vec::new(),
             correction: None,
         }
@@ -106,6 +109,13 @@ impl Run {
     }
 }
 
+/// What has made a holder unlock before its work was finished. The fields become those of its [`Run`].
+#[derive(Default)]
+pub(crate) struct Interruption {
+    pub is_stopped: bool,
+    pub revoked: Option<Arc<Notice>>,
+}
+
 /// What an operator wants a key to forget (R5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -127,7 +137,7 @@ pub struct Correction {
     pub unix_seconds: u64,
 }
 
-/// The request of a job that was refused in favour of another one (R4).
+/// The request of a job that was refused in favour of another one (R4), or that has missed its run (R6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Skip {
@@ -141,6 +151,8 @@ pub struct Skip {
     pub waited: Duration,
     /// The time of the refusal on the wall clock, in seconds since 1970.
     pub unix_seconds: u64,
+    /// True if this record has pushed out an earlier one of its key.
+    pub follows_gap: bool,
 }
 
 impl Skip {
@@ -155,7 +167,14 @@ impl Skip {
             cause,
             waited: Duration::ZERO,
             unix_seconds: 0,
+            follows_gap: false,
         }
+    }
+
+    /// Returns true if no other request has won (R6).
+    #[must_use]
+    pub fn is_miss(&self) -> bool {
+        matches!(*self.cause, Cause::Missed(_))
     }
 }
 

@@ -31,6 +31,8 @@ pub struct RequestOptions {
     /// For an unlock: the work was stopped on purpose, so the run of a job without conditions is neither a success nor
     /// a failure (R1).
     pub is_stopped: bool,
+    /// For an unlock: whether the request of an operator has stopped the work, if the client states that (T9).
+    pub is_stopped_by_revoke: Option<bool>,
     /// For a lock: the keys of the locks that are only released after this request has ended, if the client knows them.
     pub enclosing: Option<Arc<EnclosingLocks>>,
 }

@@ -47,6 +47,7 @@ pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args:
     let key = printable(&args.key);
     let outcome = ending.outcome(args);
     let is_success = outcome.status == OutcomeStatus::Success;
+    guard.set_stopped_by_revoke(ending.stop == Some(Stop::Revoked));
     let result = if ending.stop == Some(Stop::Terminated) && !args.depends_on_runs() {
         guard.unlock_stopped(outcome).await
     } else {

@@ -33,8 +33,10 @@ pub struct SupervisedCommand {
 /// The way in which a command was told to stop. If there were several, the greatest one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stop {
-    /// By `--revoke-signal`, or by a signal other than SIGTERM that asks a program to end.
+    /// By a signal other than SIGTERM that asks a program to end.
     Interrupted,
+    /// By `--revoke-signal`.
+    Revoked,
     /// By SIGTERM for `ticketlock lock`, with which service managers stop a program on purpose.
     Terminated,
 }
@@ -135,7 +137,7 @@ impl SupervisedCommand {
 
     /// Tells the command to stop with a signal, which the processes that it has started do not receive.
     pub fn ask_to_stop(&mut self, signal: Signal) {
-        self.stops.push((Stop::Interrupted, None));
+        self.stops.push((Stop::Revoked, None));
         self.send(&Message::CommandSignal(signal.as_raw()), &[]);
     }
 

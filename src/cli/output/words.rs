@@ -13,6 +13,7 @@ pub const HOLDING: &str = "holding";
 /// Returns the word for an event.
 pub fn of_event(event: &LockEvent, details: &EventDetails) -> &'static str {
     match &event.end {
+        Some(EventEnd::Released(_)) if details.revoked.is_some() => "revoked",
         Some(EventEnd::Released(_)) if details.is_stopped => "stopped",
         Some(EventEnd::Released(outcome)) => of_outcome(outcome),
         Some(EventEnd::Lost(reason)) => of_loss(reason),

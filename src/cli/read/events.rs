@@ -22,6 +22,9 @@ pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
     }
     if let Some(winner) = &details.winner {
         fields.extend(winner_fields(winner));
+    } else if let Some(revoked) = &details.revoked {
+        fields.push(pair("by", &revoked.by));
+        fields.push(pair("message", &revoked.message));
     } else if let Some((by, message)) = operator_and_message(end) {
         fields.push(pair("by", by));
         fields.push(pair("message", message));
@@ -85,6 +88,7 @@ pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
         "metadata": event.metadata,
         "address": event.address,
         "stopped": details.is_stopped,
+        "revoked": details.revoked.as_ref().map(|revoked| json!({ "by": revoked.by, "message": revoked.message })),
         "winner": details.winner.as_ref().map(job_json),
         "freeze": details.freeze.as_ref().map(freeze_json),
     })

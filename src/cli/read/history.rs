@@ -114,14 +114,25 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
         );
     }
 
-    if history.may_lack_runs {
+    let is_selected = |until: Option<SystemTime>| until.is_some() && until >= args.since;
+    let lacks_runs = history
+        .gaps
+        .map_or(history.may_lack_runs, |gaps| is_selected(gaps.runs));
+    let lacks_skips = history.gaps.is_some_and(|gaps| is_selected(gaps.skips));
+    let lacks_others = history.gaps.map_or(!args.runs, |gaps| is_selected(gaps.others));
+    let is_table = args.output == Format::Table;
+
+    if lacks_runs {
         print_message(
             "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
         );
     }
-    if args.output == Format::Table && !args.runs && !is_about_jobs(client, history, args).await {
+    if is_table && lacks_skips {
+        print_message("older jobs that did not run may be gone, because the server only keeps the latest of each key");
+    }
+    if is_table && lacks_others && !is_about_jobs(client, history, args).await {
         print_message(
-            "older entries may be gone: except for recorded runs, the server only keeps the last few thousand of all keys",
+            "older entries may be gone: except for jobs, the server only keeps the last few thousand of all keys",
         );
     }
 
@@ -135,14 +146,14 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
     }
 }
 
-/// Returns true if the selected keys have runs or skips, which the server keeps apart from the other entries.
+/// Returns true if the selected keys only have jobs, which the server keeps apart from the other entries.
 async fn is_about_jobs(client: &Client, history: &History, args: &HistoryArgs) -> bool {
-    let is_job = |past: &PastEvent| past.run.is_some() || past.skipped.is_some();
-    if history.events.iter().any(is_job) {
-        return true;
+    let is_job = |past: &PastEvent| past.run.is_some() || past.skipped.is_some() || past.missed.is_some();
+    if !history.events.is_empty() {
+        return history.events.iter().all(is_job);
     }
-    // The list does not show runs that have not failed.
-    let Some(key) = args.key.as_ref().filter(|_| args.failed) else {
+    // The list does not show runs that have not failed, or that are too old.
+    let Some(key) = args.key.as_ref().filter(|_| args.failed || args.since.is_some()) else {
         return false;
     };
     let runs = client.search_history(HistoryQuery::key(key).only_runs().limit(1)).await;
@@ -167,6 +178,7 @@ fn json_line(past: &PastEvent) -> Value {
         fields.insert("lasted_ms".to_owned(), json!(past.lasted.as_millis()));
         fields.insert("run".to_owned(), json!(past.run.as_ref().map(run_json)));
         fields.insert("skipped".to_owned(), json!(past.skipped.as_ref().map(job_json)));
+        fields.insert("missed".to_owned(), json!(past.missed.as_ref().map(job_json)));
         if let Some(outcome) = outcome_at_max_hold(past) {
             fields.insert("outcome".to_owned(), outcome_json(&outcome));
         }
@@ -184,8 +196,8 @@ fn run_json(run: &RecordedRun) -> Value {
 fn row(past: &PastEvent) -> DetailedRow {
     let event = &past.event;
     let mut details = Vec::new();
-    if let Some(skipped) = &past.skipped {
-        details.extend(job_fields(skipped.once.as_deref(), skipped.sequence));
+    if let Some(job) = past.skipped.as_ref().or(past.missed.as_ref()) {
+        details.extend(job_fields(job.once.as_deref(), job.sequence));
     }
     details.extend(end_fields(event, &past.details));
     if let Some(run) = &past.run {

@@ -152,6 +152,7 @@ pub(in crate::grpc) fn take_unlock(
     options.is_abandoned = request.abandoned;
     options.is_max_hold_reached = request.max_hold_reached;
     options.is_stopped = request.stopped;
+    options.is_stopped_by_revoke = request.stopped_by_revoke;
 
     let stated_outcome = match request.outcome.take() {
         // The outcome of an abandoned lock is only meant for older servers.

@@ -19,7 +19,7 @@ use crate::service::WaitChain;
 use fields::lost_reason;
 
 pub use changes::history;
-pub(in crate::grpc) use changes::{detailed_watch_response, full_history};
+pub(in crate::grpc) use changes::{detailed_watch_response, full_history, revoked};
 pub(in crate::grpc) use control::{availability, freeze, promotion};
 pub use events::revoke_requested;
 pub(in crate::grpc) use events::{lock_response, session_event, try_result};

@@ -13,7 +13,7 @@ use tonic::Request;
 use crate::access::Caller;
 use crate::grpc::net::connection::RequestConnection;
 use crate::status::{ApiError, ErrorReason, Failure};
-use crate::system::clock::timestamp;
+use crate::system::clock::{timestamp, unix_time};
 use crate::text::printable_json;
 
 /// The destination of the records.
@@ -21,6 +21,8 @@ pub struct AuditLog {
     /// The file is opened for each record, so that it can be moved away. `None` if the records are part of the normal
     /// log.
     path: Option<PathBuf>,
+    /// Starts at the microseconds since 1970, so it does not repeat the numbers of an earlier process, whose records
+    /// may be out of reach. Such numbers are still exact as the doubles of JSON.
     next_number: AtomicU64,
 }
 
@@ -38,7 +40,7 @@ impl AuditLog {
         }
         Ok(Self {
             path: path.map(Path::to_owned),
-            next_number: AtomicU64::new(1),
+            next_number: AtomicU64::new(u64::try_from(unix_time().as_micros()).unwrap_or_default()),
         })
     }
 

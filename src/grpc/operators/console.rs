@@ -24,7 +24,7 @@ use crate::store::Role;
 
 /// Bound: rows before a page, all of which have to be sorted.
 const OFFSET_MAX: u32 = 10_000;
-/// Bound: runs of each job in a list.
+/// Bound: runs, and skips, of each job in a list.
 const RUNS_MAX: usize = 10;
 /// Bound: jobs, and pools, in the result of a search.
 const MATCHES_MAX: usize = 20;
@@ -141,7 +141,7 @@ impl OperatorApi {
     }
 
     /// Reads a page of the keys with recorded runs, each with its latest runs. The first page also has the jobs that
-    /// run or wait now.
+    /// run or wait now, and those that have never run.
     async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
         let fields = request.get_ref();
         let service = &self.admin.service;
@@ -155,12 +155,14 @@ impl OperatorApi {
             service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX),
             service.jobs_in_use(&prefix),
         )?;
-        let jobs = histories.into_iter().skip(offset).map(job_runs).collect();
+        let jobs = histories.into_iter().skip(offset).map(job_runs);
+        let jobs = try_join_all(Vec::from_iter(jobs.map(|job| self.with_skips(job)))).await?;
         let jobs = with_present_state(jobs, &in_use, &sources).await?;
 
         let mut response = v1::ListJobsResponse {
             jobs: self.shortened(jobs),
             current: Vec::new(),
+            without_runs: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
             scope: scope::of_prefix(service, &prefix),
         };
@@ -170,15 +172,22 @@ impl OperatorApi {
             let current = try_join_all(reads).await?;
             response.current = with_present_state(current, &in_use, &sources).await?;
             response.current.retain(|job| job.now.is_some());
+
+            let keys = service.jobs_without_runs(&prefix).await?;
+            let reads = Vec::from_iter(keys.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
+            response.without_runs = try_join_all(reads).await?;
         }
 
+        while !self.fits(&response) && !response.without_runs.is_empty() {
+            response.without_runs.pop();
+        }
         while !self.fits(&response) && !response.current.is_empty() {
             response.current.pop();
         }
         Ok(response)
     }
 
-    /// Reads the latest runs of one key.
+    /// Reads the latest runs and skips of one key.
     async fn read_runs(&self, key: &Arc<str>) -> Result<v1::JobRuns, ApiError> {
         let filter = HistoryFilter {
             key: Some(Arc::clone(key)),
@@ -188,10 +197,17 @@ impl OperatorApi {
             only_runs: true,
         };
         let history = self.admin.service.full_history(&filter).await?;
-        Ok(v1::JobRuns {
+        let job = v1::JobRuns {
             key: key.to_string(),
             ..job_runs(history)
-        })
+        };
+        self.with_skips(job).await
+    }
+
+    async fn with_skips(&self, mut job: v1::JobRuns) -> Result<v1::JobRuns, ApiError> {
+        let skips = self.admin.service.latest_skips(&job.key, RUNS_MAX).await?;
+        job.skips = responses::full_history(skips, usize::MAX).events;
+        Ok(job)
     }
 
     fn fits(&self, response: &impl Message) -> bool {
@@ -205,6 +221,7 @@ fn job_runs(history: History) -> v1::JobRuns {
     v1::JobRuns {
         key: key.unwrap_or_default(),
         runs: responses::full_history(history, usize::MAX).events,
+        skips: Vec::new(),
         now: None,
     }
 }

@@ -262,7 +262,7 @@ impl ReportSources<'_> {
         };
         let history = self.service.full_history(&filter).await?.events;
         for event in history.iter().rev() {
-            // A job that was skipped at once has no ticket, and has not waited.
+            // A job that was refused at once has no ticket, and has not waited.
             if event.past.ticket != TicketId::default() {
                 self.telemetry.statistics.add(&event.past, event.details.clone());
             }
@@ -373,6 +373,7 @@ fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
         owner: past.owner.to_string(),
         is_manual: past.is_manual,
         stopped: past.details.is_stopped,
+        revoked: responses::revoked(&past.details),
         ..v1::PastSpan::default()
     };
     match past.end.reason {

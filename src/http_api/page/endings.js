@@ -34,10 +34,11 @@ function ownerText(owner) {
 }
 
 /** Describes the end of a hold or a wait. */
-export function endText({ lost, refused, outcome, stopped }) {
+export function endText({ lost, refused, outcome, stopped, revoked }) {
   if (refused) return refusalText(refused);
-  if (lost?.reason === "LOST_REASON_REVOKED")
-    return `revoked by ${lost.by || "an operator"}: ${lost.message}`;
+  const revoke = lost?.reason === "LOST_REASON_REVOKED" ? lost : revoked;
+  if (revoke)
+    return `revoked by ${revoke.by || "an operator"}: ${revoke.message}`;
   const reason = lost?.reason ?? outcome?.status;
   if (!reason) return "granted";
   const text = stopped ? "stopped" : reasonText(reason);

@@ -11,6 +11,7 @@ use ticketlock_core::job::Skip;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::Time;
 
+use crate::service::shard::Priority;
 use crate::service::{History, Recorded, Service};
 use crate::status::ApiError;
 
@@ -42,6 +43,26 @@ impl Service {
         Ok(keys)
     }
 
+    /// Returns the latest `limit` skips and misses of a key.
+    pub(crate) async fn latest_skips(&self, key: &str, limit: usize) -> Result<History, ApiError> {
+        let found = self.read(key, Priority::High, |rules, _| {
+            [rules.skips_of(key), rules.misses_of(key)].concat()
+        });
+        let mut skips = found.await?;
+        skips.sort_by_key(|skip| Reverse(skip.number));
+        Ok(history_of(skips, limit))
+    }
+
+    /// Returns the keys that have skips or misses but no runs, the latest first.
+    pub(crate) async fn jobs_without_runs(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
+        let found = self.read_shards(|_, rules, _| find_jobs_without_runs(rules, prefix));
+        let mut jobs = found.await?.concat();
+        jobs.retain(|(key, _)| self.owns_key(key));
+        self.pace_reads(jobs.len() / 16).await;
+        jobs.sort_by_key(|(_, unix_seconds)| Reverse(*unix_seconds));
+        Ok(jobs.into_iter().map(|(key, _)| key).collect())
+    }
+
     /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a
     /// time of the wall clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one
     /// skip such a job every time.
@@ -51,12 +72,28 @@ impl Service {
         skips.retain(|skip| self.owns_key(&skip.spec.key));
         self.pace_reads(skips.len() / 16).await;
         skips.sort_by_key(|skip| Reverse(skip.unix_seconds));
-        skips.truncate(limit);
-        Ok(History {
-            events: skips.into_iter().map(|skip| Recorded::Skip(skip).into()).collect(),
-            ..History::default()
-        })
+        Ok(history_of(skips, limit))
     }
+}
+
+fn history_of(mut skips: Vec<Arc<Skip>>, limit: usize) -> History {
+    skips.truncate(limit);
+    History {
+        events: skips.into_iter().map(|skip| Recorded::Skip(skip).into()).collect(),
+        ..History::default()
+    }
+}
+
+/// Returns the keys of one shard that have no runs, each with the time of its latest skip or miss.
+fn find_jobs_without_runs(rules: &Rules, prefix: &str) -> Vec<(Arc<str>, u64)> {
+    let mut latest = BTreeMap::new();
+    for skip in rules.skips_below(prefix).chain(rules.misses_below(prefix)) {
+        if rules.runs_of(&skip.spec.key).is_empty() {
+            let time = latest.entry(Arc::clone(&skip.spec.key)).or_default();
+            *time = skip.unix_seconds.max(*time);
+        }
+    }
+    latest.into_iter().collect()
 }
 
 /// Returns the jobs of one shard that are in use, each with the start of its first hold or wait. A key can appear

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
+use ticketlock_core::control::Notice;
 use ticketlock_core::job::Run;
 use ticketlock_core::output::{EffectDetails, KeyEvent};
 
@@ -15,6 +16,8 @@ pub(crate) struct EndDetails {
     pub cause: Option<Arc<Cause>>,
     /// True for a run that was stopped on purpose.
     pub is_stopped: bool,
+    /// The request of an operator because of which a run has stopped.
+    pub revoked: Option<Arc<Notice>>,
 }
 
 impl EndDetails {
@@ -23,6 +26,7 @@ impl EndDetails {
         Self {
             cause: details.cause.clone(),
             is_stopped: details.run.as_ref().is_some_and(|run| run.is_stopped),
+            revoked: details.run.as_ref().and_then(|run| run.revoked.clone()),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::cause::{Cause, Winner};
+use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{
@@ -268,8 +268,17 @@ fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
         Cause::Replaced(winner) => fields.message(2, |it| write_winner(it, winner)),
         Cause::Cancelled(notice) => write_notice(fields, 3, notice),
         Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
+        Cause::Missed(miss) => fields.message(5, |it| write_miss(it, miss)),
         _ => unreachable!("{cause:?} has no stored form"),
     }
+}
+
+fn write_miss<'a>(fields: &'a mut Fields, miss: &Miss) -> &'a mut Fields {
+    if let Some(cause) = &miss.cause {
+        fields.message(1, |it| write_cause(it, cause));
+    }
+    fields.optional(2, miss.token.map(|token| token.0));
+    fields.number(3, code_of(&REASONS, &miss.reason))
 }
 
 fn write_winner<'a>(fields: &'a mut Fields, winner: &Winner) -> &'a mut Fields {
@@ -294,7 +303,7 @@ fn write_skip<'a>(fields: &'a mut Fields, skip: &Skip) -> &'a mut Fields {
     fields.message(4, |it| write_job(it, &skip.job));
     fields.message(5, |it| write_cause(it, &skip.cause));
     fields.number(6, nanos(skip.waited) / 1_000_000);
-    fields.number(7, skip.unix_seconds)
+    fields.number(7, skip.unix_seconds).number(8, skip.follows_gap)
 }
 
 fn write_further_members<'a>(fields: &'a mut Fields, members: &FurtherMembers) -> &'a mut Fields {
@@ -355,7 +364,11 @@ fn write_run<'a>(fields: &'a mut Fields, run: &Run) -> &'a mut Fields {
     for name in &run.members {
         fields.bytes(10, Some(name.as_bytes()));
     }
-    write_correction(fields, 11, run.correction.as_deref())
+    write_correction(fields, 11, run.correction.as_deref());
+    if let Some(notice) = &run.revoked {
+        write_notice(fields, 12, notice);
+    }
+    fields
 }
 
 fn write_end<'a>(fields: &'a mut Fields, end: &TicketEnd) -> &'a mut Fields {

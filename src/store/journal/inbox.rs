@@ -26,10 +26,16 @@ pub(super) enum WriterRequest {
         reply: oneshot::Sender<Result<AcquiredShard, StoreError>>,
     },
     Backup(oneshot::Sender<Vec<u8>>),
-    History(HistoryQuery, oneshot::Sender<Vec<ExplainedTicket>>),
+    History(HistoryQuery, HistoryReply),
     /// Asks for an entry, even if it contains no changes.
     Heartbeat,
     EndDoubt,
+}
+
+/// What a query wants to know about the history.
+pub(super) enum HistoryReply {
+    Ends(oneshot::Sender<Vec<ExplainedTicket>>),
+    Gap(oneshot::Sender<Option<u64>>),
 }
 
 impl WriterRequest {

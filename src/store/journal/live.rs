@@ -59,6 +59,8 @@ pub(super) struct LiveRecords {
     active_time: u64,
     /// For the features beyond the basic ones, the number of the latest entry that needs them.
     last_entries: BTreeMap<Features, u64>,
+    /// The time of the first loaded entry, if the ends before it are unknown.
+    history_start: Option<u64>,
 }
 
 impl LiveRecords {
@@ -78,12 +80,18 @@ impl LiveRecords {
             unix_seconds: 0,
             active_time: 0,
             last_entries: BTreeMap::new(),
+            history_start: None,
         }
     }
 
     /// Adds an entry that was read from the journal.
     pub(super) fn load_entry(&mut self, entry: &[u8]) -> Result<EntryHeader, Unreadable> {
         let (header, mut changes) = check_entry(entry)?;
+        // The entry 0 only has changes if the journal was made from another store, for example from a backup.
+        if self.entries.is_empty() && (header.id.number > 0 || !changes.is_empty()) {
+            self.history_start = Some(header.unix_seconds);
+        }
+
         self.start_entry(header.id.number, header.unix_seconds, header.active_time);
         while !changes.is_empty() {
             let before = changes.len();
@@ -301,6 +309,15 @@ impl LiveRecords {
             }
         }
         query.merge(found)
+    }
+
+    /// Returns the time up to which [`history`](Self::history) may lack ends.
+    pub(super) fn history_gap(&self, query: &HistoryQuery) -> Option<u64> {
+        let selected = (0..)
+            .zip(&self.shards)
+            .filter(|(shard, _)| query.includes_shard(*shard));
+        let gaps = selected.filter_map(|(_, records)| records.history_gap());
+        gaps.chain(self.history_start).max()
     }
 
     /// Returns the ages of the tickets of a shard at the time of the current entry.

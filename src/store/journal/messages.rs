@@ -229,6 +229,8 @@ pub(super) struct WireSkip {
     pub(super) waited: u64,
     #[prost(uint64, tag = "7")]
     pub(super) unix_seconds: u64,
+    #[prost(bool, tag = "8")]
+    pub(super) follows_gap: bool,
 }
 
 /// Exactly one field is set, unless a later version has added a cause.
@@ -243,6 +245,20 @@ pub(super) struct WireCause {
     /// Without its `number`.
     #[prost(message, optional, tag = "4")]
     pub(super) frozen: Option<WireFreeze>,
+    /// Earlier versions ignore a skip with this cause.
+    #[prost(message, optional, boxed, tag = "5")]
+    pub(super) missed: Option<Box<WireMiss>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireMiss {
+    #[prost(message, optional, tag = "1")]
+    pub(super) cause: Option<WireCause>,
+    #[prost(uint64, optional, tag = "2")]
+    pub(super) token: Option<u64>,
+    /// A code of `REASONS`.
+    #[prost(uint32, tag = "3")]
+    pub(super) reason: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -384,6 +400,8 @@ pub(super) struct WireRun {
     /// `job` has the corrected conditions, so earlier versions apply a correction, too.
     #[prost(message, optional, tag = "11")]
     pub(super) correction: Option<WireCorrection>,
+    #[prost(message, optional, tag = "12")]
+    pub(super) revoked: Option<WireNotice>,
 }
 
 /// Facts about the ticket of a change that earlier versions may drop.

@@ -41,7 +41,7 @@ use crate::sync::{Handle, Mutex, Ordering, block_on, oneshot, watch};
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::random::IdSource;
 use encode::EncodedChanges;
-use inbox::{Inbox, WriterRequest};
+use inbox::{HistoryReply, Inbox, WriterRequest};
 use writer::JournalWriter;
 
 pub use backup::Backup;
@@ -430,9 +430,16 @@ impl Store for JournalStore {
         Box::pin(without_causes(self.explained_history(query)))
     }
 
+    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        let (reply, gap) = oneshot::channel();
+        self.inbox.push(WriterRequest::History(query, HistoryReply::Gap(reply)));
+        Box::pin(async move { gap.await.map_err(|_| writer_ended()) })
+    }
+
     fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
         let (reply, history) = oneshot::channel();
-        self.inbox.push(WriterRequest::History(query, reply));
+        self.inbox
+            .push(WriterRequest::History(query, HistoryReply::Ends(reply)));
         Box::pin(async move { history.await.map_err(|_| writer_ended()) })
     }
 

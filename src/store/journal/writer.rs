@@ -12,7 +12,7 @@ use ticketlock_core::types::Time;
 use super::capacity::Capacity;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{BackupOrigin, EntryHeader, EntryId};
-use super::inbox::{Inbox, WriterRequest};
+use super::inbox::{HistoryReply, Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
 use crate::store::shard_records::Features;
@@ -297,7 +297,10 @@ impl<D: JournalDriver> JournalWriter<D> {
     fn answer_history_queries(&self, requests: &mut Vec<WriterRequest>) {
         for request in requests.extract_if(.., |request| matches!(request, WriterRequest::History(..))) {
             if let WriterRequest::History(query, reply) = request {
-                drop(reply.send(self.live.history(&query)));
+                match reply {
+                    HistoryReply::Ends(reply) => drop(reply.send(self.live.history(&query))),
+                    HistoryReply::Gap(reply) => drop(reply.send(self.live.history_gap(&query))),
+                }
             }
         }
     }

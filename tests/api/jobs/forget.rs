@@ -149,3 +149,18 @@ async fn one_identity_cannot_erase_the_successes_of_another() {
     assert_eq!(ids(&site, "invoices").await, 7);
     assert_eq!(site.metric("ticketlock_forgotten_job_keys_total").await, 7.0);
 }
+
+#[tokio::test]
+async fn the_numbers_of_the_audit_log_grow_across_a_restart() {
+    let body = r#"{"key": "job", "once": "monday", "reason": "empty"}"#;
+    let site = Site::with_tokens("");
+    site.post("ops", "/v1/forget", body).await;
+    let site = site.restart();
+    site.post("ops", "/v1/forget", body).await;
+
+    let records = site.audited("Forget");
+    assert!(
+        records[0]["number"].as_u64() < records[1]["number"].as_u64(),
+        "{records:?}"
+    );
+}

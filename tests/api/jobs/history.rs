@@ -190,3 +190,17 @@ async fn a_stranger_only_reports_the_success_of_a_detached_lock() {
     let (_, _, event) = session.next_event().await;
     assert!(matches!(event, v1::session_event::Event::Error(error) if error.message.contains("outcome_if_detached")));
 }
+
+#[tokio::test]
+async fn the_history_has_a_gap_once_an_end_is_forgotten() {
+    let site = Site::start("");
+    for _ in 0..128 {
+        site.run(request("k", "ann"), Success).await;
+    }
+    let site = site.restart();
+    assert_eq!(site.history("k", |_| {}).await.gaps, Some(v1::HistoryGaps::default()));
+
+    site.run(request("k", "ann"), Success).await;
+    let gaps = site.history("k", |_| {}).await.gaps.expect("known");
+    assert!(gaps.others_until.is_some() && gaps.runs_until.is_none(), "{gaps:?}");
+}

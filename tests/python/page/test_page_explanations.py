@@ -66,6 +66,31 @@ class ExplanationsTest(PageTest):
             expect(self.rows("Recent waits").filter(has=client)).to_contain_text(reason)
         self.screenshot("ended-waits")
 
+    def test_the_list_of_jobs_has_those_that_did_not_finish(self) -> None:
+        """It shows a skip, a revoke, and the timeout of a job that has never run."""
+        self.run_job("report", once="monday")
+        self.request_lock("report", "bob", once="monday")
+
+        self.freeze("web", "the sale")
+        with self.assertRaises(urllib.error.HTTPError) as refused:
+            self.post("lock", key="web", owner="ann", once="v7", wait_timeout="0.1s")
+        refused.exception.close()
+
+        holder = self.post("lock", key="sync", owner="ann", ttl="300s", record_run=True)
+        lock = {"key": "sync", "fencing_token": holder["granted"]["fencing_token"]}
+        self.operate("force-unlock", within="300s", reason="urgent", **lock)
+        self.post("unlock", **lock)
+
+        self.open_key("web")
+        self.follow("Jobs")
+        for key, text in [
+            ("report", "id monday, skipped: already done by ann"),
+            ("web", "id v7, timed out: frozen by ops"),
+            ("sync", "revoked by ops: urgent"),
+        ]:
+            expect(self.rows("Jobs").filter(has_text=key)).to_contain_text(text)
+        self.screenshot("unfinished-jobs")
+
     def test_a_key_says_what_it_remembers(self) -> None:
         """A key that skips requests is not called free, until an operator has corrected it."""
         self.run_job("web", newest=True, sequence=9000)

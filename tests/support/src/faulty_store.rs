@@ -380,6 +380,10 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.end_doubt();
     }
 
+    fn history_gap(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        self.inner.history_gap(query)
+    }
+
     fn explained_history(&self, query: HistoryQuery) -> BoxFuture<'_, Result<Vec<ExplainedTicket>, StoreError>> {
         self.inner.explained_history(query)
     }

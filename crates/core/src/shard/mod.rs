@@ -51,7 +51,7 @@
 //! - **T8** A manual hold has no client. It waits like a connected request, and ends at a fixed time as if it was
 //!   unlocked. Clients can neither renew nor unlock it.
 //! - **T9** If an operator asks a holder to release its lock, the earliest deadline is kept until the hold ends, also
-//!   across restarts.
+//!   across restarts. A run that stops because of this names the operator.
 //!
 //! Identity
 //! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its
@@ -70,6 +70,8 @@
 //! - **R4** A job that is refused by R2, R3 or Q6 is recorded as a skip, with its cause. Skips push out no runs.
 //! - **R5** An operator can remove the id of a success, or lower its number. R2 and R3 then use the corrected run, also
 //!   after a move.
+//! - **R6** Any other job that ends without a run is recorded as a miss, with its cause. Misses push out no skips. A
+//!   retry replaces the miss of its request.
 //!
 //! Freezes
 //! - **F1** While a freeze contains a key, only promoted tickets are granted. Holders may renew and re-enter, and
@@ -105,7 +107,8 @@
 //! | `state/freeze_index.rs` | the search for the freezes of a key | F1 |
 //! | `state/pool_state.rs` | the free members of a pool | M3 |
 //! | `state/run_memory.rs`, `fair_budget.rs` | the remembered runs of each key, and which ones exceed the limits | R1 |
-//! | `state/skip_memory.rs` | the latest skips of each key | R4 |
+//! | `state/skip_memory.rs` | the latest skips or misses of each key | R4, R6 |
+//! | `rules/misses.rs` | the records of jobs that end without a run | R6 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, I1, I2 |
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
@@ -240,6 +243,7 @@ pub struct Shard {
     revokes: BTreeMap<Token, PendingRevoke>,
     runs: RunMemory,
     skips: SkipMemory,
+    misses: SkipMemory,
     freezes: Freezes,
     pools: HashMap<Arc<str>, PoolState, FixedState>,
     /// The further members of the holds and lock delays that have several permits of a pool.

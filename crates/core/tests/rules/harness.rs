@@ -413,6 +413,7 @@ impl ShardHarness {
             Extra::PutFreeze(_, freeze) => self.shard.freezes().any(|it| it.freeze == *freeze),
             Extra::PutPool(_, pool) => self.shard.pool(&pool.key) == Some(pool),
             Extra::PutRelease(_, it) => self.shard.member_name(&it.key, Some(it.slot)).is_some(),
+            Extra::PutSkip(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
             Extra::PutSkip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
             Extra::PutMembers(_, members) => self.has_hold_or_delay(members.token),
             _ => false,
@@ -422,7 +423,7 @@ impl ShardHarness {
             .extra_records
             .values()
             .filter(|it| !matches!(it, Extra::PutRelease(..) | Extra::PutMembers(..)));
-        let of_jobs = self.runs().len() + self.shard.skips_below("").count();
+        let of_jobs = self.runs().len() + self.shard.skips_below("").count() + self.shard.misses_below("").count();
         let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");
     }

@@ -77,10 +77,19 @@ fn key_change(key_event: &KeyEvent, details: &EndDetails) -> v1::LockEvent {
         metadata: metadata(&key_event.spec.metadata),
         address: address(&key_event.spec),
         stopped: details.is_stopped,
+        revoked: revoked(details),
         outcome: reported,
         lost: loss,
         refused,
     }
+}
+
+/// Returns the operator because of whose request a run has stopped.
+pub(in crate::grpc) fn revoked(details: &EndDetails) -> Option<v1::Operator> {
+    details.revoked.as_ref().map(|notice| v1::Operator {
+        by: notice.by.to_string(),
+        message: notice.reason.to_string(),
+    })
 }
 
 /// Converts the history of keys. If it would be longer than `bytes_max`, the oldest events are left out.
@@ -99,7 +108,12 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
     }
     v1::GetHistoryResponse {
         has_more,
-        may_lack_runs: history.may_lack_runs,
+        may_lack_runs: history.gaps.is_some_and(|gaps| gaps.runs.is_some()),
+        gaps: history.gaps.map(|gaps| v1::HistoryGaps {
+            runs_until: gaps.runs.map(timestamp),
+            skips_until: gaps.skips.map(timestamp),
+            others_until: gaps.others.map(timestamp),
+        }),
         knows_runs: true,
         events,
         scope: None,
@@ -141,16 +155,17 @@ fn past_event(ended: HistoryEvent) -> v1::PastEvent {
         waiters: 0,
     };
 
-    let (run, skipped) = match recorded {
-        Some(Recorded::Run(run)) => (Some(jobs::recorded_run(&run)), None),
-        Some(Recorded::Skip(skip)) => (None, Some(jobs::skip(&skip))),
-        None => (None, None),
-    };
-    v1::PastEvent {
+    let mut converted = v1::PastEvent {
         time: Some(timestamp(past.unix_seconds)),
         lasted: duration_field(held),
         event: Some(key_change(&event, &details)),
-        run,
-        skipped,
+        ..v1::PastEvent::default()
+    };
+    match recorded {
+        Some(Recorded::Run(run)) => converted.run = Some(jobs::recorded_run(&run)),
+        Some(Recorded::Skip(skip)) if skip.is_miss() => converted.missed = Some(jobs::skip(&skip)),
+        Some(Recorded::Skip(skip)) => converted.skipped = Some(jobs::skip(&skip)),
+        None => {}
     }
+    converted
 }

@@ -42,9 +42,14 @@ pub(super) fn winner(winner: &Winner) -> v1::JobSummary {
 }
 
 pub(super) fn skip(skip: &Skip) -> v1::JobSummary {
+    let state = if skip.is_miss() {
+        v1::JobState::Missed
+    } else {
+        v1::JobState::Skipped
+    };
     v1::JobSummary {
         time: Some(timestamp(skip.unix_seconds)),
-        ..summary(v1::JobState::Skipped, &skip.spec.owner, &skip.job)
+        ..summary(state, &skip.spec.owner, &skip.job)
     }
 }
 

@@ -1,4 +1,4 @@
-// The latest runs of each key that has recorded some.
+// The latest runs and skips of each key that has recorded some.
 
 import { call } from "../api.js";
 import { element, note, table } from "../elements.js";
@@ -28,6 +28,7 @@ const RUN_SIGNS = { bad: "✕", good: "✓", neutral: "–" };
 
 function resultKind(event) {
   if (isFailure(event)) return "bad";
+  if (event.revoked) return "neutral";
   return event.outcome?.status === "OUTCOME_STATUS_SUCCESS"
     ? "good"
     : "neutral";
@@ -66,6 +67,20 @@ function resultCell(runs) {
   ];
 }
 
+/** Describes the latest skip and the latest miss. A skip is routine, so it must not hide a wait that has timed out. */
+function skipNotes(skips) {
+  const latest = [
+    skips.find((past) => past.skipped),
+    skips.find((past) => past.missed),
+  ];
+  return skips
+    .filter((past) => latest.includes(past))
+    .map(({ event, time, skipped, missed }) => {
+      const parts = [clockTime(time), runId(skipped ?? missed), endText(event)];
+      return note(parts.filter(Boolean).join(", "));
+    });
+}
+
 /** Says whether a job runs or waits now, and for how long. */
 function presentCell({ key, now }, blockers) {
   if (!now) return null;
@@ -87,9 +102,9 @@ function presentCell({ key, now }, blockers) {
 }
 
 /** Describes the client of the present run, or else that of the latest one. */
-function jobClientCell({ now, runs }) {
+function jobClientCell({ now, runs, skips }) {
   const present = now?.holder ?? now?.waiter;
-  const client = present ?? runs[0]?.event;
+  const client = present ?? runs[0]?.event ?? skips[0]?.event;
   return (
     client && [
       present && "now: ",
@@ -103,7 +118,10 @@ function jobClientCell({ now, runs }) {
 const JOB_KEY_COLUMN = { title: "Key", cell: (job) => keyLink(job.key) };
 const LAST_RESULT_COLUMN = {
   title: "Last result",
-  cell: ({ runs }) => (runs.length ? resultCell(runs) : note("none yet")),
+  cell: ({ runs, skips }) => [
+    runs.length ? resultCell(runs) : note("none yet"),
+    skipNotes(skips),
+  ],
 };
 const RUNS_COLUMN = {
   title: "Runs, latest first",
@@ -147,12 +165,17 @@ export const jobsView = {
     const unusual = state.data.current.filter((job) => job.now?.is_unusual);
     return loadBlockers(unusual.map((job) => job.key));
   },
-  render: ({ jobs, current, total, scope }, place, blockers) => [
+  render: ({ jobs, current, without_runs, total, scope }, place, blockers) => [
     heading("Jobs", place),
     scopeBanner(scope),
-    table("Jobs", jobColumns(blockers), currentFirst(current, jobs), {
-      hasTitle: false,
-    }) ??
+    table(
+      "Jobs",
+      jobColumns(blockers),
+      currentFirst(current, [...jobs, ...without_runs]),
+      {
+        hasTitle: false,
+      },
+    ) ??
       element(
         "p",
         {},

@@ -123,7 +123,7 @@ fn wire_freeze(number: u64) -> WireFreeze {
 }
 
 /// Returns one cause of each kind.
-fn wire_causes() -> [WireCause; 4] {
+fn wire_causes() -> [WireCause; 5] {
     let winner = WireWinner {
         key: "key".into(),
         owner: "owner".into(),
@@ -137,13 +137,19 @@ fn wire_causes() -> [WireCause; 4] {
         replaced: None,
         cancelled: None,
         frozen: None,
+        missed: None,
     };
 
-    let mut causes = [empty.clone(), empty.clone(), empty.clone(), empty];
+    let mut causes = [empty.clone(), empty.clone(), empty.clone(), empty.clone(), empty];
     causes[0].done = Some(winner.clone());
     causes[1].replaced = Some(winner);
     causes[2].cancelled = Some(wire_notice());
     causes[3].frozen = Some(wire_freeze(0));
+    causes[4].missed = Some(Box::new(WireMiss {
+        cause: Some(causes[3].clone()),
+        token: Some(2),
+        reason: 12,
+    }));
     causes
 }
 
@@ -288,6 +294,7 @@ fn every_field_is_written() {
         unix_seconds: 4,
         follows_gap: true,
         is_stopped: true,
+        revoked: Some(wire_notice()),
         members: vec!["a".into(), "b".into()],
         correction: Some(wire_correction()),
     };
@@ -303,6 +310,7 @@ fn every_field_is_written() {
             job: Some(wire_job()),
             cause: Some(cause),
             waited: 3,
+            follows_gap: true,
             unix_seconds: 4,
         };
         check_round_trip(&WireChange {

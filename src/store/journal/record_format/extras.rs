@@ -4,16 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::cause::{Cause, Winner};
+use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{Extra, Revoke, TicketExtras};
 use ticketlock_core::types::{TicketId, Token};
 
-use super::{Unreadable, WINNER_STATES, outcome_from_wire, spec_from_wire, ticket_end_from_wire, unknown, value_of};
+use super::{
+    REASONS, Unreadable, WINNER_STATES, outcome_from_wire, spec_from_wire, ticket_end_from_wire, unknown, value_of,
+};
 use crate::store::journal::messages::{
-    WireCause, WireCorrection, WireExtras, WireFreeze, WireFurtherMembers, WireJob, WireMember, WireNotice, WirePool,
-    WirePromotion, WireRelease, WireRevoke, WireRun, WireSkip, WireWinner,
+    WireCause, WireCorrection, WireExtras, WireFreeze, WireFurtherMembers, WireJob, WireMember, WireMiss, WireNotice,
+    WirePool, WirePromotion, WireRelease, WireRevoke, WireRun, WireSkip, WireWinner,
 };
 
 pub(super) fn release_from_wire(wire: WireRelease) -> Extra {
@@ -109,6 +111,7 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
         is_stopped,
         members,
         correction,
+        revoked,
     } = wire;
 
     let spec = spec.ok_or_else(|| unknown("spec", "nothing"))?;
@@ -125,6 +128,7 @@ pub(super) fn run_from_wire(wire: WireRun) -> Result<Extra, Unreadable> {
     run.is_stopped = is_stopped;
     run.members = members.into_iter().map(Into::into).collect();
     run.correction = correction.map(correction_from_wire);
+    run.revoked = revoked.map(notice_from_wire).map(Arc::new);
     Ok(Extra::PutRun(Arc::new(run)))
 }
 
@@ -151,6 +155,7 @@ pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<Extra>, Unreadable
         cause,
         waited,
         unix_seconds,
+        follows_gap,
     } = wire;
 
     let Some(cause) = cause_from_wire(cause.unwrap_or_default())? else {
@@ -164,6 +169,7 @@ pub(super) fn skip_from_wire(wire: WireSkip) -> Result<Option<Extra>, Unreadable
     skip.ticket = TicketId(ticket);
     skip.waited = Duration::from_millis(waited);
     skip.unix_seconds = unix_seconds;
+    skip.follows_gap = follows_gap;
     Ok(Some(Extra::PutSkip(Arc::new(skip))))
 }
 
@@ -174,6 +180,7 @@ fn cause_from_wire(wire: WireCause) -> Result<Option<Arc<Cause>>, Unreadable> {
         replaced,
         cancelled,
         frozen,
+        missed,
     } = wire;
 
     let cause = if let Some(winner) = done {
@@ -184,10 +191,20 @@ fn cause_from_wire(wire: WireCause) -> Result<Option<Arc<Cause>>, Unreadable> {
         Cause::Cancelled(notice_from_wire(notice))
     } else if let Some(freeze) = frozen {
         Cause::Frozen(freeze_from_wire(freeze))
+    } else if let Some(miss) = missed {
+        Cause::Missed(miss_from_wire(*miss)?)
     } else {
         return Ok(None);
     };
     Ok(Some(Arc::new(cause)))
+}
+
+fn miss_from_wire(wire: WireMiss) -> Result<Miss, Unreadable> {
+    let WireMiss { cause, token, reason } = wire;
+    let mut miss = Miss::new(value_of("reason", &REASONS, reason)?);
+    miss.cause = cause_from_wire(cause.unwrap_or_default())?;
+    miss.token = token.map(Token);
+    Ok(miss)
 }
 
 fn winner_from_wire(wire: WireWinner) -> Result<Winner, Unreadable> {

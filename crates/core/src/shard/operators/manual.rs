@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::job::Interruption;
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{LockSpec, Outcome, OutcomeStatus, RefusedReason, TicketId, Time};
@@ -70,7 +71,7 @@ impl Shard {
     pub(crate) fn end_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
         // The status is not a success, because waiting clients may skip their work after one.
         let status = OutcomeStatus::Unspecified;
-        self.end_unlocked(index, Outcome { status, note }, false, step);
+        self.end_unlocked(index, Outcome { status, note }, Interruption::default(), step);
     }
 
     /// Returns the manual ticket of the key with this number. Without a number, the key must have exactly one.

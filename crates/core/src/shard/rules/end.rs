@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use crate::cause::Cause;
 use crate::command::{ForceReply, Refusal, Unlock, UnlockReply};
+use crate::job::Interruption;
 use crate::options::WithOptions;
 use crate::output::{Event, KeyEventKind, Obstacle};
 use crate::record::{Change, EndReason, TicketEnd};
@@ -132,8 +133,8 @@ impl Shard {
             self.end_as_loss(index, LostReason::MaxHold, Some(outcome), step);
         } else {
             let outcome = self.outcome_of_hold(index, unlock.request.outcome);
-            let is_stopped = unlock.options.is_stopped && !self.has_job_failed(index);
-            self.end_unlocked(index, outcome, is_stopped, step);
+            let interruption = self.interruption_of(index, &unlock.options, outcome.status);
+            self.end_unlocked(index, outcome, interruption, step);
         }
         UnlockReply::Released { claims: claims_left }
     }
@@ -211,7 +212,13 @@ impl Shard {
 
     /// Ends a hold by an unlock, and passes its outcome to the next holder (G5). Only `min_hold` can keep the key
     /// locked afterwards (T5).
-    pub(crate) fn end_unlocked(&mut self, index: TicketIndex, outcome: Outcome, is_stopped: bool, step: &mut Step) {
+    pub(crate) fn end_unlocked(
+        &mut self,
+        index: TicketIndex,
+        outcome: Outcome,
+        interruption: Interruption,
+        step: &mut Step,
+    ) {
         let held = step.now.since(self.tickets[index].hold().since);
         self.push_to_claims(index, || Event::Unlocked, step);
         let released = KeyEventKind::Released {
@@ -226,7 +233,7 @@ impl Shard {
             outcome: outcome.clone(),
         };
         if let Some(job) = self.tickets[index].job.clone() {
-            self.record_run(index, job, &end, is_stopped, step);
+            self.record_run(index, job, &end, interruption, step);
         }
 
         let key = self.tickets[index].key;
@@ -278,10 +285,10 @@ impl Shard {
             outcome: Outcome::default(),
         };
         // The client of a withdrawn grant has not started its work.
-        if reason != LostReason::NotAcked
-            && let Some(job) = self.tickets[index].job.clone()
-        {
-            self.record_run(index, job, &end, false, step);
+        if reason == LostReason::NotAcked {
+            self.record_end_without_run(index, &end, None, step);
+        } else if let Some(job) = self.tickets[index].job.clone() {
+            self.record_run(index, job, &end, Interruption::default(), step);
         }
 
         let hold = self.remove_hold(index, step);
@@ -365,6 +372,7 @@ impl Shard {
             reason: Some(EndReason::Refused(reason)),
             outcome: Outcome::default(),
         };
+        self.record_end_without_run(index, &end, cause, step);
         self.remove_ticket(index, end, cause, step);
 
         if self.keys[key].queue.is_empty() {

@@ -68,6 +68,7 @@ impl Shard {
         for record in records {
             match record {
                 Extra::PutRun(run) => runs.push(run),
+                Extra::PutSkip(skip) if skip.is_miss() => self.misses.insert(skip),
                 Extra::PutSkip(skip) => self.skips.insert(skip),
                 Extra::PutMembers(number, members) => self.add_further_members(number, members),
                 Extra::PutFreeze(number, freeze) => {

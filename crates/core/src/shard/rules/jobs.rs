@@ -29,6 +29,20 @@ impl Shard {
         self.skips.with_prefix(prefix)
     }
 
+    /// Returns the time up to which skips and misses may have been forgotten, in seconds since 1970. `kept` are the
+    /// remaining ones of the keys in question.
+    pub fn skips_forgotten_until<'a>(&self, kept: impl Iterator<Item = &'a Arc<Skip>>) -> Option<u64> {
+        let mut oldest = Vec::new();
+        for memory in [&self.skips, &self.misses] {
+            oldest.extend(memory.oldest_if_full(self.runs.limits().keys_max));
+        }
+        for skip in kept.filter(|skip| skip.follows_gap) {
+            let memory = if skip.is_miss() { &self.misses } else { &self.skips };
+            oldest.extend(memory.of_key(&skip.spec.key).first());
+        }
+        oldest.iter().map(|skip| skip.unix_seconds).max()
+    }
+
     /// Records that a new request is skipped, and returns the cause: an earlier run, or a waiter or holder with a
     /// higher `sequence`.
     pub(crate) fn skip_new_job(&mut self, spec: &Arc<LockSpec>, job: &Arc<Job>, step: &mut Step) -> Option<Arc<Cause>> {
@@ -133,19 +147,9 @@ impl Shard {
         true
     }
 
-    /// Removes a waiter in favour of another request, and records that if it is a job.
+    /// Removes a waiter in favour of another request.
     fn skip_waiter(&mut self, index: TicketIndex, cause: Cause, step: &mut Step) {
         let cause = Arc::new(cause);
-        let ticket = &self.tickets[index];
-        if let Some(job) = &ticket.job {
-            let skip = Skip {
-                ticket: ticket.id,
-                waited: step.now.since(ticket.wait.since),
-                ..Skip::new(Arc::clone(&ticket.spec), Arc::clone(job), Arc::clone(&cause))
-            };
-            self.record_skip(skip, step);
-        }
-
         self.end_wait_because(
             index,
             RefusedReason::Replaced,
@@ -155,16 +159,24 @@ impl Shard {
         );
     }
 
-    /// Stores a skip. The shard keeps as many as it may have keys with runs (R4).
-    fn record_skip(&mut self, mut skip: Skip, step: &mut Step) {
+    /// Stores a skip or a miss. Of each kind, the shard keeps as many as it may have keys with runs (R4, R6).
+    pub(crate) fn record_skip(&mut self, mut skip: Skip, step: &mut Step) {
+        self.delete_earlier_miss(&skip.spec, step);
         skip.number = self.next_number(step);
         skip.unix_seconds = self.unix_seconds;
         let key = Arc::clone(&skip.spec.key);
+        let memory = if skip.is_miss() {
+            &mut self.misses
+        } else {
+            &mut self.skips
+        };
+        skip.follows_gap = memory.is_key_full(&key);
+
         let skip = Arc::new(skip);
-        self.skips.insert(Arc::clone(&skip));
+        memory.insert(Arc::clone(&skip));
         let mut extras = Vec::from([Extra::PutSkip(skip)]);
         for _ in 0..FORGOTTEN_AT_ONCE {
-            if let Some(number) = self.skips.remove_excess(&key, self.runs.limits().keys_max) {
+            if let Some(number) = memory.remove_excess(&key, self.runs.limits().keys_max) {
                 extras.push(Extra::Delete(number));
             }
         }

@@ -87,6 +87,7 @@ impl Shard {
         if request.spec.wait_timeout == Some(Duration::ZERO)
             && let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now)
         {
+            self.record_busy(request, step);
             let event = refused(RefusedReason::WouldWait, Some(obstacle));
             self.push_final_event(request, event, self.frozen_cause(&request.spec.key).as_ref(), step);
             return Ok(None);
@@ -129,6 +130,7 @@ impl Shard {
 
         self.check_capacity(&request.spec)?;
         if let Some(obstacle) = self.find_obstacle(&request.spec.key, request.spec.mode, step.now) {
+            self.record_busy(request, step);
             return Ok(self.waiting_try(request, Some(obstacle)));
         }
 
@@ -451,7 +453,9 @@ impl Shard {
         let ticket = self.new_ticket(request, hash, number, key, step.now);
         let ticket = self.spare_tickets.boxed(ticket);
         let index = self.add_ticket(ticket);
-        self.adopt_job(index, request.options.job.as_ref());
+        if self.adopt_job(index, request.options.job.as_ref()) {
+            self.delete_earlier_miss(&request.spec, step);
+        }
 
         let position = self.keys[key].queue.len();
         self.keys[key].queue.push_back(&mut self.tickets, index);

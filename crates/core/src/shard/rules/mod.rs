@@ -11,6 +11,7 @@ mod jobs;
 mod lease;
 mod lock;
 mod lock_delay;
+mod misses;
 mod recover;
 mod release;
 mod runs;

@@ -67,6 +67,7 @@ impl Shard {
             revokes: BTreeMap::new(),
             runs: RunMemory::default(),
             skips: SkipMemory::default(),
+            misses: SkipMemory::default(),
             further_members: BTreeMap::new(),
             freezes: Freezes::default(),
             pools: HashMap::with_hasher(hasher()),

@@ -4,7 +4,9 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::job::{Job, JobRecord, Run, RunLimits};
+use crate::control::Notice;
+use crate::job::{Interruption, Job, JobRecord, Run, RunLimits};
+use crate::options::RequestOptions;
 use crate::output::EffectDetails;
 use crate::record::{Extra, TicketEnd};
 use crate::shard::state::TicketIndex;
@@ -50,6 +52,15 @@ impl Shard {
     #[must_use]
     pub fn may_have_forgotten_keys(&self) -> bool {
         self.runs.is_full()
+    }
+
+    /// Returns the time up to which a key with these runs may have forgotten others, in seconds since 1970.
+    #[must_use]
+    pub fn runs_forgotten_until(&self, runs: &[Arc<Run>]) -> Option<u64> {
+        // The latest runs are kept whatever their result, so none is missing between them.
+        let first_of_latest = runs.get(runs.len().saturating_sub(self.runs.limits().runs_per_key_max))?;
+        let has_gap = runs.iter().any(|run| run.follows_gap);
+        has_gap.then_some(first_of_latest.unix_seconds)
     }
 
     /// Returns what a key remembers of its jobs.
@@ -101,9 +112,40 @@ impl Shard {
         }
     }
 
+    /// Decides what has interrupted the work of a job whose hold ends with an unlock and this `status`.
+    #[inline]
+    pub(crate) fn interruption_of(
+        &self,
+        index: TicketIndex,
+        unlock: &RequestOptions,
+        status: OutcomeStatus,
+    ) -> Interruption {
+        let ticket = &self.tickets[index];
+        let Some(job) = &ticket.job else {
+            return Interruption::default();
+        };
+        let is_success = status == OutcomeStatus::Success;
+        // A success that skips later jobs must read as a success.
+        if self.has_job_failed(index) || (is_success && job.has_conditions()) {
+            return Interruption::default();
+        }
+
+        let mut revoked = None;
+        if let Some(pending) = self.revokes.get(&ticket.hold().token)
+            && unlock.is_stopped_by_revoke.unwrap_or(!is_success || unlock.is_stopped)
+        {
+            let notice = Notice::new(Arc::clone(&pending.revoke.by), Arc::clone(&pending.revoke.message));
+            revoked = Some(Arc::new(notice));
+        }
+        Interruption {
+            is_stopped: unlock.is_stopped && !job.has_conditions(),
+            revoked,
+        }
+    }
+
     /// Returns true if the job's own claim has ended with a failure. A re-entry that is stopped later must not hide
     /// that.
-    pub(crate) fn has_job_failed(&self, index: TicketIndex) -> bool {
+    fn has_job_failed(&self, index: TicketIndex) -> bool {
         let own = self.tickets[index].hold().job_outcome.as_deref();
         own.is_some_and(|own| own.status == OutcomeStatus::Failure)
     }
@@ -115,7 +157,7 @@ impl Shard {
         index: TicketIndex,
         job: Arc<Job>,
         end: &TicketEnd,
-        is_stopped: bool,
+        interruption: Interruption,
         step: &mut Step,
     ) {
         let ticket = &self.tickets[index];
@@ -128,7 +170,8 @@ impl Shard {
                 [] => self.runs.is_full(),
                 runs => runs.iter().any(|earlier| earlier.follows_gap),
             },
-            is_stopped: is_stopped && !job.has_conditions(),
+            is_stopped: interruption.is_stopped,
+            revoked: interruption.revoked,
             members: self.members_of(&key, ticket.hold().token, ticket.hold().permit_slot),
             ..Run::new(Arc::clone(&ticket.spec), job, end.clone())
         };

@@ -1,4 +1,4 @@
-//! The latest skipped jobs of each key (rule R4). They have limits of their own, so they push out no runs.
+//! The latest skipped or missed jobs of each key (rules R4, R6). Each kind has a memory with limits of its own.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::job::Skip;
+use crate::types::LockSpec;
 
 /// Bound: skips of a key.
 const SKIPS_PER_KEY_MAX: usize = 10;
@@ -29,6 +30,26 @@ impl SkipMemory {
         matching.flat_map(|(_, skips)| skips)
     }
 
+    /// Returns the record of an earlier attempt of this request.
+    pub(crate) fn of_request(&self, spec: &LockSpec) -> Option<&Arc<Skip>> {
+        let id = spec.request_id?;
+        let mut skips = self.of_key(&spec.key).iter();
+        skips.find(|skip| skip.spec.request_id == Some(id) && skip.spec.owner == spec.owner)
+    }
+
+    /// Returns true if another skip of this key would push out its oldest.
+    pub(crate) fn is_key_full(&self, key: &str) -> bool {
+        self.of_key(key).len() >= SKIPS_PER_KEY_MAX
+    }
+
+    /// Returns the oldest skip of all keys if there are `total_max`, so that older ones may have been forgotten.
+    pub(crate) fn oldest_if_full(&self, total_max: usize) -> Option<&Arc<Skip>> {
+        if self.by_number.len() < total_max {
+            return None;
+        }
+        self.of_key(self.by_number.values().next()?).first()
+    }
+
     /// Adds a skip, regardless of the limits.
     pub(crate) fn insert(&mut self, skip: Arc<Skip>) {
         let key = Arc::clone(&skip.spec.key);
@@ -41,20 +62,25 @@ impl SkipMemory {
     /// Removes the oldest skip of `key` if it has too many, or else the oldest of all if there are more than
     /// `total_max`. Returns its number.
     pub(crate) fn remove_excess(&mut self, key: &Arc<str>, total_max: usize) -> Option<u64> {
-        let losing_key = if self.of_key(key).len() > SKIPS_PER_KEY_MAX {
-            Arc::clone(key)
+        let number = if self.of_key(key).len() > SKIPS_PER_KEY_MAX {
+            self.of_key(key).first()?.number
         } else if self.by_number.len() > total_max {
-            Arc::clone(self.by_number.values().next()?)
+            *self.by_number.keys().next()?
         } else {
             return None;
         };
-
-        let skips = self.by_key.get_mut(&losing_key)?;
-        let number = skips.remove(0).number;
-        if skips.is_empty() {
-            self.by_key.remove(&losing_key);
-        }
-        self.by_number.remove(&number);
+        self.remove(number);
         Some(number)
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) {
+        if let Some(key) = self.by_number.remove(&number)
+            && let Some(skips) = self.by_key.get_mut(&key)
+        {
+            skips.retain(|skip| skip.number != number);
+            if skips.is_empty() {
+                self.by_key.remove(&key);
+            }
+        }
     }
 }

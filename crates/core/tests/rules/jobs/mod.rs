@@ -3,6 +3,7 @@
 
 mod corrections;
 mod memory;
+mod records;
 
 use std::sync::Arc;
 use std::time::Duration;

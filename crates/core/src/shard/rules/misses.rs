@@ -1,0 +1,79 @@
+//! Records the jobs that have neither run nor been skipped, for example because their wait has timed out (rule R6).
+
+use alloc::sync::Arc;
+
+use crate::cause::{Cause, Miss};
+use crate::command::LockRequest;
+use crate::job::Skip;
+use crate::options::WithOptions;
+use crate::record::{EndReason, Extra, TicketEnd};
+use crate::shard::state::TicketIndex;
+use crate::shard::{Shard, Step};
+use crate::types::{LockSpec, RefusedReason};
+
+impl Shard {
+    /// Returns the latest missed jobs of a key, the latest one last. Their cause is [`Cause::Missed`].
+    #[must_use]
+    pub fn misses_of(&self, key: &str) -> &[Arc<Skip>] {
+        self.misses.of_key(key)
+    }
+
+    /// Returns the latest missed jobs of all keys with this prefix.
+    pub fn misses_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Skip>> {
+        self.misses.with_prefix(prefix)
+    }
+
+    /// Records a ticket that ends without a run, if it is a job: as a skip if another request has won, and otherwise
+    /// as a miss.
+    pub(crate) fn record_end_without_run(
+        &mut self,
+        index: TicketIndex,
+        end: &TicketEnd,
+        cause: Option<&Arc<Cause>>,
+        step: &mut Step,
+    ) {
+        let ticket = &self.tickets[index];
+        let (Some(job), Some(reason)) = (&ticket.job, &end.reason) else {
+            return;
+        };
+
+        let cause = match cause {
+            Some(cause) if cause.winner().is_some() => Arc::clone(cause),
+            _ => Arc::new(Cause::Missed(Miss {
+                reason: reason.clone(),
+                cause: cause.cloned(),
+                token: ticket.hold.as_ref().map(|hold| hold.token),
+            })),
+        };
+        let skip = Skip {
+            ticket: ticket.id,
+            waited: end.lasted,
+            ..Skip::new(Arc::clone(&ticket.spec), Arc::clone(job), cause)
+        };
+        self.record_skip(skip, step);
+    }
+
+    /// Records a request that is refused because it must not wait, if it is a job.
+    pub(crate) fn record_busy(&mut self, request: &WithOptions<LockRequest>, step: &mut Step) {
+        let Some(job) = &request.options.job else { return };
+        let spec = &request.spec;
+        let cause = Cause::Missed(Miss {
+            cause: self.frozen_cause(&spec.key),
+            ..Miss::new(EndReason::Refused(RefusedReason::WouldWait))
+        });
+
+        let earlier = self.misses.of_request(spec);
+        let is_retry = earlier.is_some_and(|earlier| *earlier.cause == cause && earlier.job == *job);
+        if !is_retry {
+            self.record_skip(Skip::new(Arc::clone(spec), Arc::clone(job), Arc::new(cause)), step);
+        }
+    }
+
+    /// Deletes the miss of an earlier attempt, because the present one leaves the record of the request.
+    pub(crate) fn delete_earlier_miss(&mut self, spec: &LockSpec, step: &mut Step) {
+        if let Some(number) = self.misses.of_request(spec).map(|earlier| earlier.number) {
+            self.misses.remove(number);
+            self.write_records_of_extras([Extra::Delete(number)], step);
+        }
+    }
+}
