@@ -3,6 +3,7 @@
 //! `tests/load`, `tests/long` and `tests/supervisor` have the tests of `bench`, of `verify`, and of the processes of `lock`.
 
 mod background_sync;
+mod cancellations;
 mod configuration;
 mod counter;
 mod deadlocks;

@@ -175,6 +175,30 @@ fn a_watch_names_the_success_that_ends_a_wait() {
 }
 
 #[test]
+fn the_skip_file_has_the_cause_and_the_winner() {
+    let server = ServerProcess::start();
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("skip");
+    check(&server, "lock job --owner ann --once a --newest --sequence 5 true", 0);
+
+    let cases = [
+        ("--once a", 0, "ALREADY_DONE ann\n"),
+        ("--newest --sequence 4 --quiet", 75, "REPLACED ann\n"),
+        ("--once b", 0, ""),
+    ];
+    for (options, code, content) in cases {
+        let line = format!("lock job --skip-file {} {options} true", file.display());
+        check(&server, &line, code);
+        assert_eq!(std::fs::read_to_string(&file).expect("a file"), content);
+    }
+    check(
+        &server,
+        &format!("lock job --skip-file {}/below true", file.display()),
+        64,
+    );
+}
+
+#[test]
 fn only_skips_have_the_skip_exit_code() {
     let server = ServerProcess::start();
     let codes = "--skip-exit-code 3 -E 4";

@@ -1,6 +1,7 @@
 //! Arguments of `ticketlock lock`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -164,6 +165,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Keep the lock until all processes that the command started have ended, including those in the background.
+    /// If the command is told to stop, they get up to 10 minutes to clean up.
     #[arg(long)]
     pub tree: bool,
     /// Exit status if somebody else has the lock, it is frozen, or a newer request takes its place. Other causes still
@@ -175,6 +177,10 @@ pub struct LockArgs {
     /// fail.
     #[arg(long, value_name = "CODE")]
     pub skip_exit_code: Option<u8>,
+    /// If the command is skipped, write a line for scripts to this file: `ALREADY_DONE` or `REPLACED`, a space, and the
+    /// owner of the job that has caused the skip. Otherwise, the file is left empty.
+    #[arg(long, value_name = "FILE")]
+    pub skip_file: Option<PathBuf>,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until
     /// `ticketlock unlock`, or until its lease ends; `ticketlock renew` extends the lease.
     #[arg(long, conflicts_with_all = ["command", "on_lost", "signal", "grace", "revoke_signal", "tree"])]

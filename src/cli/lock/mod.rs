@@ -48,6 +48,7 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
         let problem = "--on-disconnect: with --detach, only `lease` is possible, because no connection stays open. Leave the option out";
         return Err(Error::Argument(problem.to_owned()).into());
     }
+    refusal::write_skip_file(&args, "")?;
 
     let started = BootClock.now();
     let connections = ConnectionTracker::default();
@@ -65,11 +66,12 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
 
     let wait_end = tokio::select! {
         biased;
+        // Order: if a signal and the lock arrive together, the command must not start.
+        signal = signals.next_termination() => WaitEnd::Interrupted(signal),
         result = wait_for_lock(&client, &args, command.as_mut(), started) => match result {
             Ok(guard) => WaitEnd::Acquired(guard),
             Err(refusal) => WaitEnd::Failed(refusal),
         },
-        signal = signals.next_termination() => WaitEnd::Interrupted(signal),
     };
 
     let code = match wait_end {

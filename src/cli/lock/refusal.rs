@@ -48,7 +48,29 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
         );
     }
 
+    if matches!(reason, RefusedReason::AlreadyDone | RefusedReason::Replaced) {
+        let owner = match (&winner, obstacle) {
+            (Some(winner), _) => winner.owner.as_str(),
+            // Servers before 0.4.0 name the newer request here.
+            (None, Some(Obstacle::Operator { by, .. })) => by.as_str(),
+            (None, _) => "",
+        };
+        write_skip_file(args, &format!("{} {}\n", reason.as_str(), printable(owner)))?;
+    }
     Ok(exit_code(args, *reason))
+}
+
+/// Replaces the content of the file of `--skip-file`, if that option is set.
+pub fn write_skip_file(args: &LockArgs, content: &str) -> Result<(), Error> {
+    let Some(path) = &args.skip_file else {
+        return Ok(());
+    };
+    std::fs::write(path, content).map_err(|error| {
+        let path = path.display();
+        Error::Argument(format!(
+            "--skip-file: cannot write {path}: {error}. Choose another file"
+        ))
+    })
 }
 
 fn exit_code(args: &LockArgs, reason: RefusedReason) -> u8 {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -92,7 +93,12 @@ impl SupervisedCommand {
 
     /// Starts the command. `connection` is the connection to the server.
     pub fn start(&mut self, job: Job, connection: Option<&TcpStream>) -> anyhow::Result<()> {
-        if self.supervisor.try_wait()?.is_some() {
+        if let Some(status) = self.supervisor.try_wait()? {
+            let signal = status.signal().and_then(Signal::from_named_raw);
+            if signal.is_some_and(signals::is_termination) {
+                // The job was cancelled before the supervisor could handle signals. `next_event` reports its end.
+                return Ok(());
+            }
             // The supervisor was killed during the wait, so start another one.
             let killed = std::mem::replace(self, Self::prepare()?);
             if let Some(request) = killed.request {

@@ -13,6 +13,7 @@
 pub mod cleanup;
 pub mod ipc;
 pub mod processes;
+mod relay;
 mod signal_probe;
 mod start;
 
@@ -42,6 +43,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The time in which the other thread reads the messages that are already in the socket.
 const READ_TIME: Duration = Duration::from_millis(20);
+
+/// Bound: with `--tree`, the processes that a stopped command has left behind keep the lock for this time, to clean up.
+/// GitLab's shell executor waits as long for a cancelled job.
+const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
+/// Two reports of a signal within this time can be about the same signal.
+const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
 
 enum SupervisorEvent {
     /// A child process has ended: the command, or an orphaned descendant.
@@ -93,11 +100,20 @@ pub fn main() -> anyhow::Result<ExitCode> {
     // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the
     // command.
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let relay = relay::start(&socket)?;
     let mut request = None;
     while let Some((message, files)) = ipc::receive(&socket) {
         match message {
             Message::Request(latest) => request = Some(latest),
-            Message::Start(job) => supervise(*job, files, &socket, group, &caught)?,
+            Message::Start(job) => {
+                // Order: a signal that was passed on must also prevent the start, because it may have come too late.
+                relay.close();
+                if let Some(signal) = caught_stop_signal(&caught) {
+                    let _ = ipc::send(&socket, &Message::Ended(signals::exit_code(signal)), &[]);
+                } else {
+                    supervise(*job, files, &socket, group, &caught)?;
+                }
+            }
             _ => {}
         }
     }
@@ -156,6 +172,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         group,
         _connection: files.next(),
         ask_at: None,
+        clean_up_start: None,
         kill_at: None,
         asked: HashMap::new(),
         was_asked_to_end: false,
@@ -180,6 +197,14 @@ fn catch_signals() -> io::Result<CaughtSignals> {
         }
     }
     Ok(caught)
+}
+
+/// Returns a signal that has told this process to stop.
+fn caught_stop_signal(caught: &CaughtSignals) -> Option<Signal> {
+    relay::stop_signals().find(|signal| {
+        let flag = caught.get(&signal.as_raw());
+        flag.is_some_and(|flag| flag.load(Ordering::SeqCst))
+    })
 }
 
 /// Starts a thread that finds out which processes a signal has reached, because that blocks for a moment. It answers
@@ -267,6 +292,8 @@ struct Supervisor<'a> {
     lease_end: Option<Duration>,
     /// Time at which the processes that the command has left behind are asked to end.
     ask_at: Option<Duration>,
+    /// Start of the [`CLEAN_UP_TIME`]. During it, the lease is watched as if the command still ran.
+    clean_up_start: Option<Duration>,
     /// Time at which all processes are killed. Set when the lock is lost or about to be lost.
     kill_at: Option<Duration>,
     /// The processes that a request to end has reached, with the time of the latest one.
@@ -296,9 +323,17 @@ impl Supervisor<'_> {
                 self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
             }
 
+            if self.clean_up_start.is_some_and(|time| time + CLEAN_UP_TIME <= now) {
+                self.end_processes_by(now + self.job.grace);
+            }
             if self.unresolved_signals == 0 && self.ask_at.is_some_and(|time| time <= now) {
-                self.ask_at = None;
-                self.ask_to_end();
+                if let Some(start) = self.clean_up_start {
+                    self.ask_at = Some(now + CHECK_EVERY);
+                    self.ask_to_clean_up(start);
+                } else {
+                    self.ask_at = None;
+                    self.ask_to_end();
+                }
             }
 
             let is_killing = self.kill_at.is_some_and(|time| time <= now);
@@ -425,6 +460,11 @@ impl Supervisor<'_> {
     fn note_request(&mut self, signal: Signal) {
         if signals::is_termination(signal) {
             self.was_asked_to_end = true;
+            if self.job.waits_for_descendants {
+                // A process that has survived an earlier signal is asked again.
+                let now = BootClock.now();
+                self.asked.retain(|_, time| *time + SAME_SIGNAL_TIME > now);
+            }
         }
         if self.was_asked_to_end && self.exit_code.is_some() {
             self.end_remaining_processes();
@@ -435,6 +475,7 @@ impl Supervisor<'_> {
     fn end_processes_by(&mut self, time: Duration) {
         if self.kill_at.is_none() {
             self.kill_at = Some(time);
+            self.ask_at = None;
             self.asked.clear();
             self.ask_to_end();
         }
@@ -443,10 +484,40 @@ impl Supervisor<'_> {
     /// Ends the processes that the command has left behind, as soon as it is known which of them have received the same
     /// signal.
     fn end_remaining_processes(&mut self) {
-        if self.kill_at.is_none() {
-            let now = BootClock.now();
-            self.ask_at = Some(now + SENDING_TIME);
+        if self.kill_at.is_some() {
+            return;
+        }
+
+        let now = BootClock.now();
+        self.ask_at = Some(now + SENDING_TIME);
+        if self.job.waits_for_descendants {
+            self.clean_up_start.get_or_insert(now);
+        } else {
             self.kill_at = Some(now + self.job.grace);
+        }
+    }
+
+    /// Sends the signal of `--signal` to the processes that have not been asked to end. It spares those that another
+    /// process has started for its clean-up, which began at `start`, as long as that process lives.
+    fn ask_to_clean_up(&mut self, start: Duration) {
+        let signal = Signal::from_named_raw(self.job.signal).unwrap_or(Signal::TERM);
+        let processes: Vec<Process> = self.processes().collect();
+        // The group of each process that cleans up.
+        let mut cleaning = HashMap::new();
+
+        for process in processes {
+            // An older child in another group, such as `timeout`, has only missed the signal.
+            let is_new = process.started + SENDING_TIME >= start;
+            let is_helping = cleaning
+                .get(&process.parent)
+                .is_some_and(|group| is_new || *group == process.group);
+            if is_helping || self.asked.contains_key(&process.pid) {
+                cleaning.insert(process.pid.as_raw_nonzero().get(), process.group);
+            } else {
+                let _ = kill_process(process.pid, signal);
+                self.asked.insert(process.pid, BootClock.now());
+            }
+            let _ = kill_process(process.pid, Signal::CONT);
         }
     }
 

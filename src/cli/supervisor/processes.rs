@@ -17,9 +17,11 @@ const WALKS_MAX: usize = 4;
 pub struct Process {
     pub pid: Pid,
     /// Id of its parent process.
-    parent: i32,
+    pub parent: i32,
     /// Id of its process group.
     pub group: i32,
+    /// Time of its start on the boot clock. Zero outside of Linux.
+    pub started: Duration,
 }
 
 /// Makes orphaned descendants children of this process (Linux only).
@@ -59,7 +61,7 @@ pub fn avoid_oom_killer() {
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
 }
 
-/// Returns all living descendants of this process.
+/// Returns all living descendants of this process, each after its parent.
 pub fn descendants() -> Vec<Process> {
     // A list of children is only reliable if nobody exits while it is read, and orphans move to the list of this
     // process.
@@ -173,11 +175,18 @@ fn read_process(pid: Pid) -> Option<Process> {
     let state = fields.next()?;
     let parent = fields.next()?.parse().ok()?;
     let group = fields.next()?.parse().ok()?;
+    // The 22nd field counts hundredths of a second.
+    let started = Duration::from_millis(fields.nth(16)?.parse().ok()?) * 10;
     let has_exited = state == "Z" || state == "X";
     if has_exited {
         return None;
     }
-    Some(Process { pid, parent, group })
+    Some(Process {
+        pid,
+        parent,
+        group,
+        started,
+    })
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -197,7 +206,12 @@ fn list_processes() -> Vec<Process> {
         let pid = Pid::from_raw(numbers.next()?.ok()?)?;
         let parent = numbers.next()?.ok()?;
         let group = numbers.next()?.ok()?;
-        Some(Process { pid, parent, group })
+        Some(Process {
+            pid,
+            parent,
+            group,
+            started: Duration::ZERO,
+        })
     };
     text.lines().filter_map(parse_line).collect()
 }

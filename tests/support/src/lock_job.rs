@@ -41,14 +41,19 @@ impl LockJob {
 
     /// Waits until the supervisor can tell who else receives a signal. On a busy machine, the command can be ready before that.
     pub fn wait_for_supervisor(&self) {
+        self.wait_for_thread("signals");
+    }
+
+    /// Waits until the supervisor has a thread with this name.
+    pub fn wait_for_thread(&self, thread_name: &str) {
         let processes = with_descendants(self.pid());
         let supervisor = processes.get(1).expect("a supervisor").as_raw_nonzero();
-        wait_until("the supervisor has started its thread for signals", || {
+        wait_until(&format!("the supervisor has started its thread {thread_name}"), || {
             let threads = std::fs::read_dir(format!("/proc/{supervisor}/task")).expect("the supervisor runs");
             let mut names = threads
                 .flatten()
                 .flat_map(|it| std::fs::read_to_string(it.path().join("comm")));
-            names.any(|name| name == "signals\n")
+            names.any(|name| name.trim_end() == thread_name)
         });
     }
 

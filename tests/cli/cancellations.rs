@@ -1,0 +1,59 @@
+//! Goal: a cancelled job never starts, and one that runs can clean up for as long as it has its lock.
+
+#![expect(clippy::indexing_slicing, reason = "tests")]
+
+use std::io::Write as _;
+
+use rustix::process::Signal;
+use test_support::cli_server::ServerProcess;
+use test_support::lock_job::LockJob;
+use test_support::side_by_side;
+use test_support::wait::wait_until;
+
+use crate::jobs::{check, show};
+
+/// A shell that SIGTERM ends at once. Its child cleans up with a further process, which needs a line of input.
+const SLOW_CLEAN_UP: &str =
+    r#"sh -c 'trap "echo cleaning; head -n 1 && echo saved; exit" TERM; echo ready; read line'; true"#;
+
+#[test]
+fn a_signal_for_the_supervisor_ends_the_wait() {
+    let server = ServerProcess::start();
+    check(&server, "lock k --detach --ttl 10m", 0);
+    let mut job = LockJob::start(&server, &["--wait=60s", "true"], "waiting for");
+    job.wait_for_thread("relay");
+
+    job.signal("supervisor", Signal::TERM);
+    assert_eq!(job.child.wait().expect("it ends").code(), Some(143));
+    wait_until("the queue is empty", || show(&server, "k")["waiters_total"] == 0);
+}
+
+#[test]
+fn tree_waits_for_a_slow_clean_up() {
+    side_by_side(["wrapper", "group"], |target| {
+        let server = ServerProcess::start();
+        let mut job = LockJob::start(&server, &["--tree", "--grace=100ms", "-c", SLOW_CLEAN_UP], "ready");
+        job.wait_for_supervisor();
+        job.signal(target, Signal::TERM);
+        job.expect("cleaning");
+
+        server.expect_locked_for("k", "2s");
+        writeln!(job.child.stdin.as_ref().expect("piped")).expect("the job runs");
+        job.expect("saved");
+        assert_eq!(job.child.wait().expect("it ends").code(), Some(143));
+    });
+}
+
+#[test]
+fn a_clean_up_ends_with_its_lock() {
+    let server = ServerProcess::start();
+    let script = r#"sh -c 'trap "" TERM; echo ready; exec sleep 600'; true"#;
+    let mut job = LockJob::start(&server, &["--tree", "--grace=100ms", "-c", script], "ready");
+    job.signal("group", Signal::TERM);
+    server.expect_locked_for("k", "1s");
+
+    let token = &show(&server, "k")["holders"][0]["fencing_token"];
+    check(&server, &format!("force-unlock k --token {token} --reason test"), 0);
+    let status = wait_until("the job has ended", || job.child.try_wait().expect("a status"));
+    assert_eq!(status.code(), Some(76));
+}
