@@ -9,6 +9,7 @@ TICKETLOCK_BIN=$(realpath "${TICKETLOCK_BIN:-$target/debug/ticketlock}")
 export TICKETLOCK_BIN PYTHONPATH=$PWD/tests/python PYTHONDONTWRITEBYTECODE=1
 export PATH=$target/tools/pipelines/bin:$PWD/tests/pipelines/node_modules/.bin:$PATH:/usr/sbin:/sbin
 cd tests/pipelines
-# In a network of their own, the emulators cannot download anything or look for updates.
-exec unshare --user --map-root-user --net sh -ec 'ip link set lo up; exec "$@"' sh \
-  "$target/venv/bin/python" -m unittest --verbose "$@" action template
+# In a network of their own, the emulators cannot download anything or look for updates. A user namespace would not
+# need root, but `su` does not work in one.
+exec unshare --net sh -ec 'ip link set lo up; exec "$@"' sh \
+  "$target/venv/bin/python" -m unittest --verbose "$@" action template same_meaning

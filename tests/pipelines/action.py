@@ -9,12 +9,28 @@ from pathlib import Path
 
 import cases
 import yaml
-from cases import PAGE, Changes
-from github_runs import ACTION, ActRun, GithubModelRun, workflow_with
-from manual.examples import blocks
+from cases import Changes
+from github_runs import (
+    ACTION,
+    ONE_JOB,
+    SEVERAL_JOBS,
+    ActRun,
+    GithubModelRun,
+    workflow_with,
+)
 from project import KEY, Run, output_of
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
+
+EXEMPTION = {"RUNNER_TRACKING_ID": ""}
+# Node.js resets the signals that `&` has ignored.
+SERVICES = """exec &>/dev/null
+node -e 'fs.writeFileSync("up", ""); setTimeout(() => {}, 600_000)' &
+setsid --fork sleep 600
+until [ -e up ]; do sleep 0.1; done
+"""
+# Unlike bash, this program ends at SIGINT without waiting for its child, which saves 7.5 s.
+IMPATIENT = "exec perl -e 'fork ? wait : exec @ARGV' "
 
 
 class ActTest(cases.EmulatorCases):
@@ -26,6 +42,19 @@ class ActTest(cases.EmulatorCases):
 
     def check_cleanup(self) -> None:
         """`act` kills a cancelled step, which therefore cannot clean up."""
+
+    def test_each_of_several_jobs_has_the_lock(self) -> None:
+        self.set_switch("hold-v2")
+        newer = ActRun(self, "v2", Changes(), SEVERAL_JOBS)
+        self.wait_for_event(newer, "v2 starts")
+        (holder,) = self.tickets("holders")
+        self.assertIn(f"/{newer.id}/deploy-", holder["owner"])
+
+        self.check_skipped(ActRun(self, "v1", Changes(), SEVERAL_JOBS), newer)
+        self.clear_switch("hold-v2")
+        self.check_green(newer)
+        self.assertEqual((self.folder / "migrations").read_text().split(), ["v2"])
+        self.check_end("v2")
 
     def test_a_job_with_two_locks_releases_both(self) -> None:
         run = self.start_and_hold("v1", Changes(second_key="database"))
@@ -66,6 +95,57 @@ class ModelTest(cases.SignalCases):
         run = self.start("v1", Changes(command=command))
         self.check_red(run, "released")
         self.assertEqual(len(run.leftovers()), 1)
+
+    def test_services_that_the_job_exempts_are_spared(self) -> None:
+        for status in 0, 1:
+            run = self.start(
+                "v1", Changes(command=f"{SERVICES}exit {status}", variables=EXEMPTION)
+            )
+            self.assertEqual(run.is_green(), status == 0, run.log)
+            self.assertIn(f"released {KEY} (job status", run.log)
+            wait_for("only the services", lambda run=run: len(run.leftovers()) == 2)
+
+    def test_services_do_not_prevent_a_success(self) -> None:
+        changes = Changes({"once": "today"}, command=SERVICES)
+        self.check_green(self.start("v1", changes))
+        self.check_skipped(self.start("v1", changes))
+
+    def test_a_cancelled_step_is_ended_although_the_runner_would_spare_it(self) -> None:
+        versions = {
+            "v1": Changes(command=IMPATIENT + "./deploy.sh", variables=EXEMPTION),
+            "v2": Changes(
+                command=IMPATIENT + 'env -i "TEST_RUN=$TEST_RUN" ./deploy.sh'
+            ),
+        }
+        for version, changes in versions.items():
+            run = self.start_and_hold(version, changes)
+            run.cancel()
+            self.check_red(run, "released")
+            self.assertIn(f"{version} has cleaned up", self.events())
+
+    def time_out(self, changes: Changes) -> Run:
+        """Runs a job whose deployment times out with `continue-on-error`."""
+        changes.command = IMPATIENT + "./deploy.sh"
+        changes.step = {"continue-on-error": True}
+        self.set_switch("hold-v1")
+        run = self.start("v1", changes)
+        self.wait_for_event(run, "v1 starts")
+        run.time_out()
+        self.check_green(run)
+        self.assertRegex(run.log, "::warning.*No success is recorded")
+        return run
+
+    def test_a_step_that_has_timed_out_is_ended_and_no_success(self) -> None:
+        run = self.time_out(Changes(second_key="database"))
+        self.assertIn("v1 has cleaned up", self.events())
+        self.assertIn(run.id, self.failures())
+        self.assertIn(run.id, self.operator("ticketlock history database --failed"))
+        self.check_end()
+
+    def test_an_exempted_step_that_has_timed_out_is_not_released(self) -> None:
+        self.time_out(Changes({"ttl": "1h"}, variables=EXEMPTION))
+        self.assertEqual(self.events(), ["v1 starts"])
+        self.assertEqual(len(self.tickets("holders")), 1)
 
     def test_without_proc_a_failed_job_leaves_the_lock_to_its_lease(self) -> None:
         hide = 'mount -t tmpfs none /proc; exec "$@"'
@@ -165,10 +245,14 @@ class LintTest(unittest.TestCase):
         (folder / "action").symlink_to(ACTION)
         workflows = folder / ".github/workflows"
         workflows.mkdir(parents=True)
-        example = blocks(PAGE, "yaml")[0]
         inputs = {"key": cases.matrix_key("matrix")}
         matrix = workflow_with(Changes(inputs, regions=["eu"], command="true"))
-        for name, text in ("example", example), ("matrix", yaml.safe_dump(matrix)):
+        texts = {
+            "one": ONE_JOB,
+            "several": SEVERAL_JOBS,
+            "matrix": yaml.safe_dump(matrix),
+        }
+        for name, text in texts.items():
             (workflows / f"{name}.yml").write_text(text)
             # actionlint only checks the inputs and outputs of a local action.
             local = re.sub(r"YOUR-ORG/\S+", "./action", text)

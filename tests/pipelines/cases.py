@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass, field
+from typing import Any
 
 from manual.examples import blocks
 from project import KEY, ProjectTest, Run
@@ -38,6 +39,14 @@ class Changes:
     is_shallow: bool = False
     # Replaces the command that deploys.
     command: str | None = None
+    # The lines of `before_script`, or an earlier step.
+    before: str = ""
+    # The command runs without the lock, as a `script` or a plain step.
+    is_bare: bool = False
+    # Further variables of the whole job.
+    variables: dict[str, Any] = field(default_factory=dict)
+    # Further keys of the step that deploys.
+    step: dict[str, Any] = field(default_factory=dict)
     token: str | None = None
     # The action takes this lock, too, in a second step.
     second_key: str | None = None
@@ -65,23 +74,8 @@ class Cases(ProjectTest):
         return self.operator(f"ticketlock history {KEY} --failed")
 
 
-class SignalCases(Cases):
-    """The cases that depend on how a runner starts and signals scripts. They run in the emulators and in the models."""
-
-    def test_competing_runs(self) -> None:
-        first = self.start_and_hold("v1")
-        (holder,) = self.tickets("holders")
-        self.assertRegex(holder["metadata"]["url"], rf"^https://.*{first.id}")
-        second = self.start_and_queue("v2")
-        second.expect(f"/{first.id}/")
-        third = self.start_and_queue("v3")
-        self.check_skipped(second, newer=third)
-        self.clear_switch("hold-v1")
-        self.check_green(first)
-        self.check_green(third)
-        self.check_end("v1", "v3")
-        for run in first, second, third:
-            self.assertNotIn(self.token, run.log)
+class CancelCases(Cases):
+    """The cases in which the executors of GitLab differ."""
 
     def test_cancelled_while_waiting(self) -> None:
         first = self.start_and_hold("v1")
@@ -106,6 +100,27 @@ class SignalCases(Cases):
     def check_cleanup(self) -> None:
         expected = ["v1 starts", "v1 cleans up", "v1 has cleaned up", "v2 starts"]
         self.assertEqual(self.events()[:4], expected)
+
+
+class SignalCases(CancelCases):
+    """The cases that depend on how a runner starts and signals scripts. They run in the emulators and in the models."""
+
+    def test_competing_runs(self) -> None:
+        first = self.start_and_hold("v1")
+        (holder,) = self.tickets("holders")
+        self.assertRegex(holder["metadata"]["url"], rf"^https://.*{first.id}")
+        self.assertEqual(holder["metadata"]["commit"], self.commit_of("v1"))
+        self.assertEqual(holder["metadata"]["ref"], "main")
+        second = self.start_and_queue("v2")
+        second.expect(f"/{first.id}/")
+        third = self.start_and_queue("v3")
+        self.check_skipped(second, newer=third)
+        self.clear_switch("hold-v1")
+        self.check_green(first)
+        self.check_green(third)
+        self.check_end("v1", "v3")
+        for run in first, second, third:
+            self.assertNotIn(self.token, run.log)
 
     def test_a_killed_machine(self) -> None:
         first = self.start_and_hold("v1", Changes({"ttl": "10s"}))
@@ -186,7 +201,10 @@ class EmulatorCases(SignalCases):
         frozen = self.start_and_queue("v3")
         frozen.expect("release 4.2")
         hotfix = self.start("hotfix", Changes(is_manual=True))
-        owner = self.wait_for_waiter(hotfix)["owner"]
+        waiter = self.wait_for_waiter(hotfix)
+        self.assertEqual(waiter["metadata"]["commit"], self.commit_of("hotfix"))
+        self.assertEqual(waiter["metadata"]["ref"], "hotfix")
+        owner = waiter["owner"]
         self.operator(command_of_page("ticketlock promote"), OWNER=owner)
         self.check_green(hotfix)
         self.check_red(frozen, "(?i)revoked|removed")

@@ -1,6 +1,7 @@
 """A model of GitHub's runner, for what `act` does differently. It runs the job in FOLDER/job.json, and SIGINT cancels that.
 
-A step is `bash -e FILE`. A cancellation sends SIGINT only to the process of the step, SIGTERM after 7.5 s, and SIGKILL after further 2.5 s.
+A step is `bash -e FILE`. Its input is an empty pipe. SIGALRM stands for the end of its `timeout-minutes`.
+A cancellation or timeout sends SIGINT only to the process of the step, SIGTERM after 7.5 s, and SIGKILL after further 2.5 s.
 The children of that process run on. Only after the post steps does the runner kill all processes with the job's RUNNER_TRACKING_ID.
 """
 
@@ -29,29 +30,47 @@ class Job:
         self.expressions = description["expressions"]
         self.action_folder = Path(description["action"])
         self.action = yaml.safe_load((self.action_folder / "action.yml").read_text())
-        self.variables = {**os.environ, "RUNNER_TRACKING_ID": f"github_{folder.name}"}
+        self.tracking_id = f"github_{folder.name}"
+        self.variables = {
+            **os.environ,
+            "RUNNER_TRACKING_ID": self.tracking_id,
+            **description["env"],
+        }
         self.status = "success"
-        self.is_cancel_pending = False
+        self.must_stop_step = False
         self.masks: list[str] = []
 
     def run(self) -> None:
-        lock, *scripts = self.steps
-        files = self.run_action("main", lock, {})
-        self.variables.update(files["GITHUB_ENV"])
-        for step in scripts:
-            assert step["if"] == CONDITION
-            if (
-                self.status == "success"
-                and files["GITHUB_OUTPUT"]["acquired"] == "true"
-            ):
-                (self.folder / "step").write_text(step["run"])
-                self.run_process(["bash", "-e", self.folder / "step"], {})
-        state = {f"STATE_{name}": it for name, it in files["GITHUB_STATE"].items()}
-        self.run_action("post", lock, state)
-        kill_processes_with("RUNNER_TRACKING_ID", self.variables["RUNNER_TRACKING_ID"])
+        is_acquired = False
+        post_steps = []
+        for step in self.steps:
+            assert step.get("if") in (None, CONDITION)
+            if self.status != "success" or ("if" in step and not is_acquired):
+                continue
+            if "run" in step:
+                self.run_script(step)
+                continue
+            files = self.run_action("main", step, {})
+            is_acquired = files["GITHUB_OUTPUT"].get("acquired") == "true"
+            state = {f"STATE_{name}": it for name, it in files["GITHUB_STATE"].items()}
+            post_steps.append((step, state))
+
+        for step, state in reversed(post_steps):
+            self.run_action("post", step, state)
+        kill_processes_with("RUNNER_TRACKING_ID", self.tracking_id)
 
     def cancel(self, *_: Any) -> None:
-        self.is_cancel_pending = True
+        self.status = "cancelled"
+        self.must_stop_step = True
+
+    def time_out(self, *_: Any) -> None:
+        self.must_stop_step = True
+
+    def run_script(self, step: dict[str, Any]) -> None:
+        (self.folder / "step").write_text(step["run"])
+        self.run_process(["bash", "-e", self.folder / "step"], {})
+        if self.status == "failure" and step.get("continue-on-error"):
+            self.status = "success"
 
     def run_action(
         self, stage: str, step: dict[str, Any], state: dict[str, str]
@@ -70,23 +89,26 @@ class Job:
             variables[name] = str(self.folder / name)
         program = self.action_folder / self.action["runs"][stage]
         self.run_process(["node", program], variables)
+        self.variables.update(values_in(self.folder / "GITHUB_ENV"))
         return {name: values_in(self.folder / name) for name in names}
 
     def run_process(self, command: list[Any], variables: dict[str, str]) -> None:
         process = subprocess.Popen(
             command,
             env=self.variables | variables,
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
         )
+        assert process.stdin
+        process.stdin.close()
         reader = threading.Thread(target=self.copy_log, args=[process], daemon=True)
         reader.start()
-        while process.poll() is None and not self.is_cancel_pending:
+        while process.poll() is None and not self.must_stop_step:
             wait(process, 0.05)
-        if self.is_cancel_pending:
-            self.is_cancel_pending = False
-            self.status = "cancelled"
+        if self.must_stop_step:
+            self.must_stop_step = False
             process.send_signal(signal.SIGINT)
             wait(process, 7.5)
             process.terminate()
@@ -123,5 +145,6 @@ if __name__ == "__main__":
         Path("/proc/self/comm").write_text("Runner.Worker")
     job = Job(Path(sys.argv[1]))
     signal.signal(signal.SIGINT, job.cancel)
+    signal.signal(signal.SIGALRM, job.time_out)
     job.run()
     sys.exit(job.status != "success")

@@ -14,6 +14,7 @@ from project import ProjectTest, Run, output_of
 from support.paths import ROOT
 
 ACTION = ROOT / "pipelines/github"
+ONE_JOB, _, _, SEVERAL_JOBS = blocks(PAGE, "yaml")
 # Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.
 CHECKOUT = """
 inputs:
@@ -32,7 +33,7 @@ runs:
 
 def workflow_with(changes: Changes) -> dict[str, Any]:
     # The default loader would read the key `on` as true.
-    workflow = yaml.load(blocks(PAGE, "yaml")[0], yaml.BaseLoader)
+    workflow = yaml.load(ONE_JOB, yaml.BaseLoader)
     job = workflow["jobs"]["deploy"]
     checkout, lock, _, deploy = job["steps"]
     lock["with"].update(changes.inputs)
@@ -50,13 +51,25 @@ def workflow_with(changes: Changes) -> dict[str, Any]:
             "TICKETLOCK_MEMBER": "${{ steps.lock.outputs.member }}",
             "TICKETLOCK_FENCING_TOKEN": "${{ steps.lock.outputs.fencing-token }}",
         }
+    deploy.update(changes.step)
+    if changes.before:
+        job["steps"].insert(1, {"run": changes.before})
+    if changes.is_bare:
+        job["steps"].remove(lock)
+        del deploy["if"]
     checkout["with"]["fetch-depth"] = int(checkout["with"].get("fetch-depth", 1))
     workflow["on"]["workflow_dispatch"]["inputs"]["version"]["required"] = True
     return workflow
 
 
 class ActRun(Run):
-    def __init__(self, project: ProjectTest, version: str, changes: Changes) -> None:
+    def __init__(
+        self,
+        project: ProjectTest,
+        version: str,
+        changes: Changes,
+        example: str | None = None,
+    ) -> None:
         super().__init__(project)
         # `act` copies the whole repository of an action. These files are all that the action may need.
         action = self.folder / "ticketlock/pipelines/github"
@@ -66,8 +79,12 @@ class ActRun(Run):
         (self.folder / "checkout").mkdir()
         (self.folder / "checkout/action.yml").write_text(CHECKOUT)
         workflow = self.folder / f"{changes.name}.yml"
-        workflow.write_text(yaml.safe_dump(workflow_with(changes)))
-        event = ["push", f"--env=PUSHED={version}"]
+        workflow.write_text(example or yaml.safe_dump(workflow_with(changes)))
+        event = [
+            "push",
+            f"--env=PUSHED={version}",
+            f"--env=SHA_REF={project.commit_of(version)}",
+        ]
         if changes.is_manual:
             event = ["workflow_dispatch", f"--input=version={version}"]
         self.variables["ACT_DISABLE_VERSION_CHECK"] = "1"
@@ -86,6 +103,7 @@ class ActRun(Run):
             f"--var=TICKETLOCK_CA={project.ca.read_text()}",
             f"--secret=TICKETLOCK_TOKEN={changes.token or project.token}",
             f"--env=ORIGIN={project.repository}",
+            "--env=GITHUB_REF=refs/heads/main",
             "--env=GITHUB_REPOSITORY=shop/web",
             f"--env=GITHUB_RUN_ID={self.id}",
             f"--env=GITHUB_RUN_NUMBER={changes.number}",
@@ -108,11 +126,12 @@ class GithubModelRun(Run):
         prefix: tuple[str, ...] = (),
     ) -> None:
         super().__init__(project)
-        workspace = self.folder / "workspace"
+        workspace = self.workspace
         output_of("git", "clone", "--branch", version, project.repository, workspace)
         token = project.token if changes.token is None else changes.token
         job = {
             "action": str(ACTION),
+            "env": changes.variables,
             # The clone replaces the first step.
             "steps": workflow_with(changes)["jobs"]["deploy"]["steps"][1:],
             "expressions": {
@@ -129,6 +148,8 @@ class GithubModelRun(Run):
             GITHUB_SERVER_URL="https://github.example.com",
             GITHUB_REPOSITORY="shop/web",
             GITHUB_RUN_ID=self.id,
+            GITHUB_SHA=project.commit_of(version),
+            GITHUB_REF_NAME="main",
             GITHUB_JOB="deploy",
             GITHUB_WORKSPACE=str(workspace),
             GITHUB_STEP_SUMMARY=str(self.folder / "summary"),
@@ -146,3 +167,6 @@ class GithubModelRun(Run):
 
     def cancel(self) -> None:
         self.process.send_signal(signal.SIGINT)
+
+    def time_out(self) -> None:
+        self.process.send_signal(signal.SIGALRM)

@@ -1,16 +1,17 @@
 """Runs the pipelines of docs/deployments.md with `gitlab-ci-local`, or a job of them as GitLab's runner does."""
 
 import os
-import shlex
 import signal
 from typing import Any
 
 import yaml
 from cases import PAGE, Changes
+from gitlab_runner import Shell, Su, script_of
 from manual.examples import blocks
 from project import ProjectTest, Run, output_of
+from support.pauses import wait_for
 
-ONE_JOB, SEVERAL_JOBS = blocks(PAGE, "yaml")[1:]
+ONE_JOB, SEVERAL_JOBS = blocks(PAGE, "yaml")[1:3]
 
 
 def pipeline_with(changes: Changes, example: str) -> dict[str, Any]:
@@ -24,7 +25,11 @@ def pipeline_with(changes: Changes, example: str) -> dict[str, Any]:
     if changes.regions:
         job["parallel"] = {"matrix": [{"REGION": changes.regions}]}
     if changes.command is not None:
-        job["variables"]["LOCK_COMMAND"] = changes.command
+        job["variables"]["LOCK_COMMAND"]["value"] = changes.command
+    if changes.is_bare:
+        job["script"] = [changes.command]
+    if changes.before:
+        job["before_script"] = [changes.before]
     return pipeline
 
 
@@ -40,7 +45,6 @@ class GitlabRun(Run):
         base = template[".ticketlock"]
         own = self.pipeline[changes.name]
         self.job = base | own | {"variables": base["variables"] | own["variables"]}
-        self.workspace = self.folder / "workspace"
         # By default, the clone is shallow.
         depth = self.job["variables"].get("GIT_DEPTH", "1")
         options = ["--branch", version] + ([] if depth == "0" else ["--depth", depth])
@@ -52,12 +56,21 @@ class GitlabRun(Run):
             CI_PROJECT_PATH="shop/web",
             CI_DEFAULT_BRANCH="main",
             CI_COMMIT_BRANCH="main",
+            CI_COMMIT_REF_NAME="main",
+            CI_COMMIT_SHA=project.commit_of(version),
+            CI_PIPELINE_SOURCE="push",
             CI_PIPELINE_ID=self.id,
             CI_PIPELINE_IID=str(changes.number),
             CI_JOB_URL=f"https://gitlab.example.com/shop/web/-/jobs/{self.id}1",
         )
         if changes.is_manual:
-            self.settings.update(CI_COMMIT_BRANCH="", LOCK_SEQUENCE="none")
+            self.settings.update(
+                CI_COMMIT_BRANCH="",
+                CI_COMMIT_TAG=version,
+                CI_COMMIT_REF_NAME=version,
+                CI_PIPELINE_SOURCE="web",
+            )
+        self.settings.update(changes.variables)
 
     def cancel(self) -> None:
         """The shell executor signals the process group of the job."""
@@ -88,27 +101,34 @@ class GitlabCiLocalRun(GitlabRun):
 
 
 class GitlabModelRun(GitlabRun):
-    """GitLab's runner evaluates the script at the end of a pipe. There, bash turns each failure under `errexit` into status 1."""
-
     def __init__(
-        self, project: ProjectTest, version: str, changes: Changes, shell: str
+        self, project: ProjectTest, version: str, changes: Changes, executor: Shell
     ) -> None:
         super().__init__(project, version, changes, ONE_JOB)
-        self.variables.update(self.job["variables"], CI_JOB_ID=f"{self.id}1")
-        self.variables.update(self.settings)
-        lines = [
-            "trap exit 1 TERM",
-            "if set -o | grep pipefail >/dev/null; then set -o pipefail; fi",
-            "set -o errexit",
-            ": | eval " + shlex.quote("\n".join(self.job["script"])),
-            "exit 0",
-        ]
-        script = self.folder / "script"
-        script.write_text("\n".join(lines))
-        self.start(shell, script, cwd=self.workspace)
+        self.executor = executor
+        variables = self.job["variables"] | self.settings
+        variables.update(
+            CI_JOB_ID=f"{self.id}1",
+            PATH=self.variables["PATH"],
+            TMPDIR=str(self.folder),
+        )
+        lines = self.job.get("before_script", []) + self.job["script"]
+
+        self.script = self.folder / "script"
+        self.script.write_text(script_of(variables, lines, executor))
+        with self.script.open() as script:
+            self.start(*executor.command(self.script), cwd=self.workspace, stdin=script)
+
+    def cancel(self) -> None:
+        self.executor.cancel(self.process, self.script)
 
     def is_green(self) -> bool:
-        return super().is_green() or self.has_skip_warning()
+        is_green = super().is_green() or self.has_skip_warning()
+        if isinstance(self.executor, Su):
+            wait_for(
+                "the end of the processes that outlive su", lambda: not self.leftovers()
+            )
+        return is_green
 
     def has_skip_warning(self) -> bool:
         return self.process.returncode == self.job["allow_failure"]["exit_codes"]

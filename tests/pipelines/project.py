@@ -1,6 +1,7 @@
 """What a pipeline works with: a repository with scripts that record what they do, and a server with TLS and tokens."""
 
 import contextlib
+import itertools
 import json
 import os
 import shutil
@@ -82,8 +83,8 @@ class Run:
 
     def __init__(self, project: "ProjectTest") -> None:
         self.folder = Path(tempfile.mkdtemp(dir=project.folder))
-        project.runs += 1
-        self.id = str(9000 + project.runs)
+        self.id = str(next(project.run_ids))
+        self.workspace = self.folder / "workspace"
         self.variables = {
             "PATH": os.environ["PATH"],
             "HOME": str(self.folder),
@@ -93,11 +94,11 @@ class Run:
         project.addCleanup(self.kill_machine)
 
     def start(self, *command: str | Path, **options: Any) -> None:
+        options.setdefault("stdin", subprocess.DEVNULL)
         with (self.folder / "log").open("w") as log:
             self.process = subprocess.Popen(
                 command,
                 env=self.variables,
-                stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
@@ -140,7 +141,7 @@ class ProjectTest(unittest.TestCase):
 
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.runs = 0
+        self.run_ids = itertools.count(9001)
         (self.folder / "events").touch()
         self.create_repository()
         self.create_credentials()
@@ -164,6 +165,9 @@ class ProjectTest(unittest.TestCase):
             release() { echo $1 >version; git add .; git commit --message $1; git tag $1; }
             release v1; release v2; release v3; git switch --create fix v1; release hotfix; git switch main"""
         output_of("sh", "-ec", script, cwd=self.repository)
+
+    def commit_of(self, version: str) -> str:
+        return output_of("git", "rev-parse", version, cwd=self.repository)
 
     def create_credentials(self) -> None:
         script = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost \

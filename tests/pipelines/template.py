@@ -2,8 +2,9 @@
 
 import cases
 from cases import Changes
-from gitlab_runs import SEVERAL_JOBS, GitlabCiLocalRun, GitlabModelRun
-from project import Run
+from gitlab_runner import Docker, Kubernetes, OlderShell, Shell, Su
+from gitlab_runs import ONE_JOB, SEVERAL_JOBS, GitlabCiLocalRun, GitlabModelRun
+from project import KEY, Run
 
 
 class GitlabCiLocalTest(cases.EmulatorCases):
@@ -25,6 +26,19 @@ class GitlabCiLocalTest(cases.EmulatorCases):
         self.check_green(self.start_jobs("v1", "deploy"))
         self.check_end("v1")
 
+    def test_other_branches_and_pushed_tags_are_not_deployed(self) -> None:
+        branch = {"CI_COMMIT_BRANCH": "fix", "CI_PIPELINE_SOURCE": "web"}
+        tag = {"CI_COMMIT_BRANCH": "", "CI_COMMIT_TAG": "hotfix"}
+        runs = [
+            GitlabCiLocalRun(self, "hotfix", Changes(variables=variables), example)
+            for example in (ONE_JOB, SEVERAL_JOBS)
+            for variables in (branch, tag)
+        ]
+        for run in runs:
+            self.check_green(run)
+        self.assertFalse((self.folder / "migrations").exists())
+        self.check_end()
+
     def test_no_job_follows_a_newer_migration(self) -> None:
         self.check_green(self.start_jobs("v1", "migrate"))
         newer = self.start_jobs("v2", "migrate")
@@ -40,10 +54,12 @@ class BashModelTest(cases.SignalCases):
     shell = "bash"
 
     def start(self, version: str, changes: Changes | None = None) -> Run:
-        return GitlabModelRun(self, version, changes or Changes(), self.shell)
+        return GitlabModelRun(self, version, changes or Changes(), Shell(self.shell))
 
     def test_the_status_of_the_command_is_kept_but_never_means_a_skip(self) -> None:
-        failed = self.start("v1", Changes(command="exit 3"))
+        failed = GitlabModelRun(
+            self, "v1", Changes(command="exit 3"), OlderShell(self.shell)
+        )
         self.check_red(failed)
         self.assertEqual(failed.process.returncode, 3)
         self.check_red(self.start("v1", Changes(command="exit 79")), "status 79")
@@ -59,6 +75,36 @@ class BashModelTest(cases.SignalCases):
         self.check_red(run)
         run.kill_machine()
         self.check_end()
+        self.assertIn("v1 has cleaned up", self.events())
+
+    def test_a_command_that_the_runner_expands_works(self) -> None:
+        command = "echo $LOCK_KEY is $$TICKETLOCK_KEY"
+        run = self.start("v1", Changes({"command": command}))
+        self.check_green(run)
+        self.assertIn(f"{KEY} is {KEY}", run.log)
+
+    def test_the_clone_can_belong_to_another_user(self) -> None:
+        self.check_green(self.start("v1", Changes(before="chown -R nobody .")))
+        self.check_end("v1")
+
+    def test_a_trace_shows_no_secrets(self) -> None:
+        run = self.start("v1", Changes(before="password=swordfish; set -x"))
+        self.check_green(run)
+        self.assertIn("+ ./deploy.sh", run.log)
+        self.assertNotIn("swordfish", run.log)
+        self.assertNotIn(self.token, run.log)
+
+    def test_a_retry_in_the_same_pipeline_is_skipped_if_it_is_done(self) -> None:
+        changes = Changes({"once": "today"}, variables={"CI_PIPELINE_ID": "7"})
+        self.check_green(self.start("v1", changes))
+        self.check_skipped(self.start("v1", changes))
+
+    def test_a_cancellation_reaches_another_process_group(self) -> None:
+        # A process that has only just started would count as a part of the clean-up.
+        command = "setsid sh -c 'sleep 0.5; exec ./deploy.sh'"
+        run = self.start_and_hold("v1", Changes(command=command))
+        run.cancel()
+        self.check_red(run)
         self.assertIn("v1 has cleaned up", self.events())
 
     def test_wrong_variables_are_named(self) -> None:
@@ -83,3 +129,27 @@ class DashModelTest(BashModelTest):
     """In an image without bash, the runner uses `sh`."""
 
     shell = "dash"
+
+
+class KubernetesTest(cases.CancelCases):
+    executor: Shell = Kubernetes()
+
+    def start(self, version: str, changes: Changes | None = None) -> Run:
+        return GitlabModelRun(self, version, changes or Changes(), self.executor)
+
+    def test_cancelled_just_before_the_grant(self) -> None:
+        token = self.operator(f"ticketlock lock {KEY} --detach --ttl 1h")
+        run = self.start_and_queue("v1")
+        run.cancel()
+        self.operator(f"ticketlock unlock {KEY} --token {token}")
+        self.check_red(run)
+        self.assertFalse((self.folder / "migrations").exists())
+        self.check_end()
+
+
+class DockerTest(KubernetesTest):
+    executor = Docker()
+
+
+class SuTest(KubernetesTest):
+    executor = Su()

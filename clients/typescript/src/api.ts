@@ -97,6 +97,7 @@ const refused = message({
     }),
   ],
   freeze: [3, freeze],
+  winner: [4, message({ owner: [2, text] })],
 });
 
 const unlockRequest = message({

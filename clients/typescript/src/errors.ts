@@ -37,7 +37,10 @@ export interface ErrorDetails {
 
 /** A failed request. */
 export class TicketlockError extends Error {
-  /** Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. */
+  /**
+   * Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. For `REPLACED` and `ALREADY_DONE`,
+   * `winner` is the owner of the job that has caused the skip, if this client may see it.
+   */
   readonly metadata: Readonly<Record<string, string>>;
   /** The pause before a retry, if the server requests one. */
   readonly retryAfterMs: number | undefined;
@@ -120,10 +123,19 @@ export function isTemporary(error: TicketlockError): boolean {
 /** Returns the error for a refused request. Its message says who blocks the key, if the server has reported that. */
 export function notAcquired(
   key: string,
-  { reason = "UNSPECIFIED", obstacle, freeze }: Refused,
+  { reason = "UNSPECIFIED", obstacle, freeze, winner }: Refused,
 ): NotAcquired {
+  // Servers before 0.4.0 only name the newer request as the obstacle.
+  const newer = reason === "REPLACED" ? obstacle?.operator?.by : undefined;
+  const owner = winner?.owner ?? newer;
+  const details = owner ? { metadata: { winner: owner } } : {};
+
   if (reason === "ALREADY_DONE") {
-    return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
+    return new AlreadyDone(
+      reason,
+      `this job of ${key} has already succeeded`,
+      details,
+    );
   }
   let text = `the lock ${key} was not acquired`;
   if (reason === "NOT_HELD") {
@@ -142,7 +154,7 @@ export function notAcquired(
   } else if (obstacle?.operator) {
     text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
-  return new NotAcquired(reason, text);
+  return new NotAcquired(reason, text, details);
 }
 
 export function invalidTtl(ttlMs: number | undefined): TicketlockError {

@@ -314,7 +314,8 @@ var refused = message({
       operator: [4, message({ by: [1, text], message: [2, text] })]
     })
   ],
-  freeze: [3, freeze]
+  freeze: [3, freeze],
+  winner: [4, message({ owner: [2, text] })]
 });
 var unlockRequest = message({
   key: [1, text],
@@ -620,7 +621,10 @@ var TicketlockError = class extends Error {
     this.retryAfterMs = retryAfterMs;
   }
   reason;
-  /** Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. */
+  /**
+   * Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. For `REPLACED` and `ALREADY_DONE`,
+   * `winner` is the owner of the job that has caused the skip, if this client may see it.
+   */
   metadata;
   /** The pause before a retry, if the server requests one. */
   retryAfterMs;
@@ -670,9 +674,16 @@ function fromStatus({
 function isTemporary(error) {
   return error instanceof Unavailable || error.retryAfterMs !== void 0;
 }
-function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2 }) {
+function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
+  const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
+  const owner = winner?.owner ?? newer;
+  const details = owner ? { metadata: { winner: owner } } : {};
   if (reason === "ALREADY_DONE") {
-    return new AlreadyDone(reason, `this job of ${key} has already succeeded`);
+    return new AlreadyDone(
+      reason,
+      `this job of ${key} has already succeeded`,
+      details
+    );
   }
   let text2 = `the lock ${key} was not acquired`;
   if (reason === "NOT_HELD") {
@@ -689,7 +700,7 @@ function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2 })
   } else if (obstacle?.operator) {
     text2 += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
-  return new NotAcquired(reason, text2);
+  return new NotAcquired(reason, text2, details);
 }
 function invalidTtl(ttlMs) {
   return new TicketlockError(
@@ -4623,6 +4634,45 @@ import { randomBytes as randomBytes2 } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 
+// src/checkout.ts
+import { execFileSync } from "node:child_process";
+var REF_LENGTH_MAX = 200;
+function git(...command) {
+  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
+  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+  return execFileSync("git", [...options, ...command], {
+    encoding: "utf8",
+    stdio: "pipe"
+  }).trim();
+}
+function describeVersion() {
+  const { GITHUB_EVENT_NAME, GITHUB_SHA, GITHUB_HEAD_REF, GITHUB_REF_NAME } = process.env;
+  let commit = GITHUB_SHA;
+  let ref = GITHUB_HEAD_REF || GITHUB_REF_NAME;
+  if (/^(workflow|repository)_/.test(GITHUB_EVENT_NAME ?? "")) {
+    const head = tryGit("rev-parse", "HEAD");
+    if (head && head !== commit) {
+      commit = head;
+      ref = tryGit("symbolic-ref", "--short", "HEAD") ?? tryGit("describe", "--tags", "--exact-match");
+    }
+  }
+  const metadata = {};
+  if (commit) {
+    metadata.commit = commit;
+  }
+  if (ref && ref.length <= REF_LENGTH_MAX) {
+    metadata.ref = ref;
+  }
+  return metadata;
+}
+function tryGit(...command) {
+  try {
+    return git(...command);
+  } catch {
+    return void 0;
+  }
+}
+
 // src/inputs.ts
 function invalid(name, problem) {
   return new Error(`input \`${name}\`: ${problem}`);
@@ -4668,7 +4718,7 @@ function acquire(client, inputs, signal2, show) {
     ttlMs: inputs.ttlMs,
     permits: inputs.takesMember ? 1 : void 0,
     recordRun: true,
-    metadata: { url: RUN_URL },
+    metadata: { url: RUN_URL, ...describeVersion() },
     onQueued(ahead) {
       shown = shown.then(async () => {
         const holders = await describeHolders(client, key);
@@ -4688,7 +4738,7 @@ function toRefusal(error) {
     return { kind: "failed", text: error.message };
   }
   if (error.reason === "REPLACED") {
-    if (!error.message.includes(RUN)) {
+    if (!error.metadata.winner?.includes(RUN)) {
       return { kind: "skipped", text: error.message };
     }
     const problem = `another job of this run has replaced this one; give each job of a matrix its own key (${error.message})`;
@@ -4739,51 +4789,24 @@ function socketIn(folder) {
 }
 
 // src/processes.ts
-import { existsSync as existsSync2, readdirSync, readFileSync as readFileSync2 } from "node:fs";
-import { setTimeout as sleep2 } from "node:timers/promises";
-var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
-var GRACE_MS = 1e4;
-var POLL_MS = 100;
+import { readdirSync, readFileSync as readFileSync2, readlinkSync } from "node:fs";
 function isAlive({ pid, startTicks }) {
   return statusOf(pid)?.startTicks === startTicks;
 }
-async function endSteps(lockId) {
-  if (!existsSync2("/proc/self/environ")) {
-    return false;
-  }
-  signal(processesUnder(lockId), "SIGTERM");
-  const killAt = performance.now() + GRACE_MS;
-  for (; ; ) {
-    await sleep2(POLL_MS);
-    const remaining = processesUnder(lockId);
-    if (remaining.length === 0) {
-      return true;
-    }
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
-  }
-}
-function processesUnder(lockId) {
-  const own = ancestry().map(({ pid }) => pid);
+function allProcesses() {
   const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
-  return pids.filter((pid) => !own.includes(pid) && isUnder(pid, lockId));
+  return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
-function isUnder(pid, lockId) {
+function variableOf(pid, name) {
   const entries2 = readProcessFile(pid, "environ").split("\0");
-  const valueOf = (name) => {
-    const entry = entries2.find((entry2) => entry2.startsWith(`${name}=`));
-    return entry?.slice(name.length + 1) ?? "";
-  };
-  const trackingId = process.env.RUNNER_TRACKING_ID ?? "";
-  return valueOf(LOCK_IDS).split(",").includes(lockId) && valueOf("RUNNER_TRACKING_ID") === trackingId;
+  const entry = entries2.find((entry2) => entry2.startsWith(`${name}=`));
+  return entry?.slice(name.length + 1);
 }
-function signal(pids, name) {
-  for (const pid of pids) {
-    try {
-      process.kill(pid, name);
-    } catch {
-    }
+function pathOf(pid, name) {
+  try {
+    return readlinkSync(`/proc/${pid}/${name}`);
+  } catch {
+    return "";
   }
 }
 function ancestry() {
@@ -4802,17 +4825,93 @@ function statusOf(pid) {
   }
   const [, name, rest] = match;
   const fields = rest.split(" ");
-  const [state, parent] = fields;
+  const [state, parent, , session] = fields;
   if (state === "Z") {
     return void 0;
   }
-  return { pid, name, parent: Number(parent), startTicks: fields[19] };
+  return {
+    pid,
+    name,
+    parent: Number(parent),
+    session: Number(session),
+    startTicks: Number(fields[19]),
+    ignoredSignals: Number(fields[30])
+  };
 }
 function readProcessFile(pid, name) {
   try {
     return readFileSync2(`/proc/${pid}/${name}`, "latin1");
   } catch {
     return "";
+  }
+}
+
+// src/steps.ts
+import { setTimeout as sleep2 } from "node:timers/promises";
+var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
+var TRACKING_ID = "RUNNER_TRACKING_ID";
+var GRACE_MS = 1e4;
+var POLL_MS = 100;
+var BACKGROUND_MASKS = [1, 6];
+function findLeftovers(steps) {
+  const own = ancestry().map(({ pid }) => pid);
+  const candidates = allProcesses().filter(
+    (status) => !own.includes(status.pid) && (isMarked(status, steps) || mayHaveLostMark(status, steps))
+  );
+  function isInForeground(status) {
+    if (isInBackground(status, steps)) {
+      return false;
+    }
+    const parent = candidates.find(({ pid }) => pid === status.parent);
+    return parent ? isInForeground(parent) : isMarked(status, steps) || isOrphan(status);
+  }
+  const isJobTracked = process.env[TRACKING_ID]?.startsWith("github_") ?? false;
+  const leftovers = candidates.map((status) => ({
+    pid: status.pid,
+    name: status.name,
+    isTracked: isJobTracked && isMarked(status, steps),
+    isInForeground: isInForeground(status)
+  }));
+  return leftovers.filter((it) => it.isTracked || it.isInForeground);
+}
+async function endAll(find) {
+  let remaining = find();
+  signal(remaining, "SIGTERM");
+  const killAt = performance.now() + GRACE_MS;
+  while (remaining.length > 0) {
+    await sleep2(POLL_MS);
+    remaining = find();
+    if (performance.now() >= killAt) {
+      signal(remaining, "SIGKILL");
+    }
+  }
+}
+function isMarked({ pid }, { lockId }) {
+  const lockIds = variableOf(pid, LOCK_IDS)?.split(",") ?? [];
+  return lockIds.includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
+}
+function mayHaveLostMark({ pid, session, startTicks }, steps) {
+  return session === steps.session && startTicks > steps.startTicks && `${pathOf(pid, "cwd")}/`.startsWith(`${steps.workspace}/`) && variableOf(pid, LOCK_IDS) === void 0 && variableOf(pid, TRACKING_ID) === void 0;
+}
+function isOrphan({ parent, session }) {
+  return parent === 1 || statusOf(parent)?.session !== session;
+}
+function isInBackground(status, steps) {
+  const isDaemon = status.session === status.pid && status.parent !== 0;
+  const hasLeftSession = steps.session === void 0 ? isDaemon : status.session !== steps.session;
+  const hasLostInput = steps.hasInput && pathOf(status.pid, "fd/0") === "/dev/null";
+  const ignored = status.ignoredSignals & ~steps.ignoredSignals;
+  const ignoresTerminal = BACKGROUND_MASKS.some(
+    (mask) => (ignored & mask) === mask
+  );
+  return hasLeftSession || hasLostInput || ignoresTerminal;
+}
+function signal(leftovers, name) {
+  for (const { pid } of leftovers) {
+    try {
+      process.kill(pid, name);
+    } catch {
+    }
   }
 }
 
@@ -4866,7 +4965,7 @@ function postStep(server) {
     });
   });
 }
-async function abandonment({ runner, lockId }) {
+async function abandonment({ runner, steps }) {
   const note = await new Promise((resolve2) => {
     process.on("SIGTERM", () => resolve2("the job was terminated"));
     setInterval(() => {
@@ -4875,7 +4974,10 @@ async function abandonment({ runner, lockId }) {
       }
     }, RUNNER_POLL_MS);
   });
-  const haveStepsEnded = await endSteps(lockId);
+  if (steps) {
+    await endAll(() => findLeftovers(steps));
+  }
+  const haveStepsEnded = steps !== void 0;
   return { end: { isSuccess: false, note, haveStepsEnded } };
 }
 async function release(lock, end) {

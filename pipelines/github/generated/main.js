@@ -8,8 +8,20 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 // src/inputs.ts
-import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
+
+// src/checkout.ts
+import { execFileSync } from "node:child_process";
+function git(...command) {
+  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
+  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+  return execFileSync("git", [...options, ...command], {
+    encoding: "utf8",
+    stdio: "pipe"
+  }).trim();
+}
+
+// src/inputs.ts
 var UNITS_MS = {
   ms: 1,
   s: 1e3,
@@ -103,22 +115,17 @@ function sequence() {
   return Number(text);
 }
 function countCommits() {
-  if (git("rev-parse", "--is-shallow-repository") !== "false") {
+  if (askGit("rev-parse", "--is-shallow-repository") !== "false") {
     throw invalid(
       "sequence",
       "the commits of a shallow clone cannot be counted; set `fetch-depth: 0` for actions/checkout"
     );
   }
-  return Number(git("rev-list", "--count", "HEAD"));
+  return Number(askGit("rev-list", "--count", "HEAD"));
 }
-function git(...command) {
-  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
-  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+function askGit(...command) {
   try {
-    return execFileSync("git", [...options, ...command], {
-      encoding: "utf8",
-      stdio: "pipe"
-    }).trim();
+    return git(...command);
   } catch (error) {
     const { stderr, message } = error;
     throw invalid(
@@ -129,11 +136,17 @@ function git(...command) {
 }
 
 // src/processes.ts
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
+import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 var RUNNERS = ["Runner.Worker", "act"];
 function findRunner() {
   return ancestry().find(({ name }) => RUNNERS.includes(name));
+}
+function pathOf(pid, name) {
+  try {
+    return readlinkSync(`/proc/${pid}/${name}`);
+  } catch {
+    return "";
+  }
 }
 function ancestry() {
   const processes = [];
@@ -151,11 +164,18 @@ function statusOf(pid) {
   }
   const [, name, rest] = match;
   const fields = rest.split(" ");
-  const [state, parent] = fields;
+  const [state, parent, , session] = fields;
   if (state === "Z") {
     return void 0;
   }
-  return { pid, name, parent: Number(parent), startTicks: fields[19] };
+  return {
+    pid,
+    name,
+    parent: Number(parent),
+    session: Number(session),
+    startTicks: Number(fields[19]),
+    ignoredSignals: Number(fields[30])
+  };
 }
 function readProcessFile(pid, name) {
   try {
@@ -229,6 +249,26 @@ function append(fileVariable, text) {
   appendFileSync(file, text);
 }
 
+// src/steps.ts
+var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
+function describeSteps(lockId) {
+  const own = statusOf(process.pid);
+  if (!own) {
+    return void 0;
+  }
+  const hasInput = pathOf(own.pid, "fd/0") !== "/dev/null";
+  const inherited = statusOf(own.parent)?.ignoredSignals ?? 0;
+  return {
+    lockId,
+    startTicks: own.startTicks,
+    workspace: pathOf(own.pid, "cwd"),
+    session: own.session === own.pid ? void 0 : own.session,
+    hasInput,
+    // Without any sign of the background, each service would look like a step.
+    ignoredSignals: hasInput ? inherited : 0
+  };
+}
+
 // src/main.ts
 async function main() {
   mask(input("token"));
@@ -236,9 +276,10 @@ async function main() {
   const inputs = readInputs();
   const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));
   const lockId = randomUUID2();
+  const steps = describeSteps(lockId);
   saveState("folder", folder);
-  saveState("lock_id", lockId);
-  const order = { inputs, folder, lockId, runner: findRunner() };
+  saveState("steps", JSON.stringify(steps ?? null));
+  const order = { inputs, folder, steps, runner: findRunner() };
   const result = await startKeeper(order);
   if (result.kind === "failed") {
     throw new Error(result.text);

@@ -19,49 +19,69 @@ function socketIn(folder) {
   return join(folder, "socket");
 }
 
-// src/processes.ts
-import { existsSync, readdirSync, readFileSync } from "node:fs";
+// src/runner.ts
+import { randomUUID } from "node:crypto";
+import { appendFileSync } from "node:fs";
+function log(text) {
+  console.log(`Ticketlock: ${toLine(text)}`);
+}
+function annotate(level, text) {
+  console.log(`::${level} title=Ticketlock::${toData(toLine(text))}`);
+}
+function exportVariable(name, value) {
+  appendValue("GITHUB_ENV", name, value);
+}
+function savedState(name) {
+  return process.env[`STATE_${name}`] ?? "";
+}
+function runStep(work) {
+  work().catch((error) => {
+    annotate("error", error.message);
+    process.exitCode = 1;
+  });
+}
+function toLine(text) {
+  return text.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " ").replaceAll("##[", "## [");
+}
+function toData(line) {
+  return line.replaceAll("%", "%25");
+}
+function appendValue(fileVariable, name, value) {
+  const delimiter = randomUUID();
+  append(fileVariable, `${name}<<${delimiter}
+${value}
+${delimiter}
+`);
+}
+function append(fileVariable, text) {
+  const file = process.env[fileVariable];
+  if (!file) {
+    throw new Error(
+      `${fileVariable} is not set; run this action as a step of a workflow`
+    );
+  }
+  appendFileSync(file, text);
+}
+
+// src/steps.ts
 import { setTimeout as sleep } from "node:timers/promises";
-var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
-var GRACE_MS = 1e4;
-var POLL_MS = 100;
-async function endSteps(lockId) {
-  if (!existsSync("/proc/self/environ")) {
-    return false;
-  }
-  signal(processesUnder(lockId), "SIGTERM");
-  const killAt = performance.now() + GRACE_MS;
-  for (; ; ) {
-    await sleep(POLL_MS);
-    const remaining = processesUnder(lockId);
-    if (remaining.length === 0) {
-      return true;
-    }
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
-  }
-}
-function processesUnder(lockId) {
-  const own = ancestry().map(({ pid }) => pid);
+
+// src/processes.ts
+import { readdirSync, readFileSync, readlinkSync } from "node:fs";
+function allProcesses() {
   const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
-  return pids.filter((pid) => !own.includes(pid) && isUnder(pid, lockId));
+  return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
-function isUnder(pid, lockId) {
+function variableOf(pid, name) {
   const entries = readProcessFile(pid, "environ").split("\0");
-  const valueOf = (name) => {
-    const entry = entries.find((entry2) => entry2.startsWith(`${name}=`));
-    return entry?.slice(name.length + 1) ?? "";
-  };
-  const trackingId = process.env.RUNNER_TRACKING_ID ?? "";
-  return valueOf(LOCK_IDS).split(",").includes(lockId) && valueOf("RUNNER_TRACKING_ID") === trackingId;
+  const entry = entries.find((entry2) => entry2.startsWith(`${name}=`));
+  return entry?.slice(name.length + 1);
 }
-function signal(pids, name) {
-  for (const pid of pids) {
-    try {
-      process.kill(pid, name);
-    } catch {
-    }
+function pathOf(pid, name) {
+  try {
+    return readlinkSync(`/proc/${pid}/${name}`);
+  } catch {
+    return "";
   }
 }
 function ancestry() {
@@ -80,11 +100,18 @@ function statusOf(pid) {
   }
   const [, name, rest] = match;
   const fields = rest.split(" ");
-  const [state, parent] = fields;
+  const [state, parent, , session] = fields;
   if (state === "Z") {
     return void 0;
   }
-  return { pid, name, parent: Number(parent), startTicks: fields[19] };
+  return {
+    pid,
+    name,
+    parent: Number(parent),
+    session: Number(session),
+    startTicks: Number(fields[19]),
+    ignoredSignals: Number(fields[30])
+  };
 }
 function readProcessFile(pid, name) {
   try {
@@ -94,30 +121,76 @@ function readProcessFile(pid, name) {
   }
 }
 
-// src/runner.ts
-function log(text) {
-  console.log(`Ticketlock: ${toLine(text)}`);
+// src/steps.ts
+var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
+var TRACKING_ID = "RUNNER_TRACKING_ID";
+var GRACE_MS = 1e4;
+var POLL_MS = 100;
+var BACKGROUND_MASKS = [1, 6];
+function findLeftovers(steps) {
+  const own = ancestry().map(({ pid }) => pid);
+  const candidates = allProcesses().filter(
+    (status) => !own.includes(status.pid) && (isMarked(status, steps) || mayHaveLostMark(status, steps))
+  );
+  function isInForeground(status) {
+    if (isInBackground(status, steps)) {
+      return false;
+    }
+    const parent = candidates.find(({ pid }) => pid === status.parent);
+    return parent ? isInForeground(parent) : isMarked(status, steps) || isOrphan(status);
+  }
+  const isJobTracked = process.env[TRACKING_ID]?.startsWith("github_") ?? false;
+  const leftovers = candidates.map((status) => ({
+    pid: status.pid,
+    name: status.name,
+    isTracked: isJobTracked && isMarked(status, steps),
+    isInForeground: isInForeground(status)
+  }));
+  return leftovers.filter((it) => it.isTracked || it.isInForeground);
 }
-function annotate(level, text) {
-  console.log(`::${level} title=Ticketlock::${toData(toLine(text))}`);
+async function endAll(find) {
+  let remaining = find();
+  signal(remaining, "SIGTERM");
+  const killAt = performance.now() + GRACE_MS;
+  while (remaining.length > 0) {
+    await sleep(POLL_MS);
+    remaining = find();
+    if (performance.now() >= killAt) {
+      signal(remaining, "SIGKILL");
+    }
+  }
 }
-function savedState(name) {
-  return process.env[`STATE_${name}`] ?? "";
+function isMarked({ pid }, { lockId }) {
+  const lockIds = variableOf(pid, LOCK_IDS)?.split(",") ?? [];
+  return lockIds.includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
 }
-function runStep(work) {
-  work().catch((error) => {
-    annotate("error", error.message);
-    process.exitCode = 1;
-  });
+function mayHaveLostMark({ pid, session, startTicks }, steps) {
+  return session === steps.session && startTicks > steps.startTicks && `${pathOf(pid, "cwd")}/`.startsWith(`${steps.workspace}/`) && variableOf(pid, LOCK_IDS) === void 0 && variableOf(pid, TRACKING_ID) === void 0;
 }
-function toLine(text) {
-  return text.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " ").replaceAll("##[", "## [");
+function isOrphan({ parent, session }) {
+  return parent === 1 || statusOf(parent)?.session !== session;
 }
-function toData(line) {
-  return line.replaceAll("%", "%25");
+function isInBackground(status, steps) {
+  const isDaemon = status.session === status.pid && status.parent !== 0;
+  const hasLeftSession = steps.session === void 0 ? isDaemon : status.session !== steps.session;
+  const hasLostInput = steps.hasInput && pathOf(status.pid, "fd/0") === "/dev/null";
+  const ignored = status.ignoredSignals & ~steps.ignoredSignals;
+  const ignoresTerminal = BACKGROUND_MASKS.some(
+    (mask) => (ignored & mask) === mask
+  );
+  return hasLeftSession || hasLostInput || ignoresTerminal;
+}
+function signal(leftovers, name) {
+  for (const { pid } of leftovers) {
+    try {
+      process.kill(pid, name);
+    } catch {
+    }
+  }
 }
 
 // src/post.ts
+var UNFINISHED = "TICKETLOCK_ACTION_UNFINISHED";
 async function post() {
   const folder = savedState("folder");
   if (!folder) {
@@ -125,13 +198,8 @@ async function post() {
   }
   const wasAcquired = savedState("acquired") === "true";
   const status = input("job-status");
-  const isSuccess = wasAcquired && status === "success";
-  let haveStepsEnded = true;
-  if (wasAcquired && !isSuccess) {
-    haveStepsEnded = await endSteps(savedState("lock_id"));
-  }
-  const note = `job status: ${status}`;
-  const release = await tellKeeper(folder, { isSuccess, note, haveStepsEnded });
+  const end = wasAcquired ? await endSteps(status) : { isSuccess: false, note: `job status: ${status}`, haveStepsEnded: true };
+  const release = await tellKeeper(folder, end);
   rmSync(folder, { recursive: true, force: true });
   if (!wasAcquired) {
     return;
@@ -145,6 +213,32 @@ async function post() {
     throw new Error(release.text);
   }
   log(release.text);
+}
+async function endSteps(status) {
+  const steps = JSON.parse(savedState("steps"));
+  const isSuccess = status === "success";
+  const note = `job status: ${status}`;
+  if (!steps) {
+    return { isSuccess, note, haveStepsEnded: isSuccess };
+  }
+  if (!isSuccess) {
+    await endAll(() => findLeftovers(steps));
+    return { isSuccess, note, haveStepsEnded: true };
+  }
+  const running = findLeftovers(steps).find((it) => it.isInForeground);
+  const unfinished = running?.name ?? process.env[UNFINISHED];
+  await endAll(() => findLeftovers(steps).filter((it) => it.isTracked));
+  if (unfinished === void 0) {
+    return { isSuccess, note, haveStepsEnded: true };
+  }
+  const problem = `${unfinished} was still running after its step had ended`;
+  exportVariable(UNFINISHED, unfinished);
+  annotate(
+    "warning",
+    `No success is recorded, because ${problem}, probably at a timeout. If it is a service, start it with nohup.`
+  );
+  const haveStepsEnded = findLeftovers(steps).length === 0;
+  return { isSuccess: false, note: problem, haveStepsEnded };
 }
 async function tellKeeper(folder, end) {
   const socket = connect(socketIn(folder));

@@ -13,6 +13,7 @@ import {
   type Lock,
   type WaitDetails,
 } from "../../../clients/typescript/src/index.js";
+import { describeVersion } from "./checkout.js";
 import { invalid, type Inputs } from "./inputs.js";
 import type { Order, Report } from "./messages.js";
 
@@ -68,7 +69,7 @@ export function acquire(
     ttlMs: inputs.ttlMs,
     permits: inputs.takesMember ? 1 : undefined,
     recordRun: true,
-    metadata: { url: RUN_URL },
+    metadata: { url: RUN_URL, ...describeVersion() },
     onQueued(ahead) {
       shown = shown.then(async () => {
         const holders = await describeHolders(client, key);
@@ -90,8 +91,8 @@ export function toRefusal(error: Error): Report {
     return { kind: "failed", text: error.message };
   }
   if (error.reason === "REPLACED") {
-    // The message names the owner of the other request. Another job of this run is no newer version.
-    if (!error.message.includes(RUN)) {
+    // Another job of this run is no newer version. Its owner can begin with the identity of its token.
+    if (!error.metadata.winner?.includes(RUN)) {
       return { kind: "skipped", text: error.message };
     }
     const problem = `another job of this run has replaced this one; give each job of a matrix its own key (${error.message})`;

@@ -1,7 +1,8 @@
 // Reads and checks the inputs of action.yml.
 
-import { execFileSync } from "node:child_process";
 import { X509Certificate } from "node:crypto";
+
+import { git } from "./checkout.js";
 
 export interface Inputs {
   endpoint: string;
@@ -120,24 +121,18 @@ function sequence(): number | undefined {
 }
 
 function countCommits(): number {
-  if (git("rev-parse", "--is-shallow-repository") !== "false") {
+  if (askGit("rev-parse", "--is-shallow-repository") !== "false") {
     throw invalid(
       "sequence",
       "the commits of a shallow clone cannot be counted; set `fetch-depth: 0` for actions/checkout",
     );
   }
-  return Number(git("rev-list", "--count", "HEAD"));
+  return Number(askGit("rev-list", "--count", "HEAD"));
 }
 
-function git(...command: string[]): string {
-  const workspace = process.env.GITHUB_WORKSPACE ?? process.cwd();
-  // In a job with a container, the workspace belongs to another user.
-  const options = ["-C", workspace, "-c", `safe.directory=${workspace}`];
+function askGit(...command: string[]): string {
   try {
-    return execFileSync("git", [...options, ...command], {
-      encoding: "utf8",
-      stdio: "pipe",
-    }).trim();
+    return git(...command);
   } catch (error) {
     const { stderr, message } = error as Error & { stderr?: string };
     throw invalid(

@@ -21,7 +21,8 @@ import {
   type Release,
   type Report,
 } from "./messages.js";
-import { endSteps, isAlive } from "./processes.js";
+import { isAlive } from "./processes.js";
+import { endAll, findLeftovers } from "./steps.js";
 
 const RUNNER_POLL_MS = 500;
 
@@ -87,7 +88,7 @@ function postStep(server: Server): Promise<Ending> {
 }
 
 /** Returns when no post step can be expected, and the steps have been ended. */
-async function abandonment({ runner, lockId }: Order): Promise<Ending> {
+async function abandonment({ runner, steps }: Order): Promise<Ending> {
   const note = await new Promise<string>((resolve) => {
     process.on("SIGTERM", () => resolve("the job was terminated"));
     setInterval(() => {
@@ -96,7 +97,10 @@ async function abandonment({ runner, lockId }: Order): Promise<Ending> {
       }
     }, RUNNER_POLL_MS);
   });
-  const haveStepsEnded = await endSteps(lockId);
+  if (steps) {
+    await endAll(() => findLeftovers(steps));
+  }
+  const haveStepsEnded = steps !== undefined;
   return { end: { isSuccess: false, note, haveStepsEnded } };
 }
 

@@ -10,8 +10,9 @@ import { join } from "node:path";
 
 import { input, readInputs } from "./inputs.js";
 import type { Order, Report } from "./messages.js";
-import { findRunner, LOCK_IDS } from "./processes.js";
+import { findRunner } from "./processes.js";
 import * as runner from "./runner.js";
+import { describeSteps, LOCK_IDS } from "./steps.js";
 
 type Result = Exclude<Report, { kind: "progress" }>;
 
@@ -22,10 +23,11 @@ async function main(): Promise<void> {
   // The path of RUNNER_TEMP can be too long for a socket.
   const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));
   const lockId = randomUUID();
+  const steps = describeSteps(lockId);
   runner.saveState("folder", folder);
-  runner.saveState("lock_id", lockId);
+  runner.saveState("steps", JSON.stringify(steps ?? null));
 
-  const order = { inputs, folder, lockId, runner: findRunner() };
+  const order = { inputs, folder, steps, runner: findRunner() };
   const result = await startKeeper(order);
   if (result.kind === "failed") {
     throw new Error(result.text);

@@ -4,14 +4,15 @@ import { basename, join } from "node:path";
 
 import type { Inputs } from "./inputs.js";
 import type { ProcessId } from "./processes.js";
+import type { Steps } from "./steps.js";
 
 /** From the main step to the keeper. */
 export interface Order {
   inputs: Inputs;
   /** A folder that only this user can read. The keeper removes it when it ends. */
   folder: string;
-  /** Marks the processes of the steps that run under this lock. */
-  lockId: string;
+  /** Missing if this system cannot find the processes of the steps. */
+  steps: Steps | undefined;
   /** Missing if the runner cannot be seen, as from a container. */
   runner: ProcessId | undefined;
 }

@@ -6,8 +6,11 @@ import { json } from "node:stream/consumers";
 
 import { input } from "./inputs.js";
 import { socketIn, type JobEnd, type Release } from "./messages.js";
-import { endSteps } from "./processes.js";
 import * as runner from "./runner.js";
+import { endAll, findLeftovers, type Steps } from "./steps.js";
+
+/** Tells the post steps of the job's earlier locks the name of an unfinished process, which they can no longer find. */
+const UNFINISHED = "TICKETLOCK_ACTION_UNFINISHED";
 
 async function post(): Promise<void> {
   const folder = runner.savedState("folder");
@@ -16,15 +19,12 @@ async function post(): Promise<void> {
   }
   const wasAcquired = runner.savedState("acquired") === "true";
   const status = input("job-status");
-  const isSuccess = wasAcquired && status === "success";
-  let haveStepsEnded = true;
-  if (wasAcquired && !isSuccess) {
-    haveStepsEnded = await endSteps(runner.savedState("lock_id"));
-  }
+  const end = wasAcquired
+    ? await endSteps(status)
+    : { isSuccess: false, note: `job status: ${status}`, haveStepsEnded: true };
 
   // The keeper can also be alive without `wasAcquired`: a cancellation can follow the grant, and does not reach a step in a container.
-  const note = `job status: ${status}`;
-  const release = await tellKeeper(folder, { isSuccess, note, haveStepsEnded });
+  const release = await tellKeeper(folder, end);
   rmSync(folder, { recursive: true, force: true });
   if (!wasAcquired) {
     return;
@@ -38,6 +38,38 @@ async function post(): Promise<void> {
     throw new Error(release.text);
   }
   runner.log(release.text);
+}
+
+/** Ends the processes that must not outlive the lock, and returns the result of the job. */
+async function endSteps(status: string): Promise<JobEnd> {
+  const steps = JSON.parse(runner.savedState("steps")) as Steps | null;
+  const isSuccess = status === "success";
+  const note = `job status: ${status}`;
+  if (!steps) {
+    return { isSuccess, note, haveStepsEnded: isSuccess };
+  }
+  if (!isSuccess) {
+    await endAll(() => findLeftovers(steps));
+    return { isSuccess, note, haveStepsEnded: true };
+  }
+
+  // With `continue-on-error`, a job succeeds although a step has timed out.
+  const running = findLeftovers(steps).find((it) => it.isInForeground);
+  const unfinished = running?.name ?? process.env[UNFINISHED];
+  // A process that the runner spares may be the service that the job has deployed.
+  await endAll(() => findLeftovers(steps).filter((it) => it.isTracked));
+  if (unfinished === undefined) {
+    return { isSuccess, note, haveStepsEnded: true };
+  }
+
+  const problem = `${unfinished} was still running after its step had ended`;
+  runner.exportVariable(UNFINISHED, unfinished);
+  runner.annotate(
+    "warning",
+    `No success is recorded, because ${problem}, probably at a timeout. If it is a service, start it with nohup.`,
+  );
+  const haveStepsEnded = findLeftovers(steps).length === 0;
+  return { isSuccess: false, note: problem, haveStepsEnded };
 }
 
 /** Returns nothing if the keeper has ended. */

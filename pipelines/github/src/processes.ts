@@ -1,28 +1,22 @@
-// Finds the runner and the processes of steps. This needs the /proc of Linux.
-//
-// To cancel a step, the runner only signals its shell. The children of that shell run on until the end of the job, which is after the
-// release of the lock. So the action has to end them itself.
+// Reads processes, and finds the runner among them. This needs the /proc of Linux.
 
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { setTimeout as sleep } from "node:timers/promises";
+import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 
-/** The variable by which the steps after the action inherit the ids of their locks, separated by commas. */
-export const LOCK_IDS = "TICKETLOCK_ACTION_IDS";
 /** The names of the processes that run a whole job. */
 const RUNNERS = ["Runner.Worker", "act"];
-/** The time between SIGTERM and SIGKILL. */
-const GRACE_MS = 10_000;
-const POLL_MS = 100;
 
 export interface ProcessId {
   pid: number;
   /** Distinguishes processes that have had the same `pid`. */
-  startTicks: string;
+  startTicks: number;
 }
 
-interface Status extends ProcessId {
+export interface Status extends ProcessId {
   name: string;
   parent: number;
+  session: number;
+  /** A mask, whose lowest bit stands for signal 1. */
+  ignoredSignals: number;
 }
 
 export function findRunner(): ProcessId | undefined {
@@ -33,59 +27,29 @@ export function isAlive({ pid, startTicks }: ProcessId): boolean {
   return statusOf(pid)?.startTicks === startTicks;
 }
 
-/** Ends the processes that steps have started under this lock. Returns false if this system cannot find them. */
-export async function endSteps(lockId: string): Promise<boolean> {
-  if (!existsSync("/proc/self/environ")) {
-    return false;
-  }
-  // Only once, because a script can start further processes to clean up.
-  signal(processesUnder(lockId), "SIGTERM");
-  const killAt = performance.now() + GRACE_MS;
-  for (;;) {
-    await sleep(POLL_MS);
-    const remaining = processesUnder(lockId);
-    if (remaining.length === 0) {
-      return true;
-    }
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
-  }
-}
-
-function processesUnder(lockId: string): number[] {
-  // The post step has the variable, too.
-  const own = ancestry().map(({ pid }) => pid);
+export function allProcesses(): Status[] {
   const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
-  return pids.filter((pid) => !own.includes(pid) && isUnder(pid, lockId));
+  return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
 
-function isUnder(pid: number, lockId: string): boolean {
+/** Returns a variable with which the process was started. */
+export function variableOf(pid: number, name: string): string | undefined {
   const entries = readProcessFile(pid, "environ").split("\0");
-  const valueOf = (name: string): string => {
-    const entry = entries.find((entry) => entry.startsWith(`${name}=`));
-    return entry?.slice(name.length + 1) ?? "";
-  };
-  // A step changes this variable for a process that has to outlive the job, and the runner then spares it.
-  const trackingId = process.env.RUNNER_TRACKING_ID ?? "";
-  return (
-    valueOf(LOCK_IDS).split(",").includes(lockId) &&
-    valueOf("RUNNER_TRACKING_ID") === trackingId
-  );
+  const entry = entries.find((entry) => entry.startsWith(`${name}=`));
+  return entry?.slice(name.length + 1);
 }
 
-function signal(pids: number[], name: NodeJS.Signals): void {
-  for (const pid of pids) {
-    try {
-      process.kill(pid, name);
-    } catch {
-      // The process has just ended.
-    }
+/** Returns the working directory or the input of a process, or an empty text if that cannot be read. */
+export function pathOf(pid: number, name: "cwd" | "fd/0"): string {
+  try {
+    return readlinkSync(`/proc/${pid}/${name}`);
+  } catch {
+    return "";
   }
 }
 
 /** Returns this process, its parent, and so on. */
-function ancestry(): Status[] {
+export function ancestry(): Status[] {
   const processes = [];
   let status = statusOf(process.pid);
   while (status) {
@@ -96,18 +60,25 @@ function ancestry(): Status[] {
 }
 
 /** Returns nothing if the process has ended. proc_pid_stat(5) describes the fields. */
-function statusOf(pid: number): Status | undefined {
+export function statusOf(pid: number): Status | undefined {
   const match = /^\d+ \((.*)\) (.*)$/s.exec(readProcessFile(pid, "stat"));
   if (!match) {
     return undefined;
   }
   const [, name, rest] = match;
   const fields = rest.split(" ");
-  const [state, parent] = fields;
+  const [state, parent, , session] = fields;
   if (state === "Z") {
     return undefined;
   }
-  return { pid, name, parent: Number(parent), startTicks: fields[19] };
+  return {
+    pid,
+    name,
+    parent: Number(parent),
+    session: Number(session),
+    startTicks: Number(fields[19]),
+    ignoredSignals: Number(fields[30]),
+  };
 }
 
 /** Returns an empty text if the process has ended, or belongs to another user. */
