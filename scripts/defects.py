@@ -19,6 +19,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 UNSYNCED = [*CORE, "unsynced::"]
+TOKEN_UNLOCKS = [*CORE, "token_unlocks::"]
 SERVICE = ["--lib", "--test", "service_faults"]
 SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
 STORE = ["--workspace", "--test", "stores", "contract::"]
@@ -161,8 +162,8 @@ DEFECTS = [
      "if is_older && !was_used(&present.assignment) {", "if is_older {\n return Ok(());\n } else if false {", DATABASES),
     ("restore-lowers-tokens", "tokens grow over a restore", "src/store/journal/counters.rs",
      "now.max(of_original).saturating_add", "now.min(of_original).saturating_add", ["--lib", "counters"]),
-    ("revoke-forgotten", "the deadline of a revoke survives a restart", "src/store/journal/live.rs",
-     "is_start_implied && notes.extras.is_none()", "is_start_implied", [*COMMAND, "revoke::"]),
+    ("revoke-forgotten", "the deadline of a revoke survives a restart", "src/store/journal/encode.rs",
+     "= &extras.revoke {", "= extras.revoke.as_ref().filter(|_| false) {", [*COMMAND, "revoke::"]),
     ("rule-outlives-removal", "a removed rule ends what it has allowed", "src/access/stream.rs",
      ".is_none_or(|it| !Arc::ptr_eq(it, &rules))", ".is_none()", [*API, "removed_rules::"]),
     ("outcome-forgotten", "a grant that is withdrawn after a restart passes its outcome on", RULES + "rules/recover.rs",
@@ -187,6 +188,16 @@ DEFECTS = [
      "runs.push(run)", "drop(run)", CORE),
     ("reentry-succeeds", "a re-entry cannot undo the failure of a job", RULES + "rules/extras.rs",
      "extras.job_outcome.map(Box::new)", "None", CORE),
+    ("at-work-forgotten", "a crashed job does not count as detached after a restart", RULES + "rules/extras.rs",
+     "claim.holder_state = state;", "let _ = (claim, state);", TOKEN_UNLOCKS),
+    ("detach-unsynced", "a power loss does not undo a detach", RULES + "rules/token_unlocks.rs",
+     "self.sync_step(step);", "", TOKEN_UNLOCKS),
+    ("unlock-forgotten", "a holder learns of somebody else's unlock after a restart", RULES + "rules/extras.rs",
+     "self.index_unlock(unlock)", "drop(unlock)", TOKEN_UNLOCKS),
+    ("unlock-id-ignored", "only the same unlock counts as a repetition", RULES + "rules/token_unlocks.rs",
+     "earlier.unlock_id == unlock_id", "earlier.unlock_id.is_some()", TOKEN_UNLOCKS),
+    ("other-program-blamed", "a forgotten lock is not blamed on another program", SESSION + "events.rs",
+     "Ok(LostReason::Disconnected.into())", "Ok(LostReason::Unlocked.into())", [*CLIENT, "a_forgotten_lock"]),
     ("cause-forgotten", "a retry gets the same cause after a restart", RULES + "rules/extras.rs",
      "end.cause = Some(cause)", "drop((end, cause))", CORE),
     ("ids-few", "a key remembers 1,000 ids", RULES + "state/run_memory.rs",

@@ -122,6 +122,7 @@ fn lock_field(request: &mut LockRequest, field: Field<'_>) -> Option<()> {
         Number(10, policy) => request.on_disconnect = policy as i32,
         Number(12, policy) => request.same_owner = policy as i32,
         Number(20, renews) => request.client_renews = renews != 0,
+        Number(25, reports) => request.reports_detach = reports != 0,
         _ => return None,
     }
     Some(())
@@ -264,9 +265,11 @@ fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fie
             ended_by,
             hold_count,
             was_connected,
+            released_by,
         })) => fields.message(11, |nested| {
             nested.signed(1, *result).signed(2, *ended_by);
-            nested.number(3, *hold_count).number(4, *was_connected)
+            nested.number(3, *hold_count).number(4, *was_connected);
+            nested.signed(5, *released_by)
         }),
         Some(other) => {
             other.encode(&mut fields.0);
@@ -337,6 +340,7 @@ mod tests {
             mode: 2,
             same_owner: 1,
             client_renews: true,
+            reports_detach: true,
             attach: Some(crate::v1::Attach { number: 0, mode: 1 }),
             ..Default::default()
         };
@@ -399,6 +403,7 @@ mod tests {
             let unlock = UnlockResponse {
                 result: status,
                 was_connected: id == 1,
+                released_by: status,
                 ..Default::default()
             };
             let events = [

@@ -16,10 +16,10 @@ pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
     })
 }
 
-/// Converts a request id that is a UUID, with or without hyphens. As Base64, neither form would have the required 16
-/// bytes.
+/// Converts the id of a request or an unlock if it is a UUID, with or without hyphens. As Base64, neither form would
+/// have the required 16 bytes.
 pub(super) fn convert_uuid(fields: &mut Map<String, Value>) {
-    for name in ["request_id", "requestId"] {
+    for name in ["request_id", "requestId", "unlock_id", "unlockId"] {
         let Some(Value::String(id)) = fields.get_mut(name) else {
             continue;
         };

@@ -42,7 +42,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{KeyView, Obstacle, TokenView};
+use ticketlock_core::output::{KeyView, Obstacle, TokenView, UnlockDetails};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
@@ -160,17 +160,27 @@ impl Service {
     }
 
     /// Unlocks a key or cancels a waiting request.
-    pub(crate) async fn unlock_with_options(&self, unlock: WithOptions<Unlock>) -> Result<UnlockReply, ApiError> {
+    pub(crate) async fn unlock_with_options(
+        &self,
+        unlock: WithOptions<Unlock>,
+    ) -> Result<(UnlockReply, UnlockDetails), ApiError> {
         let shard = self.shards.for_key(&unlock.key);
-        match shard.call_and_wait(unlock.map(Command::Unlock)).await? {
-            Reply::Unlock(reply) => reply.map_err(ApiError::Refused),
+        let committed = shard.change_and_wait(|rules, now, steps| {
+            let reply = rules.apply_with_options(unlock.map(Command::Unlock), now, steps);
+            (reply, steps.unlock_details())
+        });
+        match committed.await? {
+            (Reply::Unlock(reply), details) => Ok((reply.map_err(ApiError::Refused)?, details)),
             _ => Err(ApiError::Bug),
         }
     }
 
     /// Renews leases. Returns the new lease for each item, in their order, or `None` if the lock is not held. All items
     /// are tried. If one fails, the whole call returns its error, because it can be retried safely.
-    pub(crate) async fn renew_leases(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ApiError> {
+    pub(crate) async fn renew_leases(
+        &self,
+        renewals: Vec<WithOptions<Renew>>,
+    ) -> Result<Vec<Option<Duration>>, ApiError> {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
@@ -182,7 +192,7 @@ impl Service {
                 drop(sender.send(not_held));
             } else {
                 let shard = self.shards.for_key(&renew.key);
-                shard.call(Command::Renew(renew), |result| drop(sender.send(result)));
+                shard.call(renew.map(Command::Renew), |result| drop(sender.send(result)));
             }
             replies.push(reply);
         }

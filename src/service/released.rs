@@ -69,7 +69,8 @@ impl Service {
 
     /// Unlocks a key or cancels a waiting request.
     pub async fn unlock(&self, unlock: Unlock) -> Result<UnlockReply, ServiceError> {
-        self.unlock_with_options(unlock.into()).await.map_err(ServiceError::of)
+        let result = self.unlock_with_options(unlock.into()).await;
+        result.map(|(reply, _)| reply).map_err(ServiceError::of)
     }
 
     /// Returns the state of a key, with at most `waiters_limit` waiters. If there is a `caller`, the result contains if
@@ -100,6 +101,7 @@ impl Service {
     /// Renews leases. Returns the new lease for each item, in their order, or `None` if the lock is not held. All items
     /// are tried. If one fails, the whole call returns its error, because it can be retried safely.
     pub async fn renew(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ServiceError> {
+        let renewals = renewals.into_iter().map(Into::into).collect();
         self.renew_leases(renewals).await.map_err(ServiceError::of)
     }
 

@@ -12,7 +12,7 @@ use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
-use crate::store::shard_records::{ShardRecords, split_extras};
+use crate::store::shard_records::{ShardRecords, take_ticket_extras};
 use crate::store::types::{ExplainedTicket, without_causes};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
@@ -48,40 +48,30 @@ impl MemoryStore {
 
     /// Commits the changes of the steps, and removes them from there.
     pub(crate) fn commit_now(&self, shard: u32, epoch: u64, steps: &mut Step) -> Result<(), StoreError> {
-        if steps.extras().is_empty() {
-            return self.apply(shard, epoch, &mut steps.changes, Vec::new());
-        }
-        let (mut changes, extras) = steps.take_changes(steps.changes.len());
-        self.apply(shard, epoch, &mut changes, extras)
+        let (changes, extras) = steps.drain_changes();
+        self.apply(shard, epoch, changes, extras)
     }
 
-    /// Commits the changes, and removes them from `changes`, so that the caller can reuse its memory.
     fn apply(
         &self,
         shard: u32,
         epoch: u64,
-        changes: &mut Vec<Change>,
-        extras: Vec<(usize, Extra)>,
+        changes: impl Iterator<Item = Change>,
+        extras: impl Iterator<Item = (usize, Extra)>,
     ) -> Result<(), StoreError> {
         let mut stored = self.shard(shard)?.lock();
         if epoch != stored.epoch {
             return Err(StoreError::Fenced);
         }
 
-        if extras.is_empty() {
-            for change in changes.drain(..) {
-                stored.records.apply(change, None, unix_seconds);
-            }
-            return Ok(());
+        let mut extras = extras.peekable();
+        let mut records = Vec::new();
+        for (index, change) in changes.enumerate() {
+            let own = take_ticket_extras(&mut extras, index, &mut records);
+            stored.records.apply(change, own, unix_seconds);
         }
 
-        let (of_tickets, records) = split_extras(extras);
-        let mut of_tickets = of_tickets.into_iter().peekable();
-        for (index, change) in changes.drain(..).enumerate() {
-            let extras = of_tickets.next_if(|(change_index, _)| *change_index == index);
-            let extras = extras.map(|(_, extras)| Box::new(extras));
-            stored.records.apply(change, extras, unix_seconds);
-        }
+        records.extend(extras.map(|(_, record)| record));
         for record in records {
             stored.records.apply_extra(record, None);
         }
@@ -157,11 +147,11 @@ impl Store for MemoryStore {
         &self,
         shard: u32,
         epoch: u64,
-        mut changes: Vec<Change>,
+        changes: Vec<Change>,
         extras: Vec<(usize, Extra)>,
         callback: CommitCallback,
     ) {
-        callback.report(self.apply(shard, epoch, &mut changes, extras));
+        callback.report(self.apply(shard, epoch, changes.into_iter(), extras.into_iter()));
     }
 
     fn as_memory(&self) -> Option<&MemoryStore> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
@@ -395,16 +396,20 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
     }
 }
 
-/// Divides the extras of a commit into those of its tickets, by the index of their change, and those with a record of
-/// their own.
-pub(super) fn split_extras(extras: Vec<(usize, Extra)>) -> (Vec<(usize, TicketExtras)>, Vec<Extra>) {
-    let mut of_tickets = Vec::new();
-    let mut records = Vec::new();
-    for (index, extra) in extras {
+/// Takes the next extras of a commit, up to those of the change with this index. Returns those of its ticket, and adds
+/// those with a record of their own to `records`.
+#[inline]
+pub(super) fn take_ticket_extras(
+    extras: &mut Peekable<impl Iterator<Item = (usize, Extra)>>,
+    index: usize,
+    records: &mut Vec<Extra>,
+) -> Option<Box<TicketExtras>> {
+    let mut of_ticket = None;
+    while let Some((_, extra)) = extras.next_if(|(change_index, _)| *change_index <= index) {
         match extra {
-            Extra::Ticket(extras) => of_tickets.push((index, extras)),
+            Extra::Ticket(own) => of_ticket = Some(Box::new(own)),
             record => records.push(record),
         }
     }
-    (of_tickets, records)
+    of_ticket
 }

@@ -264,6 +264,8 @@ pub(crate) fn extra_bytes(extra: &Extra) -> usize {
                 bytes += promotion.key.len() + promotion.owner.len() + notice_bytes(&promotion.notice);
             }
             bytes += extras.job_outcome.as_ref().map_or(0, |outcome| outcome.note.len());
+            // Each state has a tag and a value.
+            bytes += 2 * extras.holder_states.len();
             bytes + extras.cause.as_deref().map_or(0, cause_bytes)
         }
         Extra::PutRun(run) => {
@@ -279,6 +281,7 @@ pub(crate) fn extra_bytes(extra: &Extra) -> usize {
             pool.key.len() + notice_bytes(&pool.notice) + pool.text_bytes() + MEMBER_OVERHEAD * members
         }
         Extra::PutMembers(_, members) => members.key.len() + MEMBER_OVERHEAD * members.slots.len(),
+        Extra::PutUnlock(unlock) => unlock.key.len() + unlock.owner.len(),
         Extra::PutRelease(_, release) => release.key.len(),
         _ => 0,
     };

@@ -106,6 +106,7 @@ async fn call(locks: &mut LockClient, method: &str, identity: Option<&str>, key:
                 key: key.into(),
                 fencing_token: token,
                 ttl: None,
+                detach: false,
             }];
             locks
                 .renew(with_token(identity, v1::RenewRequest { owner, items }))

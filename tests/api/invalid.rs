@@ -215,6 +215,7 @@ async fn an_invalid_ttl_only_fails_its_own_renewal() {
         key: "k".into(),
         fencing_token,
         ttl,
+        detach: false,
     };
     let items = vec![item(proto_duration(0, 0), token), item(None, token), item(None, 1)];
     let answer = locks

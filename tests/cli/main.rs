@@ -26,4 +26,5 @@ mod revoke;
 mod running;
 mod store;
 mod texts;
+mod unlock;
 mod words;

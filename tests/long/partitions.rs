@@ -302,6 +302,7 @@ async fn commands_follow_a_key() {
         key: key.to_owned(),
         fencing_token: token,
         ttl: None,
+        detach: false,
     };
     let items = vec![renew("other"), renew("orders/1")];
     let active = partitions.json(&format!("health --endpoint {}", partitions.endpoints(1).join(",")));

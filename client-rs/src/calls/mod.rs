@@ -31,6 +31,10 @@ use crate::types::{
 };
 use crate::{Error, convert};
 
+/// A detach that no server answers is repeated for this time, like an unlock.
+const DETACH_PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
 impl ClientState {
     pub(crate) async fn get_server_info(&self) -> Result<v1::GetServerInfoResponse, Error> {
         self.unary(v1::GetServerInfoRequest {}, probe::server_info).await
@@ -42,19 +46,27 @@ impl ClientState {
         Ok(AdminServiceClient::new(self.admin_channel(&info).await?))
     }
 
-    /// Extends the lease of one hold.
-    pub(crate) async fn send_renew(
-        &self,
-        owner: String,
-        key: String,
-        fencing_token: u64,
-        ttl: Option<Duration>,
-    ) -> Result<RenewResult, Error> {
+    /// Tells the server that a hold of this client is detached, which also renews it.
+    pub(crate) async fn send_detach(self: Arc<Self>, key: String, fencing_token: u64) -> Result<RenewResult, Error> {
         let item = v1::RenewItem {
             key,
             fencing_token,
-            ttl: ttl.map(convert::duration_to_wire),
+            ttl: None,
+            detach: true,
         };
+        let give_up_at = self.clock.now() + DETACH_PATIENCE;
+        loop {
+            match self.send_renew(self.owner.clone(), item.clone()).await {
+                Err(error) if error.is_retryable() && self.clock.now() < give_up_at => {
+                    tokio::time::sleep(error.retry_after().unwrap_or(RETRY_PAUSE)).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Extends the lease of one hold.
+    async fn send_renew(&self, owner: String, item: v1::RenewItem) -> Result<RenewResult, Error> {
         let request = v1::RenewRequest {
             owner,
             items: vec![item],
@@ -115,13 +127,20 @@ impl Client {
     /// # Errors
     /// An error if the server does not respond. It is not an error if the lock is not held.
     pub async fn renew(&self, key: &str, token: u64, ttl: Option<Duration>) -> Result<RenewResult, Error> {
-        self.run_for(key, key.to_owned(), move |inner, key| async move {
-            inner.send_renew(inner.owner_for_tokens(), key, token, ttl).await
+        let item = v1::RenewItem {
+            key: key.to_owned(),
+            fencing_token: token,
+            ttl: ttl.map(convert::duration_to_wire),
+            detach: false,
+        };
+        self.run_for(key, item, move |inner, item| async move {
+            inner.send_renew(inner.owner_for_tokens(), item).await
         })
         .await
     }
 
-    /// Unlocks a hold by its token. The token is sufficient, so any client can do this.
+    /// Unlocks a hold by its token. The token is sufficient, so any client can do this. For a holder that has not
+    /// detached the lock, this is a loss.
     ///
     /// # Errors
     /// An error if the server does not respond. It is not an error if the lock is not held.
@@ -130,9 +149,9 @@ impl Client {
     }
 
     /// As [`unlock_token`](Self::unlock_token), for a caller that is not the holder, and does not know whether that is
-    /// still at work. `outcome` only counts if the lock is [detached](crate::Guard::detach), or its holder has gone.
-    /// Any other lock ends with a failure, and the second value is then true. An older server accepts `outcome` for all
-    /// locks.
+    /// still at work. `outcome` only counts if the lock is [detached](crate::Guard::detach). Any other lock ends
+    /// with a failure, and the second value is then true. If the server or the holder has version 0.4, a holder that
+    /// has gone can count as detached. An earlier server accepts `outcome` for all locks.
     ///
     /// # Errors
     /// The same errors as `unlock_token`.
@@ -150,12 +169,34 @@ impl Client {
         Ok((convert::unlock(response)?, response.was_connected))
     }
 
+    /// Repeats a [`Guard::unlock`](crate::Guard::unlock) of this client that has failed. With the
+    /// [`request_id`](crate::Guard::request_id) of the guard, the result tells if somebody else has released the lock.
+    ///
+    /// # Errors
+    /// The same errors as [`unlock_token`](Self::unlock_token).
+    pub async fn repeat_unlock(
+        &self,
+        key: &str,
+        token: u64,
+        request_id: [u8; 16],
+        outcome: Outcome,
+    ) -> Result<UnlockResult, Error> {
+        let request = v1::UnlockRequest {
+            owner: self.inner.owner.clone(),
+            request_id: request_id.to_vec(),
+            unlock_id: Vec::new(),
+            ..self.unlock_request(key, token, outcome)
+        };
+        convert::own_unlock(self.send_unlock(request).await?)
+    }
+
     fn unlock_request(&self, key: &str, token: u64, outcome: Outcome) -> v1::UnlockRequest {
         v1::UnlockRequest {
             key: key.to_owned(),
             owner: self.inner.owner_for_tokens(),
             fencing_token: token,
             outcome: Some(convert::outcome_to_wire(outcome)),
+            unlock_id: self.inner.request_id().to_vec(),
             ..Default::default()
         }
     }

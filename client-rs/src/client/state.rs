@@ -65,7 +65,7 @@ impl ClientState {
         }
     }
 
-    /// Returns a new random id for a lock request.
+    /// Returns a new random id for a lock request or an unlock.
     pub(crate) fn request_id(&self) -> [u8; 16] {
         let mut unused_request_ids = self.unused_request_ids.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = unused_request_ids.pop() {

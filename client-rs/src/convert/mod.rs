@@ -207,6 +207,15 @@ pub(crate) fn unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Er
     }
 }
 
+/// As [`unlock`], for the holder itself. For it, an unlock by somebody else is a loss.
+pub(crate) fn own_unlock(wire: v1::UnlockResponse) -> Result<UnlockResult, crate::Error> {
+    if wire.released_by() == v1::ReleasedBy::Other {
+        let ended_by = Some(LostReason::Unlocked);
+        return Ok(UnlockResult::AlreadyReleased { ended_by });
+    }
+    unlock(wire)
+}
+
 pub(crate) fn token_check(wire: v1::CheckTokenResponse) -> TokenCheck {
     TokenCheck {
         is_valid: wire.status() == v1::TokenStatus::Valid,

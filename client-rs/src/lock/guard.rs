@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
 use crate::lock::status::{Grant, LockStatus, StatusReader};
 use crate::session::handle::LockHandle;
-use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, Unlocked};
+use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, Unlocked};
 
 /// A lock that is held. The client renews its lease in the background. Dropping the guard unlocks in the background.
 ///
@@ -63,6 +64,12 @@ impl Guard {
     #[must_use]
     pub fn ticket(&self) -> u64 {
         self.grant.ticket
+    }
+
+    /// The [id of the request](crate::LockBuilder::request_id). Keep it secret: whoever knows it can act as the holder.
+    #[must_use]
+    pub fn request_id(&self) -> [u8; 16] {
+        self.handle.options.request_id
     }
 
     /// The duration of the lease.
@@ -266,12 +273,13 @@ impl Guard {
         self.handle.status.read().lost_reason.clone()
     }
 
-    /// Stops the renewals and keeps the lock until its lease ends. Everybody who knows the key and the token can still
-    /// renew or unlock it. Waits until the lock is [`confirmed`](Self::confirmed), and returns the fencing token.
+    /// Renews the lease for the last time, and keeps the lock until it ends. Everybody who knows the key and the token
+    /// can still renew or unlock it. Returns the fencing token when the server has stored that the lock is detached.
     ///
     /// # Errors
     /// [`Error::Argument`] unless the policy is [`OnDisconnect::Lease`](crate::OnDisconnect::Lease), [`Error::Closed`]
-    /// if the hold has already ended.
+    /// if the hold has already ended, and another error if no server responds for 10 s. After an error, the client
+    /// releases the lock.
     pub async fn detach(mut self) -> Result<u64, Error> {
         if self.handle.options.on_disconnect != Some(crate::OnDisconnect::Lease) {
             return Err(Error::Argument(
@@ -279,7 +287,14 @@ impl Guard {
             ));
         }
         // Order: nobody acknowledges a detached lock, and the server withdraws a grant that is not acknowledged.
-        if self.confirmed().await.is_err() || !self.handle.session.detach(self.handle.id) {
+        if self.confirmed().await.is_err() {
+            return Err(Error::Closed);
+        }
+
+        let inner = &self.handle.inner;
+        let call = Arc::clone(inner).send_detach(self.key().to_owned(), self.fencing_token());
+        let is_stored = matches!(inner.background.run(call).await?, RenewResult::Renewed { .. });
+        if !is_stored || !self.handle.session.detach(self.handle.id) {
             return Err(Error::Closed);
         }
         // Until this is set, dropping the handle unlocks.

@@ -130,7 +130,7 @@ impl<C: LockObserver> SessionState<C> {
                 }
                 _ => self.on_refused(id, wire),
             },
-            Event::Unlock(answer) => self.on_unlock_response(id, convert::unlock(answer)),
+            Event::Unlock(answer) => self.on_unlock_response(id, answer),
             Event::Renew(answer) => self.on_renewed(id, as_of, answer, now),
             Event::Error(wire) => self.on_error(id, Error::from(wire), now),
             Event::Unlocked(_) if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking) => {
@@ -348,14 +348,14 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    fn on_unlock_response(&mut self, id: u64, answer: Result<UnlockResult, Error>) {
+    fn on_unlock_response(&mut self, id: u64, answer: v1::UnlockResponse) {
         if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
-            self.finish_unlock(unlock, answer);
+            self.finish_unlock(unlock, Ok(answer));
         }
     }
 
     /// Completes an unlock, which was successful or has failed.
-    pub(super) fn finish_unlock(&mut self, unlock: PendingUnlock<C>, answer: Result<UnlockResult, Error>) {
+    pub(super) fn finish_unlock(&mut self, unlock: PendingUnlock<C>, answer: Result<v1::UnlockResponse, Error>) {
         if let Some(unfinished) = unlock.unfinished {
             self.finished_unlocks.push(unfinished);
         }
@@ -369,14 +369,20 @@ impl<C: LockObserver> SessionState<C> {
         // The call of a plain stream repeats itself.
         let is_repeated = entry.unlocks_sent > 1 || self.is_plain;
         let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
-        let answer = answer.and_then(|result| match result {
+        let answer = answer.and_then(|response| match convert::own_unlock(response)? {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
+            UnlockResult::AlreadyReleased { ended_by: None } if was_held && !is_repeated => {
+                match response.released_by() {
+                    // An older server does not tell, and another program is the usual cause.
+                    v1::ReleasedBy::Unspecified => Ok(LostReason::Unlocked.into()),
+                    // The server has forgotten the lock. An attempt to resume it would end with this reason, too.
+                    _ => Ok(LostReason::Disconnected.into()),
+                }
+            }
             // An earlier attempt has probably released the lock, and its response was lost. But the server gives the
-            // same answer if another program has released it, or if the store was restored from an older backup.
+            // same answer if the store was restored from an older backup.
             UnlockResult::AlreadyReleased { ended_by: None } if was_held => {
-                if !is_repeated {
-                    Ok(LostReason::Unlocked.into())
-                } else if needs_record {
+                if needs_record {
                     let message = "the lock has ended, but no server has confirmed the success of its job";
                     Err(Error::no_answer(message.to_owned()))
                 } else {

@@ -77,6 +77,7 @@ impl Outbox {
         let policy = options.on_disconnect.map(convert::on_disconnect_to_wire);
         let (on_disconnect, grace) = policy.unwrap_or((v1::OnDisconnect::Grace.into(), None));
         let client_renews = true;
+        let reports_detach = true;
 
         self.add(id, LOCK_TAG, |request| {
             request.text(1, &options.key);
@@ -91,6 +92,7 @@ impl Outbox {
             request.duration(11, grace);
             request.signed(12, convert::same_owner_to_wire(options.same_owner));
             request.number(20, client_renews);
+            request.number(25, reports_detach);
             if options.has_further_options() {
                 request.merge(&further_options(options));
             }

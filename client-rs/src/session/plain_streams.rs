@@ -336,6 +336,7 @@ async fn try_lock(inner: &Arc<ClientState>, request: v1::LockRequest) -> Result<
         min_hold: request.min_hold,
         once: request.once,
         record_run: request.record_run,
+        reports_detach: request.reports_detach,
     };
 
     let call = |channel, request| async move { LockServiceClient::new(channel).try_lock(request).await };

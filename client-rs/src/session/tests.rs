@@ -243,6 +243,40 @@ fn a_lock_is_lost_if_another_program_releases_it() {
     assert_eq!(client.status.read().lost_reason, Some(LostReason::Unlocked));
 }
 
+/// A server that has lost a lock in a power loss remembers no unlock.
+#[test]
+fn a_forgotten_lock_is_not_blamed_on_another_program() {
+    for (released_by, expected) in [
+        (v1::ReleasedBy::Unknown, LostReason::Disconnected),
+        (v1::ReleasedBy::Other, LostReason::Unlocked),
+        (v1::ReleasedBy::Unspecified, LostReason::Unlocked),
+    ] {
+        let client = TestSession::new();
+        client.connect(0);
+        client.receive_grant(client.send_message(1));
+        let id = client.session.update(|state| {
+            state.abandon(ID, Duration::from_secs(2));
+            *state.pending_calls.keys().next().expect("an unlock")
+        });
+
+        let response = v1::UnlockResponse {
+            result: v1::UnlockResult::AlreadyReleased.into(),
+            released_by: released_by.into(),
+            ..v1::UnlockResponse::default()
+        };
+        let event = v1::SessionEvent {
+            id,
+            event: Some(Event::Unlock(response)),
+            ..v1::SessionEvent::default()
+        };
+        client.session.on_message(v1::SessionResponse {
+            events: vec![event],
+            ..v1::SessionResponse::default()
+        });
+        assert_eq!(client.status.read().lost_reason, Some(expected));
+    }
+}
+
 /// An operator has taken the lock away, so the client must not join the queue again.
 #[test]
 fn a_grant_that_was_revoked_is_refused() {
@@ -373,6 +407,7 @@ fn calls_contain_all_options() {
         min_hold: wire(seconds(7)),
         newest: true,
         client_renews: true,
+        reports_detach: true,
         once: Some("monday".to_owned()),
         sequence: Some(0),
         record_run: true,

@@ -7,9 +7,9 @@ use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 
-use crate::command::{Command, LockRequest, Unlock};
+use crate::command::{Command, LockRequest, Renew, Unlock};
 use crate::job::Job;
-use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus};
+use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus, RequestId};
 
 /// The options of a request. Each claim keeps those of the request that was last attached to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +35,14 @@ pub struct RequestOptions {
     pub is_stopped_by_revoke: Option<bool>,
     /// For a lock: the keys of the locks that are only released after this request has ended, if the client knows them.
     pub enclosing: Option<Arc<EnclosingLocks>>,
+    /// For a lock: its client is at work until it says that it has detached the lock (G7).
+    pub reports_detach: bool,
+    /// For a renewal: the holder leaves the lock to whoever has its token (G7).
+    pub detaches: bool,
+    /// For an unlock: its outcome is replaced by a failure if the holder is at work (G7).
+    pub outcome_if_detached: bool,
+    /// For an unlock without a request id: the id by which a repetition is recognised (I4).
+    pub unlock_id: Option<RequestId>,
 }
 
 /// The locks within which a request is made. No rule uses them, but they show who waits for whom.
@@ -150,6 +158,13 @@ impl Unlock {
 impl From<LockRequest> for WithOptions<LockRequest> {
     fn from(request: LockRequest) -> Self {
         let options = request.spec.stored_options();
+        Self { request, options }
+    }
+}
+
+impl From<Renew> for WithOptions<Renew> {
+    fn from(request: Renew) -> Self {
+        let options = RequestOptions::default();
         Self { request, options }
     }
 }

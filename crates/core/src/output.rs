@@ -42,6 +42,21 @@ pub struct Step {
     pub(crate) grant_count: usize,
     /// True if the latest step must not be forgotten (S1).
     pub(crate) needs_sync: bool,
+    /// Only set if the latest step is an unlock.
+    pub(crate) unlock: UnlockDetails,
+}
+
+/// The facts about an [`UnlockReply`](crate::command::UnlockReply) for which that released type has no room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnlockDetails {
+    /// The outcome is a failure because the holder was at work (G7).
+    pub was_at_work: bool,
+    /// An earlier attempt of this unlock has released the lock, and the reply is that of that attempt (I4).
+    pub is_repetition: bool,
+    /// Whether somebody else is known to have released the lock before (I4). Only set for `AlreadyReleased` without a
+    /// loss, and if the unlock has an id that tells it apart from others.
+    pub is_released_by_other: Option<bool>,
 }
 
 /// The details of the effect with this number.
@@ -79,6 +94,19 @@ impl Step {
     #[inline]
     pub fn needs_sync(&self) -> bool {
         self.needs_sync
+    }
+
+    /// Returns the details of the reply if the latest step is an unlock.
+    #[must_use]
+    #[inline]
+    pub fn unlock_details(&self) -> UnlockDetails {
+        self.unlock
+    }
+
+    /// As [`take_changes`](Self::take_changes) for all changes, without an allocation.
+    #[inline]
+    pub fn drain_changes(&mut self) -> (impl Iterator<Item = Change>, impl Iterator<Item = (usize, Extra)>) {
+        (self.changes.drain(..), self.extras.drain(..))
     }
 
     /// Removes the first `count` changes for a commit, together with their extras.

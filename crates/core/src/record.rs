@@ -100,6 +100,8 @@ pub enum Extra {
     PutSkip(Arc<Skip>),
     /// Inserts the record with this number, which is new.
     PutMembers(u64, Arc<FurtherMembers>),
+    /// Inserts the record. Its number is its `token`.
+    PutUnlock(Arc<TokenUnlock>),
 }
 
 impl Extra {
@@ -109,6 +111,7 @@ impl Extra {
         match self {
             Self::PutRun(run) => Some(run.number),
             Self::PutSkip(skip) => Some(skip.number),
+            Self::PutUnlock(unlock) => Some(unlock.token.0),
             Self::PutFreeze(number, _)
             | Self::PutPool(number, _)
             | Self::PutRelease(number, _)
@@ -153,8 +156,41 @@ pub struct TicketExtras {
     pub outcome_last_ticket: Option<u64>,
     /// The outcome of a job whose own claim has ended while a re-entry keeps the hold (R1).
     pub job_outcome: Option<Outcome>,
+    /// For a hold: the state of each claim, in their order. Empty if no client has stated one.
+    pub holder_states: SmallVec<[HolderState; 8]>,
     /// Why a wait has ended.
     pub cause: Option<Arc<Cause>>,
+}
+
+/// What the client of a claim has said about its work (G7).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HolderState {
+    /// The client does not tell when it detaches a lock.
+    #[default]
+    Unstated,
+    /// The client has not finished. It may have crashed.
+    AtWork,
+    /// The client has left the lock to whoever has its token.
+    Detached,
+}
+
+/// The record of an unlock that has named the token of a hold, but not its request id (I4).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TokenUnlock {
+    pub key: Arc<str>,
+    /// The owner of the hold.
+    pub owner: Arc<str>,
+    /// The id of the request that had the hold.
+    pub request_id: Option<RequestId>,
+    pub token: Token,
+    /// The id of the unlock itself.
+    pub unlock_id: Option<RequestId>,
+    /// True if the hold has ended with a failure because its client was at work (G7).
+    pub was_at_work: bool,
+    /// The time for which the record is kept. It starts again with a recovery.
+    pub kept_for: Duration,
 }
 
 /// The request of an operator to release a lock within some time (T9).

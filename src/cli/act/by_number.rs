@@ -82,18 +82,12 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
     } else {
         "a success"
     };
-    let (result, was_connected) = match args.failed {
-        Some(note) => (
-            client
-                .unlock_token(&args.key, args.token, Outcome::failure(note))
-                .await?,
-            false,
-        ),
-        None => {
-            client
-                .unlock_for_holder(&args.key, args.token, Outcome::success())
-                .await?
-        }
+    let is_stated = args.succeeded || args.failed.is_some();
+    let outcome = args.failed.map_or_else(Outcome::success, Outcome::failure);
+    let (result, was_connected) = if is_stated {
+        (client.unlock_token(&args.key, args.token, outcome).await?, false)
+    } else {
+        client.unlock_for_holder(&args.key, args.token, outcome).await?
     };
 
     let verdict = match result {

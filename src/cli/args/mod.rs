@@ -248,8 +248,8 @@ pub struct RenewArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Without --failed, the work under a detached lock counts as a success. If the holder is still connected, it loses \
-    the lock, and its work counts as failed. The lock of a crashed program can look detached, so use --failed or force-unlock for it.\n\n\
+    after_help = "By default, the work under a detached lock counts as a success. Any other holder loses its lock, and \
+    its work counts as failed.\n\n\
     Exit status: 0 released, 76 not held with this token, 69 server unavailable."
 )]
 pub struct UnlockArgs {
@@ -262,6 +262,9 @@ pub struct UnlockArgs {
     /// Report a failure instead of a success, so that a job with --once can run again. NOTE can describe the failure.
     #[arg(long, value_name = "NOTE", num_args = 0..=1, default_missing_value = "")]
     pub failed: Option<String>,
+    /// Report a success even if the lock is not detached, for example if its holder has crashed after its work.
+    #[arg(long, conflicts_with = "failed")]
+    pub succeeded: bool,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,

@@ -77,7 +77,10 @@ pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Res
     let code = match wait_end {
         WaitEnd::Acquired(guard) => {
             let Some(command) = &mut command else {
-                return detach(&client, guard, args.output).await;
+                let result = detach(&client, guard, args.output).await;
+                // A lock that could not be detached is being released.
+                let _ = timeout(FLUSH_TIMEOUT, client.flush()).await;
+                return result;
             };
             Ok(run_command(&client, guard, command, &args, &mut signals, &connections).await?)
         }

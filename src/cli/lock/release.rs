@@ -44,6 +44,7 @@ impl Ending {
 /// job may run again although it has succeeded.
 pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args: &LockArgs) -> bool {
     let token = guard.fencing_token();
+    let request_id = guard.request_id();
     let key = printable(&args.key);
     let outcome = ending.outcome(args);
     let is_success = outcome.status == OutcomeStatus::Success;
@@ -60,13 +61,14 @@ pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args:
             false
         }
         Err(error) if is_success && args.depends_on_runs() => {
-            let is_recorded = timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token)).await == Ok(true);
-            if !is_recorded {
-                print_message(&format!(
+            match timeout(SUCCESS_PATIENCE, repeat_success(client, &args.key, token, request_id)).await {
+                Ok(Some(Unlocked::Unlocked)) => return true,
+                Ok(Some(Unlocked::AlreadyLost(lost))) => print_message(&format!("{key}: the lock was lost: {lost}")),
+                _ => print_message(&format!(
                     "{key}: {error}. `ticketlock history` shows whether the success has arrived, if the access token may inspect the key"
-                ));
+                )),
             }
-            is_recorded
+            false
         }
         result => {
             report_error(args, result);
@@ -85,17 +87,19 @@ pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
     }
 }
 
-/// Repeats the unlock until a server responds, because a server that restarts keeps the lock. Returns true if the
-/// success is recorded.
-async fn repeat_success(client: &Client, key: &str, token: u64) -> bool {
+/// Repeats the unlock until a server responds, because a server that restarts keeps the lock. Returns `None` if it
+/// stays unknown whether the success is recorded.
+async fn repeat_success(client: &Client, key: &str, token: u64, request_id: [u8; 16]) -> Option<Unlocked> {
     loop {
-        match client.unlock_token(key, token, Outcome::success()).await {
-            Ok(UnlockResult::Released { .. }) => return true,
+        match client.repeat_unlock(key, token, request_id, Outcome::success()).await {
+            Ok(UnlockResult::Released { .. }) => return Some(Unlocked::Unlocked),
+            Ok(UnlockResult::AlreadyReleased { ended_by: Some(lost) }) => return Some(Unlocked::AlreadyLost(lost)),
             // An earlier attempt may have released the lock, or the store may have lost it.
             Ok(UnlockResult::AlreadyReleased { ended_by: None }) => {
-                return has_recorded_success(client, key, token).await;
+                let is_recorded = has_recorded_success(client, key, token).await;
+                return is_recorded.then_some(Unlocked::Unlocked);
             }
-            Ok(_) => return false,
+            Ok(_) => return None,
             Err(_) => sleep(RETRY_PAUSE).await,
         }
     }

@@ -52,7 +52,7 @@ pub(in crate::grpc) fn take_lock(
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner,
-        request_id: request_id(&request.request_id)?,
+        request_id: request_id("request_id", &request.request_id)?,
         mode: mode(request.mode, request.permits, request.capacity, limits)?,
         wait_timeout: wait_timeout(request.wait_timeout.as_ref())?,
         on_disconnect: on_disconnect(request.on_disconnect, request.grace.as_ref(), limits)?,
@@ -67,6 +67,7 @@ pub(in crate::grpc) fn take_lock(
 
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
+    options.reports_detach = request.reports_detach;
     options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
     if let Some(stated) = &request.enclosing {
         options.enclosing = Some(enclosing(stated, limits)?);
@@ -97,7 +98,7 @@ pub(in crate::grpc) fn try_lock_with_options(
     let spec = LockSpec {
         key: key(&request.key, limits)?,
         owner: owner(&request.owner, limits)?,
-        request_id: request_id(&request.request_id)?,
+        request_id: request_id("request_id", &request.request_id)?,
         mode: mode(request.mode, request.permits, request.capacity, limits)?,
         wait_timeout: Some(Duration::ZERO),
         on_disconnect: OnDisconnect::Lease,
@@ -112,6 +113,7 @@ pub(in crate::grpc) fn try_lock_with_options(
     let ttl = ttl(request.ttl.as_ref(), limits)?.unwrap_or(limits.ttl_default);
     let mut options = RequestOptions::default();
     options.job = job(&spec, request.once.as_deref(), None, request.record_run)?;
+    options.reports_detach = request.reports_detach;
     Ok(command::LockRequest::new(spec, ttl).with(options))
 }
 
@@ -138,7 +140,8 @@ pub(in crate::grpc) fn take_unlock(
     limits: &Limits,
 ) -> Result<WithOptions<Unlock>, Failure> {
     let key = key(&request.key, limits)?;
-    let request_id = request_id(&request.request_id)?;
+    let unlock_id = request_id("unlock_id", &request.unlock_id)?;
+    let request_id = request_id("request_id", &request.request_id)?;
     let token = match (request.fencing_token, request_id) {
         (0, None) => {
             let problem = "missing: fencing_token or request_id is required";
@@ -149,6 +152,8 @@ pub(in crate::grpc) fn take_unlock(
     };
 
     let mut options = RequestOptions::default();
+    options.unlock_id = unlock_id;
+    options.outcome_if_detached = request.outcome_if_detached;
     options.is_abandoned = request.abandoned;
     options.is_max_hold_reached = request.max_hold_reached;
     options.is_stopped = request.stopped;
@@ -203,6 +208,13 @@ pub fn renew_item(owner: &Arc<str>, item: &v1::RenewItem, limits: &Limits) -> Re
         }),
         Err(_) => ValidatedRenewal::InvalidTtl,
     })
+}
+
+/// Adds `detach` of its item to a validated renewal.
+pub(in crate::grpc) fn renewal_with_options(renew: Renew, detaches: bool) -> WithOptions<Renew> {
+    let mut renewal = WithOptions::from(renew);
+    renewal.options.detaches = detaches;
+    renewal
 }
 
 /// Validates a page size or a waiters limit; 0 means `default`.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock, UnlockReply};
+use ticketlock_core::command::{LockRequest, Renew, TryReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::types::{OnDisconnect, Outcome, OutcomeStatus, Token};
+use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_server::LockService;
 use tonic::{Request, Response, Status, Streaming};
@@ -152,52 +152,27 @@ impl LockApi {
     /// Releases a lock, or cancels a waiting request.
     async fn release(&self, request: Request<v1::UnlockRequest>) -> Result<v1::UnlockResponse, ApiError> {
         let caller = caller_of(&request);
-        let outcome_if_detached = request.get_ref().outcome_if_detached;
         let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self
             .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
             .await?;
-        let is_at_work = outcome_if_detached && self.is_at_work(&unlock).await?;
-        if is_at_work && unlock.outcome.status != OutcomeStatus::Failure {
-            unlock.outcome = Outcome {
-                status: OutcomeStatus::Failure,
-                note: "unlocked by somebody else while the holder was still at work".to_owned(),
-            };
-        }
-        let reply = self.service.unlock_with_options(unlock).await?;
-        Ok(v1::UnlockResponse {
-            was_connected: is_at_work && matches!(reply, UnlockReply::Released { .. }),
-            ..calls::unlock_result(&self.telemetry, &reply)
-        })
-    }
-
-    /// Returns true if the lock is held, and is not detached.
-    async fn is_at_work(&self, unlock: &Unlock) -> Result<bool, ApiError> {
-        let Some(token) = unlock.token else {
+        if unlock.options.outcome_if_detached && unlock.token.is_none() {
             let problem = "missing: outcome_if_detached needs it";
             return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
-        };
-        let holder = self.service.read_token(&unlock.key, token).await?.holder;
-        let Some(holder) = holder else { return Ok(false) };
-        // Only a running command states its process.
-        let runs_command = holder.spec.metadata.iter().any(|(name, _)| name == "pid");
-        if holder.spec.on_disconnect == OnDisconnect::Lease {
-            // The Rust client keeps its session when it detaches such a lock.
-            Ok(holder.connected && runs_command)
-        } else {
-            // A command without a connection is only reconnecting, while a library may have detached the lock and
-            // ended.
-            Ok(holder.connected || runs_command)
         }
+
+        let (reply, details) = self.service.unlock_with_options(unlock).await?;
+        Ok(calls::unlock_result(&self.telemetry, &reply, details))
     }
 
     /// Renews several leases, with a result for each. Items with an invalid `ttl` do not reach the service.
     async fn renew_leases(&self, request: Request<v1::RenewRequest>) -> Result<v1::RenewResponse, ApiError> {
         let caller = caller_of(&request);
+        let detaches: Vec<bool> = request.get_ref().items.iter().map(|item| item.detach).collect();
         let items = requests::renew_request(request.into_inner(), &self.service.limits())?;
         let mut renewals = Vec::new();
-        for item in &items {
+        for (item, detaches) in items.iter().zip(detaches) {
             match calls::admit_renewal(&self.service, &caller, item) {
                 // The key of another partition is not held here. It must not cost the client its other locks.
                 Err(error) if items.len() > 1 && error.reason() == Reason::WrongPartition => {}
@@ -206,7 +181,8 @@ impl LockApi {
             if let ValidatedRenewal::Valid(renew) = item {
                 let stated = Arc::clone(&renew.owner);
                 let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
-                renewals.push(Renew { owner, ..renew.clone() });
+                let renew = Renew { owner, ..renew.clone() };
+                renewals.push(requests::renewal_with_options(renew, detaches));
             }
         }
         let mut leases = self.service.renew_leases(renewals).await?.into_iter();

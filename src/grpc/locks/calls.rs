@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
 use ticketlock_core::options::{RequestOptions, WithOptions};
-use ticketlock_core::output::Event;
+use ticketlock_core::output::{Event, UnlockDetails};
 use ticketlock_core::partition::{Assignment, PrefixOwner};
 use ticketlock_core::types::{Mode, Outcome, OutcomeStatus, RefusedReason, TicketId};
 use ticketlock_proto::v1;
@@ -209,9 +209,28 @@ pub(in crate::grpc) fn count_event(telemetry: &Telemetry, shard: u32, mode: Mode
 }
 
 /// Counts the result of an unlock in the metrics, and converts it.
-pub(in crate::grpc) fn unlock_result(telemetry: &Telemetry, reply: &UnlockReply) -> v1::UnlockResponse {
-    telemetry.count_unlock(reply);
-    responses::unlock_response(reply)
+pub(in crate::grpc) fn unlock_result(
+    telemetry: &Telemetry,
+    reply: &UnlockReply,
+    details: UnlockDetails,
+) -> v1::UnlockResponse {
+    if details.is_repetition {
+        // The first attempt has counted the release.
+        telemetry.count_unlock(&UnlockReply::AlreadyReleased { ended_by: None });
+    } else {
+        telemetry.count_unlock(reply);
+    }
+
+    let released_by = match details.is_released_by_other {
+        Some(true) => v1::ReleasedBy::Other,
+        Some(false) => v1::ReleasedBy::Unknown,
+        None => v1::ReleasedBy::Unspecified,
+    };
+    v1::UnlockResponse {
+        was_connected: details.was_at_work,
+        released_by: released_by.into(),
+        ..responses::unlock_response(reply)
+    }
 }
 
 /// Counts the result of a renewal in the metrics, and converts it. `left` is the new lease, or `None` if the lock is

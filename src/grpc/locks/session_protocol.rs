@@ -205,7 +205,10 @@ impl Protocol {
                 let renewal = requests::renew_item(&identity.owner, item, limits)?;
                 calls::admit_renewal(&self.service, &self.caller, &renewal)?;
                 match renewal {
-                    requests::ValidatedRenewal::Valid(renew) => self.session.renew(id, renew),
+                    requests::ValidatedRenewal::Valid(renew) => {
+                        let renew = requests::renewal_with_options(renew, item.detach);
+                        self.session.renew_with_options(id, renew);
+                    }
                     requests::ValidatedRenewal::InvalidTtl => {
                         let result = calls::invalid_ttl_result(&self.telemetry);
                         self.send_event(id, 0, CallEvent::Renew(result));
@@ -301,9 +304,9 @@ impl Protocol {
                 self.buffer
                     .push_with(|| responses::session_event(id, as_of, update, &self.caller));
             }
-            StreamItem::Unlock(Ok(reply)) => {
+            StreamItem::Unlock(Ok((reply, details))) => {
                 self.end_measurement(id);
-                let result = calls::unlock_result(&self.telemetry, &reply);
+                let result = calls::unlock_result(&self.telemetry, &reply, details);
                 self.buffer.push_with(|| v1::SessionEvent {
                     id,
                     as_of: 0,

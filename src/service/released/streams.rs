@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_core::Stream;
-use ticketlock_core::command::{LockRequest, Unlock, UnlockReply};
+use ticketlock_core::command::{LockRequest, Renew, Unlock, UnlockReply};
 use ticketlock_core::output::{Event, KeyView};
 use ticketlock_core::types::{Mode, StreamKind, TicketId};
 
@@ -82,7 +82,7 @@ impl SessionItem {
             }
             StreamItem::Refused(error) => CallReply::Refused(ServiceError::of(error)),
             StreamItem::Ended(error) => CallReply::Ended(ServiceError::of(error)),
-            StreamItem::Unlock(reply) => CallReply::Unlock(reply.map_err(ServiceError::of)),
+            StreamItem::Unlock(result) => CallReply::Unlock(result.map(|(reply, _)| reply).map_err(ServiceError::of)),
             StreamItem::Renew { as_of, lease } => CallReply::Renew(as_of, lease.map_err(ServiceError::of)),
             StreamItem::Get(Ok(read)) => {
                 let (state, reservation) = *read;
@@ -126,6 +126,11 @@ impl Session {
     /// Unlocks a key or cancels a waiting request.
     pub fn unlock(&mut self, call: u64, unlock: Unlock) {
         self.unlock_with_options(call, unlock.into());
+    }
+
+    /// Renews a lease, which also acknowledges the grant.
+    pub fn renew(&mut self, call: u64, renew: Renew) {
+        self.renew_with_options(call, renew.into());
     }
 
     /// Moves all unread items into `items`, which must be empty, and waits if there are none. An error ends the

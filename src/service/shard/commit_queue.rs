@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::output::Step;
+use ticketlock_core::output::{Step, UnlockDetails};
 use ticketlock_core::record::{Change, Extra};
 use ticketlock_core::types::{StreamId, Time};
 
@@ -58,6 +58,8 @@ impl AfterCommit {
 pub(super) struct QueuedStep {
     /// `None` for a read, which is not a step of the rules.
     pub(super) reply: Option<Reply>,
+    /// The details of the reply to an unlock.
+    pub(super) unlock: UnlockDetails,
     pub(super) changes: usize,
     /// The result of [`Step::needs_sync`].
     pub(super) needs_sync: bool,

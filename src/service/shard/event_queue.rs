@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::UnlockReply;
-use ticketlock_core::output::{EffectDetails, Event, KeyView};
+use ticketlock_core::output::{EffectDetails, Event, KeyView, UnlockDetails};
 use ticketlock_core::types::{Mode, TicketId};
 
 use crate::service::context::KeyState;
@@ -45,7 +45,7 @@ pub(crate) enum StreamItem {
     Refused(ApiError),
     /// The server ends the lock, because of this error.
     Ended(ApiError),
-    Unlock(Result<UnlockReply, ApiError>),
+    Unlock(Result<(UnlockReply, UnlockDetails), ApiError>),
     Renew {
         /// The number of the client message from which the lease counts.
         as_of: u64,

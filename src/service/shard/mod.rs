@@ -38,7 +38,7 @@ use std::time::Duration;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{EffectDetails, PendingRevoke, Step};
+use ticketlock_core::output::{EffectDetails, PendingRevoke, Step, UnlockDetails};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{DetachCause, StreamId, Time};
@@ -356,6 +356,7 @@ impl Shard {
         let then = AfterCommit::reply(move |result| reply(result.map(|(_, position)| (value, position))));
         open.queue.steps.push_back(QueuedStep {
             reply: None,
+            unlock: UnlockDetails::default(),
             changes: 0,
             needs_sync: false,
             then,
@@ -409,6 +410,7 @@ impl Shard {
                 queue.waiting_syncs += usize::from(needs_sync);
                 queue.steps.push_back(QueuedStep {
                     reply,
+                    unlock: queue.output.unlock_details(),
                     changes,
                     needs_sync,
                     then,

@@ -26,7 +26,10 @@ impl Shard {
         let watchers = &state.watchers;
 
         for _ in 0..count {
-            let Some(QueuedStep { reply, then, .. }) = queue.steps.pop_front() else {
+            let Some(QueuedStep {
+                reply, unlock, then, ..
+            }) = queue.steps.pop_front()
+            else {
                 break;
             };
 
@@ -73,7 +76,7 @@ impl Shard {
                     then.fail(ApiError::Refused(refusal))
                 }
                 (AfterCommit::ReportUnlock(client, call), Some(Reply::Unlock(Ok(reply)))) => {
-                    client.push_reply(call, StreamItem::Unlock(Ok(reply)))
+                    client.push_reply(call, StreamItem::Unlock(Ok((reply, unlock))))
                 }
                 (AfterCommit::RemoveSubscriber(stream), _) => {
                     subscribers.remove(&stream);

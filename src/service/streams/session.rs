@@ -159,12 +159,12 @@ impl Session {
     }
 
     /// Renews a lease, which also acknowledges the grant.
-    pub fn renew(&mut self, call: u64, renew: Renew) {
+    pub(crate) fn renew_with_options(&mut self, call: u64, renew: WithOptions<Renew>) {
         self.unanswered += 1;
         let queue = Arc::clone(&self.queue);
         let as_of = self.queue.as_of();
         let shard = self.sessions.shards.for_key(&renew.key);
-        shard.call(Command::Renew(renew), move |reply| {
+        shard.call(renew.map(Command::Renew), move |reply| {
             let lease = reply.and_then(|reply| match reply {
                 Reply::Renew(left) => Ok(left),
                 _ => Err(ApiError::Bug),

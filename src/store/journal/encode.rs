@@ -12,33 +12,46 @@ use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::record::{
     Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd, TicketExtras,
-    TicketRecord,
+    TicketRecord, TokenUnlock,
 };
 use ticketlock_core::types::{LockSpec, LostReason, Mode, OnDisconnect, Outcome, RequestId};
 use ticketlock_proto::fields::Fields;
 
 use super::record_format::{
-    OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change, period_to_wire,
+    HOLDER_STATES, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change,
+    period_to_wire,
 };
-use crate::store::shard_records::{Features, RecordChange, split_extras};
+use crate::store::shard_records::{Features, RecordChange, take_ticket_extras};
 
 /// The changes of a commit. The caller encodes them, so that the writer has its time for writing.
 pub(super) struct EncodedChanges {
     pub(super) changes: Vec<Change>,
-    pub(super) ticket_extras: Vec<(usize, TicketExtras)>,
+    /// Each has the index of its change.
+    pub(super) ticket_extras: Vec<(usize, Box<TicketExtras>)>,
     /// The extras with a record of their own.
     pub(super) records: Vec<Extra>,
-    /// The changes without their [`TicketNotes`], and then the `records`.
+    /// The changes without the times of their [`TicketNotes`], and then the `records`.
     pub(super) bytes: Vec<u8>,
 }
 
 impl EncodedChanges {
     pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, Extra)>) -> Self {
         let mut bytes = Vec::with_capacity(256);
-        for change in &changes {
-            encode_change(shard, change, &TicketNotes::default(), &mut bytes);
+        let mut extras = extras.into_iter().peekable();
+        let mut ticket_extras = Vec::new();
+        let mut records = Vec::new();
+        for (index, change) in changes.iter().enumerate() {
+            let notes = TicketNotes {
+                extras: take_ticket_extras(&mut extras, index, &mut records),
+                ..TicketNotes::default()
+            };
+            encode_change(shard, change, &notes, &mut bytes);
+            if let Some(own) = notes.extras {
+                ticket_extras.push((index, own));
+            }
         }
-        let (ticket_extras, records) = split_extras(extras);
+
+        records.extend(extras.map(|(_, record)| record));
         for record in &records {
             encode_extra(shard, record, &mut bytes);
         }
@@ -105,6 +118,7 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
             Extra::PutMembers(number, members) => {
                 it.message(21, |it| write_further_members(it.number(1, *number), members))
             }
+            Extra::PutUnlock(unlock) => it.message(22, |it| write_unlock(it, unlock)),
             _ => unreachable!("{extra:?} has no record of its own"),
         }
     });
@@ -259,7 +273,17 @@ fn write_extras<'a>(fields: &'a mut Fields, extras: &TicketExtras) -> &'a mut Fi
     if let Some(cause) = &extras.cause {
         fields.message(6, |it| write_cause(it, cause));
     }
+    for state in &extras.holder_states {
+        fields.optional(7, Some(code_of(&HOLDER_STATES, state)));
+    }
     fields.optional(2, extras.outcome_last_ticket)
+}
+
+fn write_unlock<'a>(fields: &'a mut Fields, unlock: &TokenUnlock) -> &'a mut Fields {
+    write_request(fields, &unlock.key, &unlock.owner, unlock.request_id);
+    fields.number(4, unlock.token.0);
+    fields.bytes(5, unlock.unlock_id.as_ref().map(|RequestId(id)| id.as_slice()));
+    fields.number(6, unlock.was_at_work).number(7, nanos(unlock.kept_for))
 }
 
 fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {

@@ -129,13 +129,13 @@ impl LiveRecords {
             let notes = TicketNotes {
                 since: self.start_of(shard, &change),
                 times_since: self.start_of_times(shard, &change),
-                extras: extras.map(|(_, extras)| Box::new(extras)),
+                extras: extras.map(|(_, extras)| extras),
             };
 
             // An earlier start has to be repeated, because the entry with the earlier version will be deleted.
             let is_start_implied = (notes.since == 0 || u64::from(notes.since) == self.unix_seconds)
                 && notes.times_since.is_none_or(|start| start == self.active_time);
-            let bytes = if is_start_implied && notes.extras.is_none() {
+            let bytes = if is_start_implied {
                 entry.extend_from_slice(own);
                 own.len()
             } else {

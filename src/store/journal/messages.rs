@@ -198,6 +198,27 @@ pub(super) struct WireChange {
     /// Comes without a `kind`, because earlier versions would give these members to others.
     #[prost(message, optional, boxed, tag = "21")]
     pub(super) put_members: Option<Box<WireFurtherMembers>>,
+    /// Comes with `DeleteEnd(0)`, like a run.
+    #[prost(message, optional, boxed, tag = "22")]
+    pub(super) put_unlock: Option<Box<WireUnlock>>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireUnlock {
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    #[prost(string, tag = "2")]
+    pub(super) owner: String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(super) request_id: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub(super) token: u64,
+    #[prost(bytes = "vec", tag = "5")]
+    pub(super) unlock_id: Vec<u8>,
+    #[prost(bool, tag = "6")]
+    pub(super) was_at_work: bool,
+    #[prost(uint64, tag = "7")]
+    pub(super) kept_for: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -419,6 +440,9 @@ pub(super) struct WireExtras {
     pub(super) job_outcome: Option<WireOutcome>,
     #[prost(message, optional, tag = "6")]
     pub(super) cause: Option<WireCause>,
+    /// For each claim: 0 unstated, 1 at work, 2 detached.
+    #[prost(uint32, repeated, packed = "false", tag = "7")]
+    pub(super) holder_states: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

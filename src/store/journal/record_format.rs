@@ -14,8 +14,8 @@ use std::time::Duration;
 use prost::Message as _;
 use ticketlock_core::cause::WinnerState;
 use ticketlock_core::record::{
-    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, OutcomeRecord, TicketEnd,
-    TicketExtras, TicketRecord,
+    ActivePeriod, Change, ClaimRecord, DelayRecord, EndReason, EndRecord, Extra, HoldRecord, HolderState,
+    OutcomeRecord, TicketEnd, TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{
     LockSpec, LostReason, Mode, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, RequestId, SameOwner, TicketId,
@@ -24,7 +24,7 @@ use ticketlock_core::types::{
 
 use self::extras::{
     extras_from_wire, freeze_from_wire, further_members_from_wire, pool_from_wire, release_from_wire, run_from_wire,
-    skip_from_wire,
+    skip_from_wire, unlock_from_wire,
 };
 use super::messages::{
     Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireHold, WireOutcome, WireOutcomeRecord,
@@ -55,6 +55,11 @@ pub(super) const OUTCOME_STATUSES: [(u32, OutcomeStatus); 4] = [
     (1, OutcomeStatus::Success),
     (2, OutcomeStatus::Failure),
     (3, OutcomeStatus::Lost),
+];
+pub(super) const HOLDER_STATES: [(u32, HolderState); 3] = [
+    (0, HolderState::Unstated),
+    (1, HolderState::AtWork),
+    (2, HolderState::Detached),
 ];
 pub(super) const WINNER_STATES: [(u32, WinnerState); 3] = [
     (0, WinnerState::Waiting),
@@ -118,6 +123,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
         put_pool,
         put_skip,
         put_members,
+        put_unlock,
     } = WireChange::decode_length_delimited(entry).map_err(Unreadable::new)?;
 
     // Order: an extra comes first, because its `kind` is only there for earlier versions.
@@ -133,6 +139,8 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
         skip_from_wire(*skip)?
     } else if let Some(members) = put_members {
         Some(further_members_from_wire(*members))
+    } else if let Some(unlock) = put_unlock {
+        Some(unlock_from_wire(*unlock)?)
     } else {
         delete_extra.map(Extra::Delete)
     };

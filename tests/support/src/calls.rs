@@ -116,6 +116,7 @@ pub async fn renew(locks: &mut LockClient, key: &str, owner: &str, fencing_token
             key: key.into(),
             fencing_token,
             ttl: None,
+            detach: false,
         }],
     };
     let response = locks.renew(request).await.expect("answered").into_inner();

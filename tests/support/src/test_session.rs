@@ -159,5 +159,6 @@ pub fn renew_call(key: &str, fencing_token: u64) -> Call {
         key: key.into(),
         fencing_token,
         ttl: None,
+        detach: false,
     })
 }

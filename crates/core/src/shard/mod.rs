@@ -31,6 +31,8 @@
 //! - **G5** The outcome of a hold goes to the next holder, provided that its ticket was already in the queue when the
 //!   hold ended.
 //! - **G6** Each holder of permits has a number (`permit_slot`) below the capacity that no other holder of the key has.
+//! - **G7** A holder can state that it is at work until it detaches its lock. Until then, an unlock with
+//!   `outcome_if_detached` ends the hold with a failure, whether the holder is connected or not.
 //!
 //! Time
 //! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves
@@ -61,6 +63,8 @@
 //!   joins the hold as a further *claim*.
 //! - **I3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other.
 //!   The cycle can contain keys of several shards ([`deadlock`](crate::deadlock)).
+//! - **I4** An unlock without the request id is remembered. A repetition with the same `unlock_id` gets the same reply
+//!   for `request_memory`. A holder that was at work (G7) is told of the unlock for its lease and `request_memory`.
 //!
 //! Jobs
 //! - **R1** The hold of a job is recorded as a run, in the step that ends it. A re-entry cannot undo its failure. The
@@ -108,6 +112,7 @@
 //! | `state/pool_state.rs` | the free members of a pool | M3 |
 //! | `state/run_memory.rs`, `fair_budget.rs` | the remembered runs of each key, and which ones exceed the limits | R1 |
 //! | `state/skip_memory.rs` | the latest skips or misses of each key | R4, R6 |
+//! | `state/unlock_memory.rs` | the remembered unlocks by token | I4 |
 //! | `rules/misses.rs` | the records of jobs that end without a run | R6 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, I1, I2 |
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
@@ -119,6 +124,7 @@
 //! | `rules/disconnect.rs` | the end of a stream | T3 |
 //! | `rules/lock_delay.rs` | ended holds that keep a key locked | T5 |
 //! | `rules/ended_requests.rs` | the memory of ended requests | I1 |
+//! | `rules/token_unlocks.rs` | detached locks, and unlocks by others than the holder | G7, I4 |
 //! | `rules/runs.rs` | the record of runs | R1 |
 //! | `rules/jobs.rs` | the requests that are skipped | Q6, R2 to R4 |
 //! | `rules/recover.rs` | the creation of a shard from its records | T4 |
@@ -178,7 +184,7 @@ use slab::Slab;
 use crate::command::{Command, LockRequest, Reply};
 use crate::config::Config;
 use crate::options::WithOptions;
-use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength};
+use crate::output::{Effect, Event, KeyEvent, KeyEventKind, PendingRevoke, Step, StepLength, UnlockDetails};
 use crate::record::{ActivePeriod, Change, HoldRecord};
 use crate::types::{EventOptions, LockSpec, StreamId, TicketId, Time, Token};
 use state::freeze_index::Freezes;
@@ -188,6 +194,7 @@ use state::run_memory::RunMemory;
 use state::skip_memory::SkipMemory;
 use state::ticket_list::{ALL_HOLDS, TicketList};
 use state::timer_heap::TimerHeap;
+use state::unlock_memory::UnlockMemory;
 use state::{Hold, Key, KeyIndex, RememberedEnd, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 
 pub use operators::manual::ManualChange;
@@ -217,6 +224,7 @@ pub struct Shard {
     /// The numbers in `ends`, by the identity of the request and by the token.
     ended_requests: HashIndex<u64>,
     ended_tokens: HashMap<Token, u64, FixedState>,
+    token_unlocks: UnlockMemory,
     /// Each ticket and key has at most one timer, which never fires later than the next deadline.
     timers: TimerHeap,
     /// The keys with more grants to make than a single step may contain.
@@ -317,6 +325,7 @@ impl Shard {
         steps.now = now;
         steps.grant_count = 0;
         steps.needs_sync = false;
+        steps.unlock = UnlockDetails::default();
 
         if self.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.handle_due_timers(steps);
@@ -346,6 +355,7 @@ impl Shard {
                 Reply::TryLock(tried.map(|tried| tried.reply))
             }
             Command::Unlock(unlock) => Reply::Unlock(self.unlock(unlock.with(options), step)),
+            Command::Renew(renew) if options.detaches => Reply::Renew(self.renew_and_detach(&renew, step)),
             Command::Renew(renew) => Reply::Renew(self.renew(&renew, step)),
             Command::Heartbeat(holds) => Reply::Heartbeat(self.heartbeat(&holds, step)),
             Command::Reattach(reattach) => Reply::Reattach(self.reattach(&reattach, options, step)),
@@ -399,6 +409,7 @@ impl Shard {
             (Some(one), Some(other)) => Some(one.min(other)),
             (one, other) => one.or(other),
         };
+        let memory = earlier(memory, self.token_unlocks.next_end());
         earlier(earlier(timer, memory), earlier(self.freezes.next_end, self.pause_end))
     }
 
@@ -441,7 +452,8 @@ impl Shard {
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
 
-            let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
+            let has_hold_extras =
+                |hold: &HoldRecord| hold.unacked || ticket.has_holder_states() || !self.revokes.is_empty();
             let may_have_extras = ticket.job.is_some()
                 || ticket.promotion.is_some()
                 || record.hold.as_deref().is_some_and(has_hold_extras);

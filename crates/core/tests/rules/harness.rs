@@ -416,13 +416,14 @@ impl ShardHarness {
             Extra::PutSkip(skip) if skip.is_miss() => self.shard.misses_of(&skip.spec.key).contains(skip),
             Extra::PutSkip(skip) => self.shard.skips_of(&skip.spec.key).contains(skip),
             Extra::PutMembers(_, members) => self.has_hold_or_delay(members.token),
+            Extra::PutUnlock(_) => true,
             _ => false,
         };
         assert!(self.extra_records.values().all(is_current), "a record is outdated");
         let records = self
             .extra_records
             .values()
-            .filter(|it| !matches!(it, Extra::PutRelease(..) | Extra::PutMembers(..)));
+            .filter(|it| !matches!(it, Extra::PutRelease(..) | Extra::PutMembers(..) | Extra::PutUnlock(_)));
         let of_jobs = self.runs().len() + self.shard.skips_below("").count() + self.shard.misses_below("").count();
         let expected = of_jobs + self.shard.freezes().len() + self.shard.pools().len();
         assert_eq!(records.count(), expected, "a record is missing");

@@ -26,6 +26,7 @@ mod script;
 mod script_arguments;
 mod script_texts;
 mod survey;
+mod token_unlocks;
 mod unsynced;
 
 use proptest::test_runner::{Config, RngSeed};

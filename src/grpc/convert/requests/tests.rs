@@ -262,7 +262,8 @@ fn unlock_and_renew() {
             v1::RenewItem {
                 key: "k".into(),
                 fencing_token: 1,
-                ttl: None
+                ttl: None,
+                detach: false,
             };
             count
         ];

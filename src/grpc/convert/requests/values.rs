@@ -84,7 +84,7 @@ fn is_printable_ascii(text: &[u8]) -> bool {
 }
 
 /// Validates a request id, which is empty or has 16 bytes.
-pub(super) fn request_id(value: &[u8]) -> Result<Option<RequestId>, Failure> {
+pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<RequestId>, Failure> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -93,7 +93,7 @@ pub(super) fn request_id(value: &[u8]) -> Result<Option<RequestId>, Failure> {
             "{} bytes, must have 0 or 16 bytes (in JSON: a UUID, or Base64)",
             value.len()
         );
-        return Err(Failure::field(ErrorReason::InvalidRequestId, "request_id", problem).with("limit", 16));
+        return Err(Failure::field(ErrorReason::InvalidRequestId, field, problem).with("limit", 16));
     };
     Ok(Some(RequestId(bytes)))
 }

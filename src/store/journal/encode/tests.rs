@@ -178,6 +178,7 @@ fn wire_change(kind: Option<WireChangeKind>) -> WireChange {
         put_pool: None,
         put_skip: None,
         put_members: None,
+        put_unlock: None,
     }
 }
 
@@ -233,6 +234,7 @@ fn every_field_is_written() {
         }),
         job_outcome: Some(wire_outcome()),
         cause: wire_causes().into_iter().next(),
+        holder_states: vec![0, 1, 2],
     };
     check_round_trip(&WireChange {
         since: 2,
@@ -318,6 +320,19 @@ fn every_field_is_written() {
             ..skippable.clone()
         });
     }
+    let unlock = WireUnlock {
+        key: "key".into(),
+        owner: "owner".into(),
+        request_id: vec![1; 16],
+        token: 2,
+        unlock_id: vec![3; 16],
+        was_at_work: true,
+        kept_for: 4,
+    };
+    check_round_trip(&WireChange {
+        put_unlock: Some(Box::new(unlock)),
+        ..skippable.clone()
+    });
     let release = WireRelease {
         number: 1,
         key: "key".into(),

@@ -7,15 +7,16 @@ use std::time::Duration;
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
-use ticketlock_core::record::{Extra, Revoke, TicketExtras};
+use ticketlock_core::record::{Extra, Revoke, TicketExtras, TokenUnlock};
 use ticketlock_core::types::{TicketId, Token};
 
 use super::{
-    REASONS, Unreadable, WINNER_STATES, outcome_from_wire, spec_from_wire, ticket_end_from_wire, unknown, value_of,
+    HOLDER_STATES, REASONS, Unreadable, WINNER_STATES, outcome_from_wire, request_id_from_wire, spec_from_wire,
+    ticket_end_from_wire, unknown, value_of,
 };
 use crate::store::journal::messages::{
     WireCause, WireCorrection, WireExtras, WireFreeze, WireFurtherMembers, WireJob, WireMember, WireMiss, WireNotice,
-    WirePool, WirePromotion, WireRelease, WireRevoke, WireRun, WireSkip, WireWinner,
+    WirePool, WirePromotion, WireRelease, WireRevoke, WireRun, WireSkip, WireUnlock, WireWinner,
 };
 
 pub(super) fn release_from_wire(wire: WireRelease) -> Extra {
@@ -38,6 +39,28 @@ pub(super) fn further_members_from_wire(wire: WireFurtherMembers) -> Extra {
     members.token = Token(token);
     members.slots = slots;
     Extra::PutMembers(number, Arc::new(members))
+}
+
+pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<Extra, Unreadable> {
+    let WireUnlock {
+        key,
+        owner,
+        request_id,
+        token,
+        unlock_id,
+        was_at_work,
+        kept_for,
+    } = wire;
+
+    let mut unlock = TokenUnlock::default();
+    unlock.key = key.into();
+    unlock.owner = owner.into();
+    unlock.request_id = request_id_from_wire(&request_id)?;
+    unlock.token = Token(token);
+    unlock.unlock_id = request_id_from_wire(&unlock_id)?;
+    unlock.was_at_work = was_at_work;
+    unlock.kept_for = Duration::from_nanos(kept_for);
+    Ok(Extra::PutUnlock(Arc::new(unlock)))
 }
 
 pub(super) fn freeze_from_wire(wire: WireFreeze) -> Arc<Freeze> {
@@ -243,6 +266,7 @@ pub(super) fn extras_from_wire(wire: WireExtras) -> Result<TicketExtras, Unreada
         promotion,
         job_outcome,
         cause,
+        holder_states,
     } = wire;
 
     let mut extras = TicketExtras::default();
@@ -254,6 +278,11 @@ pub(super) fn extras_from_wire(wire: WireExtras) -> Result<TicketExtras, Unreada
         extras.job_outcome = Some(outcome_from_wire(job_outcome)?);
     }
     extras.cause = cause_from_wire(cause.unwrap_or_default())?;
+    for code in holder_states {
+        extras
+            .holder_states
+            .push(value_of("holder_states", &HOLDER_STATES, code)?);
+    }
     Ok(extras)
 }
 

@@ -8,8 +8,10 @@ use ticketlock_core::cause::{Cause, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, MemberRelease, Notice, Pool, Promotion, Scope};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::record::{Change, EndReason, Extra, Revoke, ShardExtras, TicketEnd, TicketExtras};
-use ticketlock_core::types::{RefusedReason, TicketId, Token};
+use ticketlock_core::record::{
+    Change, EndReason, Extra, HolderState, Revoke, ShardExtras, TicketEnd, TicketExtras, TokenUnlock,
+};
+use ticketlock_core::types::{RefusedReason, RequestId, TicketId, Token};
 
 use super::{acquire, end, outcome, put_ticket, ticket};
 
@@ -158,6 +160,15 @@ fn records() -> Vec<Extra> {
     members.token = Token(13);
     members.slots = vec![1, 2];
 
+    let mut unlock = TokenUnlock::default();
+    unlock.key = "a/key".into();
+    unlock.owner = "me".into();
+    unlock.request_id = Some(RequestId([1; 16]));
+    unlock.token = Token(37);
+    unlock.unlock_id = Some(RequestId([2; 16]));
+    unlock.was_at_work = true;
+    unlock.kept_for = Duration::from_secs(90);
+
     vec![
         Extra::PutRun(run),
         Extra::PutSkip(Arc::new(skip)),
@@ -165,6 +176,7 @@ fn records() -> Vec<Extra> {
         Extra::PutPool(34, pool()),
         Extra::PutRelease(35, release),
         Extra::PutMembers(36, Arc::new(members)),
+        Extra::PutUnlock(Arc::new(unlock)),
     ]
 }
 
@@ -249,5 +261,6 @@ fn ticket_extras() -> TicketExtras {
     extras.promotion = Some(Arc::new(promotion));
     extras.outcome_last_ticket = Some(9);
     extras.job_outcome = Some(outcome("done"));
+    extras.holder_states.push(HolderState::Detached);
     extras
 }

@@ -293,6 +293,7 @@ fn item(fencing_token: u64) -> RenewItem {
         key: "jobs/nightly".into(),
         fencing_token,
         ttl: span(30, 0),
+        detach: false,
     }
 }
 

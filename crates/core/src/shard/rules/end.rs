@@ -42,7 +42,7 @@ impl Shard {
         };
         // The token is valid, so an earlier attempt of this unlock may have removed the claim.
         let Some(claim_index) = claim_index else {
-            return Ok(UnlockReply::AlreadyReleased { ended_by: None });
+            return Ok(self.late_unlock_reply(token, &unlock, step));
         };
 
         Ok(self.release_claim(index, claim_index, unlock, step))
@@ -50,7 +50,7 @@ impl Shard {
 
     /// After a grant was withdrawn (G3), its ticket may be in the queue again. It leaves the queue if the unlock
     /// contains both the withdrawn token and the request id, because the client no longer wants the lock.
-    fn unlock_ended(&mut self, token: Token, unlock: &Unlock, step: &mut Step) -> UnlockReply {
+    fn unlock_ended(&mut self, token: Token, unlock: &WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
         let identity = self.identity(&unlock.key, &unlock.owner, unlock.request_id);
         if let Some((index, _)) = self.find_request(identity)
             && self.tickets[index].hold.is_none()
@@ -60,7 +60,7 @@ impl Shard {
             let ended_by = Some(LostReason::NotAcked);
             return UnlockReply::AlreadyReleased { ended_by };
         }
-        self.ended_token_reply(token)
+        self.late_unlock_reply(token, unlock, step)
     }
 
     /// Handles an unlock without a token. The request may be waiting, may hold the lock, or may have ended.
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Returns the reply for a token that is not valid now: its hold has ended, or it was never issued.
-    fn ended_token_reply(&self, token: Token) -> UnlockReply {
+    pub(crate) fn ended_token_reply(&self, token: Token) -> UnlockReply {
         if token.0 <= self.base || token.0 > self.counter {
             return UnlockReply::NotFound;
         }
@@ -110,13 +110,17 @@ impl Shard {
         &mut self,
         index: TicketIndex,
         claim_index: usize,
-        unlock: WithOptions<Unlock>,
+        mut unlock: WithOptions<Unlock>,
         step: &mut Step,
     ) -> UnlockReply {
         self.sync_if_lasting(index, step);
+        if unlock.options.outcome_if_detached {
+            self.fail_if_at_work(index, claim_index, &mut unlock, step);
+        }
         if unlock.request_id.is_none() {
             // Others know the token, too, so the holder may still renew (S1).
             self.sync_step(step);
+            self.remember_unlock(index, &unlock, step);
         }
 
         let claims_left = u32::try_from(self.tickets[index].claims.len() - 1).unwrap_or(u32::MAX);

@@ -70,6 +70,7 @@ impl Shard {
                 Extra::PutRun(run) => runs.push(run),
                 Extra::PutSkip(skip) if skip.is_miss() => self.misses.insert(skip),
                 Extra::PutSkip(skip) => self.skips.insert(skip),
+                Extra::PutUnlock(unlock) => self.index_unlock(unlock),
                 Extra::PutMembers(number, members) => self.add_further_members(number, members),
                 Extra::PutFreeze(number, freeze) => {
                     let active = ActiveFreeze::new(freeze, unix_time, self.now);
@@ -149,6 +150,10 @@ impl Shard {
             self.set_promotion(index, promotion);
         }
 
+        for (claim, state) in self.tickets[index].claims.iter_mut().zip(extras.holder_states) {
+            claim.holder_state = state;
+        }
+
         let Some(hold) = &mut self.tickets[index].hold else {
             return;
         };
@@ -190,6 +195,9 @@ impl Shard {
             let may_pass_on = hold.ack_deadline.is_some() && hold.previous_outcome != Outcome::default();
             extras.job_outcome = hold.job_outcome.as_deref().cloned();
             extras.revoke = self.revokes.get(&hold.token).map(|pending| pending.revoke.clone());
+            if ticket.has_holder_states() {
+                extras.holder_states = ticket.claims.iter().map(|claim| claim.holder_state).collect();
+            }
             if may_pass_on {
                 // A recovery assumes the number before the token, so that one is not stored.
                 extras.outcome_last_ticket = hold.outcome_last_ticket.filter(|last| last + 1 != hold.token.0);

@@ -12,7 +12,7 @@ use crate::command::{LockRequest, Refusal, TryReply};
 use crate::control::Notice;
 use crate::options::{RequestOptions, WithOptions};
 use crate::output::{Event, Granted, KeyEventKind, Obstacle, Queued, WaitReason};
-use crate::record::EndReason;
+use crate::record::{EndReason, HolderState};
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::lookup::RequestIdentity;
 use crate::shard::state::ticket_list::TicketList;
@@ -61,6 +61,11 @@ impl Shard {
                 EndReason::Refused(reason) => refused(reason, cause.as_deref().and_then(Obstacle::of_cause)),
             };
             self.push_final_event(request, event, cause.as_ref(), step);
+            return Ok(None);
+        }
+
+        if let Some(event) = self.missed_unlock(request, identity.hash) {
+            self.push_final_event(request, event, None, step);
             return Ok(None);
         }
 
@@ -340,6 +345,7 @@ impl Shard {
         if let Some(hold) = &mut ticket.hold {
             hold.recovered = false;
         }
+        self.adopt_holder_state(index, claim_index);
         self.arm_ticket_timer(index, step.now);
 
         if self.tickets[index].hold.is_some() {
@@ -525,6 +531,11 @@ impl Shard {
 }
 
 fn new_claim(request: &Request, hash: u64) -> Claim {
+    let holder_state = if request.options.reports_detach {
+        HolderState::AtWork
+    } else {
+        HolderState::Unstated
+    };
     Claim {
         hash,
         spec: request.spec.clone(),
@@ -534,5 +545,6 @@ fn new_claim(request: &Request, hash: u64) -> Claim {
         events: request.events,
         kept_until: Time::NEVER,
         options: request.options.clone(),
+        holder_state,
     }
 }

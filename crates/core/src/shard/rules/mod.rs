@@ -16,4 +16,5 @@ mod recover;
 mod release;
 mod runs;
 mod timers;
+mod token_unlocks;
 mod unsynced;

@@ -18,13 +18,14 @@ use slab::Slab;
 use crate::command::Reattach;
 use crate::config::Config;
 use crate::options::RequestOptions;
-use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, Records, TicketRecord};
+use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, HolderState, Records, TicketRecord};
 use crate::shard::state::freeze_index::Freezes;
 use crate::shard::state::hash_index::HashIndex;
 use crate::shard::state::run_memory::RunMemory;
 use crate::shard::state::skip_memory::SkipMemory;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::timer_heap::TimerHeap;
+use crate::shard::state::unlock_memory::UnlockMemory;
 use crate::shard::state::{Claim, Hold, PendingOutcome, Spares, Ticket, UNSORTED_KEYS, Wait};
 use crate::shard::{Shard, Step};
 use crate::types::{EventOptions, Mode, OnDisconnect, Outcome, TicketId, Time};
@@ -51,6 +52,7 @@ impl Shard {
             ends: BTreeMap::new(),
             ended_requests: HashIndex::default(),
             ended_tokens: HashMap::with_hasher(hasher()),
+            token_unlocks: UnlockMemory::default(),
             timers: TimerHeap::default(),
             grant_backlog: VecDeque::new(),
             dirty_tickets: Vec::new(),
@@ -245,6 +247,7 @@ impl Shard {
             events: EventOptions::default(),
             kept_until,
             options,
+            holder_state: HolderState::Unstated,
         }
     }
 

@@ -43,6 +43,7 @@ impl Shard {
             }
             self.forget_oldest_end(step);
         }
+        self.forget_due_unlocks(step);
 
         if let Some(key) = self.grant_backlog.pop_front() {
             self.keys[key].is_in_backlog = false;

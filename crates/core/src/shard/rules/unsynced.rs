@@ -145,6 +145,7 @@ fn is_transient_claim(claim: &Claim, grace_max: Duration) -> bool {
     let harmless = RequestOptions {
         kept_by: claim.options.kept_by,
         ack_patience: claim.options.ack_patience,
+        reports_detach: claim.options.reports_detach,
         enclosing: claim.options.enclosing.clone(),
         ..RequestOptions::default()
     };
@@ -196,6 +197,8 @@ fn is_transient_extra(extra: &Extra) -> bool {
     let Extra::Ticket(extras) = extra else { return false };
     let harmless = TicketExtras {
         outcome_last_ticket: extras.outcome_last_ticket,
+        // The step that detaches a lock asks for its sync itself.
+        holder_states: extras.holder_states.clone(),
         ..TicketExtras::default()
     };
     *extras == harmless

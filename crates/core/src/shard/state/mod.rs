@@ -11,6 +11,7 @@ pub(super) mod run_memory;
 pub(super) mod skip_memory;
 pub(super) mod ticket_list;
 pub(super) mod timer_heap;
+pub(super) mod unlock_memory;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ use crate::cause::Cause;
 use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
-use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, TicketRecord};
+use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, TicketRecord};
 use crate::shard::state::queue::Queue;
 use crate::shard::state::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
@@ -380,6 +381,8 @@ pub(crate) struct Claim {
     pub kept_until: Time,
     /// The options of the request that was attached last.
     pub options: RequestOptions,
+    /// Only stored for a hold. A waiter states it again when it attaches, and is not granted before that.
+    pub holder_state: HolderState,
 }
 
 impl Claim {

@@ -1,0 +1,66 @@
+//! The remembered unlocks by token, with their indexes (rule I4).
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+
+use crate::record::TokenUnlock;
+use crate::shard::state::hash_index::HashIndex;
+use crate::types::{LockSpec, Time, Token};
+
+#[derive(Debug, Default)]
+pub(crate) struct UnlockMemory {
+    by_token: BTreeMap<Token, RememberedUnlock>,
+    /// The holds that had a request id, by the hash of the identity of their request.
+    by_request: HashIndex<Token>,
+    /// The time at which each unlock is forgotten.
+    ends: BTreeSet<(Time, Token)>,
+}
+
+#[derive(Debug)]
+struct RememberedUnlock {
+    record: Arc<TokenUnlock>,
+    request_hash: u64,
+}
+
+impl UnlockMemory {
+    pub(crate) fn len(&self) -> usize {
+        self.by_token.len()
+    }
+
+    pub(crate) fn insert(&mut self, record: Arc<TokenUnlock>, request_hash: u64, now: Time) {
+        let token = record.token;
+        if record.request_id.is_some() {
+            self.by_request.insert(request_hash, token);
+        }
+        self.ends.insert((now.after(record.kept_for), token));
+        self.by_token.insert(token, RememberedUnlock { record, request_hash });
+    }
+
+    pub(crate) fn get(&self, key: &str, token: Token) -> Option<&TokenUnlock> {
+        let record = &*self.by_token.get(&token)?.record;
+        (*record.key == *key).then_some(record)
+    }
+
+    /// Returns true if one of the unlocks has ended a hold of this request.
+    pub(crate) fn has_ended(&self, spec: &LockSpec, request_hash: u64) -> bool {
+        let is_same = |token| {
+            let record = &self.by_token[&token].record;
+            record.request_id == spec.request_id && record.key == spec.key && record.owner == spec.owner
+        };
+        self.by_request.find(request_hash, is_same).is_some()
+    }
+
+    /// Returns the time at which the next unlock is to be forgotten.
+    #[inline]
+    pub(crate) fn next_end(&self) -> Option<Time> {
+        self.ends.first().map(|(end, _)| *end)
+    }
+
+    /// Removes the unlock that is to be forgotten next, and returns its token.
+    pub(crate) fn remove_next(&mut self) -> Option<Token> {
+        let (_, token) = self.ends.pop_first()?;
+        let removed = self.by_token.remove(&token)?;
+        self.by_request.remove(removed.request_hash, token);
+        Some(token)
+    }
+}

@@ -1,0 +1,241 @@
+//! Goal: a shard knows whether a lock is detached (G7), and whose unlock has ended it (I4), also after a restart.
+
+use std::time::Duration;
+
+use ticketlock_core::Config;
+use ticketlock_core::command::{Command, LockRequest, Renew, Reply, Unlock, UnlockReply};
+use ticketlock_core::options::{RequestOptions, WithOptions};
+use ticketlock_core::output::{Event, UnlockDetails};
+use ticketlock_core::types::{LockSpec, OnDisconnect, Outcome, RefusedReason, SameOwner, StreamKind, Token};
+
+use crate::harness::{ShardHarness, request_id};
+
+const TTL: Duration = Duration::from_secs(600);
+const SECOND: Duration = Duration::from_secs(1);
+const RELEASED: UnlockReply = UnlockReply::Released { claims: 0 };
+const ALREADY_RELEASED: UnlockReply = UnlockReply::AlreadyReleased { ended_by: None };
+
+/// Returns the request of a client that tells when it detaches its lock.
+fn request(owner: &str, id: u8) -> WithOptions<LockRequest> {
+    let mut spec = LockSpec::exclusive("k", owner);
+    spec.request_id = Some(request_id(id));
+    spec.on_disconnect = OnDisconnect::Lease;
+    spec.same_owner = SameOwner::Reenter;
+    let mut options = RequestOptions::default();
+    options.reports_detach = true;
+    LockRequest::new(spec, TTL).with(options)
+}
+
+/// Sends a request on a new stream, and returns the last event of its step.
+fn send(harness: &mut ShardHarness, mut request: WithOptions<LockRequest>, kind: StreamKind) -> Event {
+    request.stream = Some(harness.new_stream(kind));
+    let (_, mut sent) = harness.apply(request.map(|request| Command::Lock(Box::new(request))));
+    let (_, event) = sent.pop().unwrap();
+    event
+}
+
+fn take(harness: &mut ShardHarness, request: WithOptions<LockRequest>) -> Token {
+    match send(harness, request, StreamKind::Session) {
+        Event::Granted(granted) => granted.token,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns a shard in which the request 1 of Ann holds the lock.
+fn held() -> (ShardHarness, Token) {
+    let mut harness = ShardHarness::new(Config::default());
+    let token = take(&mut harness, request("ann", 1));
+    (harness, token)
+}
+
+fn detach(harness: &mut ShardHarness, token: Token) {
+    let mut renew = WithOptions::from(Renew {
+        key: "k".into(),
+        owner: "".into(),
+        token,
+        ttl: None,
+    });
+    renew.options.detaches = true;
+    let (reply, _) = harness.apply(renew.map(Command::Renew));
+    assert_eq!(reply, Reply::Renew(Some(TTL)));
+}
+
+fn by_token(token: Token) -> WithOptions<Unlock> {
+    WithOptions::from(Unlock {
+        key: "k".into(),
+        owner: "".into(),
+        token: Some(token),
+        request_id: None,
+        outcome: Outcome::default(),
+    })
+}
+
+fn by_holder(token: Token, id: u8) -> WithOptions<Unlock> {
+    let mut unlock = by_token(token);
+    unlock.request_id = Some(request_id(id));
+    unlock
+}
+
+/// Returns what `ticketlock unlock` sends.
+fn by_command(token: Token, id: u8) -> WithOptions<Unlock> {
+    let mut unlock = by_token(token);
+    unlock.options.outcome_if_detached = true;
+    unlock.options.unlock_id = Some(request_id(id));
+    unlock
+}
+
+#[track_caller]
+fn check(harness: &mut ShardHarness, unlock: WithOptions<Unlock>, expected: UnlockReply) -> UnlockDetails {
+    let ((reply, details), _) = harness.change(|shard, now, step| {
+        let reply = shard.apply_with_options(unlock.map(Command::Unlock), now, step);
+        (reply, step.unlock_details())
+    });
+    assert_eq!(reply, Reply::Unlock(Ok(expected)));
+    details
+}
+
+#[test]
+fn a_holder_is_at_work_until_it_detaches() {
+    for (is_detached, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (mut harness, token) = held();
+        if is_detached {
+            detach(&mut harness, token);
+        }
+        if restarts {
+            harness.restart();
+        }
+        assert_eq!(
+            check(&mut harness, by_command(token, 9), RELEASED).was_at_work,
+            !is_detached
+        );
+    }
+}
+
+#[test]
+fn a_late_retry_does_not_undo_a_detach() {
+    let (mut harness, token) = held();
+    detach(&mut harness, token);
+    harness.restart();
+    take(&mut harness, request("ann", 1));
+    assert!(!check(&mut harness, by_command(token, 9), RELEASED).was_at_work);
+}
+
+#[test]
+fn a_request_that_has_waited_through_a_restart_is_at_work() {
+    let (mut harness, first) = held();
+    send(&mut harness, request("bob", 2), StreamKind::Session);
+    harness.restart();
+    check(&mut harness, by_holder(first, 1), RELEASED);
+    let token = take(&mut harness, request("bob", 2));
+    harness.restart();
+    assert!(check(&mut harness, by_command(token, 9), RELEASED).was_at_work);
+}
+
+#[test]
+fn each_claim_has_its_own_state_and_its_own_unlock() {
+    for (leaving, staying, is_at_work) in [(1, 2, true), (2, 1, false)] {
+        let (mut harness, token) = held();
+        detach(&mut harness, token);
+        take(&mut harness, request("ann", 2));
+        harness.restart();
+        check(
+            &mut harness,
+            by_holder(token, leaving),
+            UnlockReply::Released { claims: 1 },
+        );
+        assert_eq!(
+            check(&mut harness, by_command(token, 9), RELEASED).was_at_work,
+            is_at_work
+        );
+
+        for id in [leaving, staying] {
+            let details = check(&mut harness, by_holder(token, id), ALREADY_RELEASED);
+            assert_eq!(details.is_released_by_other, Some(id == staying));
+        }
+    }
+}
+
+#[test]
+fn only_the_detach_needs_a_sync() {
+    let (mut harness, first) = held();
+    harness.shard.set_unsynced_lease_max(TTL);
+    check(&mut harness, by_holder(first, 1), RELEASED);
+    let token = take(&mut harness, request("ann", 2));
+    assert!(!harness.needed_sync);
+    detach(&mut harness, token);
+    assert!(harness.needed_sync);
+}
+
+#[test]
+fn a_holder_learns_of_another_unlock_for_longer_than_its_lease() {
+    let (mut harness, token) = held();
+    check(&mut harness, by_token(token), RELEASED);
+    harness.restart();
+    harness.advance(TTL + Config::default().request_memory - SECOND, |_, _, _| {});
+    let details = check(&mut harness, by_holder(token, 1), ALREADY_RELEASED);
+    assert_eq!(details.is_released_by_other, Some(true));
+
+    let mut resumed = request("ann", 1);
+    resumed.attach_only = true;
+    assert_eq!(
+        send(&mut harness, resumed.clone(), StreamKind::Session),
+        Event::Unlocked
+    );
+    let not_held = Event::Refused {
+        reason: RefusedReason::NotHeld,
+        obstacle: None,
+    };
+    assert_eq!(send(&mut harness, resumed.clone(), StreamKind::Plain), not_held);
+
+    harness.advance(SECOND, |_, _, _| {});
+    assert!(harness.extra_records.is_empty());
+    assert_eq!(send(&mut harness, resumed, StreamKind::Session), not_held);
+}
+
+#[test]
+fn a_repeated_unlock_gets_the_same_reply() {
+    let (mut harness, token) = held();
+    check(&mut harness, by_command(token, 9), RELEASED);
+    harness.restart();
+    take(&mut harness, request("bob", 2));
+
+    let details = check(&mut harness, by_command(token, 9), RELEASED);
+    assert!(details.is_repetition && details.was_at_work);
+    check(&mut harness, by_command(token, 8), ALREADY_RELEASED);
+    assert_eq!(harness.shard.totals().holders, 1);
+}
+
+#[test]
+fn own_unlocks_and_clients_that_state_nothing_leave_no_record() {
+    let (mut harness, token) = held();
+    check(&mut harness, by_holder(token, 1), RELEASED);
+
+    let mut silent = request("bob", 2);
+    silent.options.reports_detach = false;
+    let token = take(&mut harness, silent);
+    check(&mut harness, by_token(token), RELEASED);
+    assert_eq!(
+        check(&mut harness, by_token(token), ALREADY_RELEASED),
+        UnlockDetails::default()
+    );
+    assert!(harness.extra_records.is_empty());
+}
+
+#[test]
+fn a_full_memory_first_forgets_the_unlocks_of_detached_locks() {
+    let mut harness = ShardHarness::new(Config {
+        ends_max: 3,
+        ..Config::default()
+    });
+    let first = take(&mut harness, request("ann", 1));
+    check(&mut harness, by_token(first), RELEASED);
+    for id in 2..10 {
+        let token = take(&mut harness, request("bob", id));
+        detach(&mut harness, token);
+        check(&mut harness, by_command(token, id), RELEASED);
+    }
+
+    assert_eq!(harness.extra_records.len(), 3);
+    let details = check(&mut harness, by_holder(first, 1), ALREADY_RELEASED);
+    assert_eq!(details.is_released_by_other, Some(true));
+}
