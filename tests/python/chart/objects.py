@@ -173,6 +173,14 @@ class ObjectsTest(unittest.TestCase):
         one, two = Release({**SEVERAL, "replicas": 1}), Release(SEVERAL)
         self.assertEqual(one.stateful_set["template"], two.stateful_set["template"])
 
+    def test_shared_memory_outlasts_the_container(self) -> None:
+        """Otherwise, a server that syncs in the background would pause after each crash."""
+        release = Release(SECURE)
+        mounts = {it["mountPath"]: it for it in release.container["volumeMounts"]}
+        volumes = {it["name"]: it for it in release.pod["volumes"]}
+        volume = volumes[mounts["/dev/shm"]["name"]]
+        self.assertEqual(volume["emptyDir"]["medium"], "Memory")
+
     def test_pods_are_restricted_and_reachable(self) -> None:
         single, several = Release(SECURE), Release(SEVERAL)
         for release in (single, several):

@@ -106,12 +106,17 @@ spec:
             - {name: tmp, mountPath: /tmp}
             {{- if not .Values.database.url }}
             - {name: data, mountPath: /data}
+            - {name: shm, mountPath: /dev/shm}
             {{- end }}
             {{- range $name, $_ := $secrets }}
             - {name: {{ $name }}, mountPath: /etc/ticketlock/{{ $name }}, readOnly: true}
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- if not .Values.database.url }}
+        # With `sync: background`, a file in it proves to a restarted container that the crash has lost nothing.
+        - {name: shm, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- end }}
         {{- range $name, $source := $secrets }}
         - name: {{ $name }}
           secret:
