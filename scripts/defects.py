@@ -24,6 +24,8 @@ SERVICE = ["--lib", "--test", "service_faults"]
 SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
 STORE = ["--workspace", "--test", "stores", "contract::"]
 JOURNAL = ["--workspace", "--test", "stores", "journal::"]
+ROLLBACKS = [*JOURNAL[:-1], "rollbacks::"]
+BACKGROUND_SYNC = ["--workspace", "--test", "cli", "background_sync::"]
 CLIENT = ["-p", "ticketlock-client", "--lib"]
 MODEL = [*CLIENT, "model"]
 API = ["--workspace", "--test", "api"]
@@ -72,7 +74,16 @@ DEFECTS = [
     ("pause-missing", "nothing is granted while forgotten leases run", RULES + "rules/grant.rs",
      " || self.pause_end.is_some() {", " {", UNSYNCED),
     ("pause-too-short", "the pause after a power loss lasts for the whole bound", "src/service/context/mod.rs",
-     "end: clock.now().after(bound),", "end: clock.now().after(bound / 2),", ["--workspace", "--test", "cli", "background_sync::"]),
+     "end: clock.now().after(bound),", "end: clock.now().after(bound / 2),", BACKGROUND_SYNC),
+    ("witness-of-any-boot", "the witness of another boot proves nothing", "src/store/file/witness.rs",
+     "bytes == self.encode(newest)", "bytes[..ID_BYTES] == self.encode(newest)[..ID_BYTES]", BACKGROUND_SYNC),
+    ("owner-in-doubt", "a holder with an identity renews by its token during a pause", "src/grpc/locks/api.rs",
+     "self.service.owner_of_token(key, token).await?",
+     "self.service.read_token(key, token).await?.holder.map(|it| Arc::clone(&it.spec.owner))", BACKGROUND_SYNC),
+    ("rollback-pause-short", "the pause after a rollback outlasts the forgotten leases", "src/store/journal/rollback.rs",
+     "Some(self.stopped_at.after(longest))", "Some(self.stopped_at.after(longest / 2))", ROLLBACKS),
+    ("rollback-pause-dropped", "the next server continues the pause after a rollback", "src/store/journal/rollback.rs",
+     ".max(stored)", ".max(stored.and(None))", ROLLBACKS),
     ("success-unsynced", "the success of a job is synced", RULES + "mod.rs",
      "self.sync_lasting_changes(earlier_changes, steps);",
      "self.sync_lasting_changes(earlier_changes, steps); steps.needs_sync &= self.runs_below(\"\").next().is_none();", UNSYNCED),

@@ -10,7 +10,7 @@
 //! | sorted lists for the web page | `browse.rs` |
 //! | the locks and runs that have ended | `history`, `jobs` |
 //! | how a prefix is moved to another partition | `partition` |
-//! | the pause after a power loss | `pause` |
+//! | the pause after a power loss or a rollback | `pause` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //! | the calls and types that only applications use | `released` |
@@ -128,6 +128,9 @@ impl Service {
         };
         context.spawn(service.clone().keep_freezes_equal());
         context.spawn(service.clone().follow_pause());
+        if let Some(role) = context.store.role() {
+            context.spawn(service.clone().follow_rollbacks(role));
+        }
         if context.store.partition().is_some() {
             context.spawn(service.clone().follow_definitions());
             context.spawn(service.clone().follow_assignment());
@@ -274,6 +277,13 @@ impl Service {
             Ok(rules.check_token(key, token, now))
         });
         read.await?
+    }
+
+    /// Returns the owner of the hold with this token, also if it is in doubt. So the result only says who may use the
+    /// token, and not that the lock is still held (S3).
+    pub(crate) async fn owner_of_token(&self, key: &str, token: Token) -> Result<Option<Arc<str>>, ApiError> {
+        let view = self.read(key, Priority::High, |rules, now| rules.check_token(key, token, now));
+        Ok(view.await?.holder.map(|holder| Arc::clone(&holder.spec.owner)))
     }
 
     /// Calls `read` with the state of the shard of `key`, and returns its result after that state is committed.

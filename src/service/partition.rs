@@ -219,7 +219,8 @@ impl Service {
             }
 
             let usages = self.read_shards(|_, rules, _| PrefixUsage {
-                is_in_use: read.assignment.is_in_use(prefix, rules),
+                // During a pause, any key may have a forgotten holder.
+                is_in_use: read.assignment.is_in_use(prefix, rules) || self.paused_for().is_some(),
                 last_number: rules.last_number(),
             });
             let usages = usages.await?;

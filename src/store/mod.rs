@@ -164,6 +164,19 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Returns how often this server has found that its shared database has lost confirmed commits.
+    #[doc(hidden)]
+    fn rollbacks(&self) -> u64 {
+        0
+    }
+
+    /// If this server is active with records that are in doubt after such a loss, returns the time for which it must
+    /// still grant nothing, which may be zero.
+    #[doc(hidden)]
+    fn pause_after_rollback(&self) -> Option<Duration> {
+        None
+    }
+
     /// Records that the lost commits have no effect any more. Until then, the store also reports them when it is opened
     /// again.
     #[doc(hidden)]

@@ -177,6 +177,10 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         newer.continues_times_of(&earlier.record).then_some(&earlier.tag)
     }
 
+    pub(super) fn tickets(&self) -> impl Iterator<Item = &TicketRecord> {
+        self.tickets.values().map(|stored| &*stored.record)
+    }
+
     pub(super) fn delay_tags(&self) -> impl Iterator<Item = (&DelayRecord, &Tag)> {
         self.delays.values().map(|stored| (&stored.record, &stored.tag))
     }

@@ -428,6 +428,9 @@ impl Telemetry {
         self.recorder
             .counter(&names::STORE_REPEATED_WRITES, &[])
             .absolute(usage.repeated_writes);
+        self.recorder
+            .counter(&names::STORE_LOSSES, &[])
+            .absolute(store.rollbacks());
     }
 
     /// Adds the commits that were only counted to the histograms.

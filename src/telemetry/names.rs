@@ -144,6 +144,8 @@ metrics! {
         "Size of the entries that the store needs for the current locks and their history. 0 on a standby.";
     STORE_REPEATED_WRITES = Counter, "ticketlock_store_repeated_writes_total", [],
         "Writes that were repeated because the database did not confirm them in time, or the connection was lost.";
+    STORE_LOSSES = Counter, "ticketlock_store_losses_total", [],
+        "Times that this server has found that its database has lost confirmed entries.";
     LOG_LINES_DROPPED = Counter, "ticketlock_log_lines_dropped_total", [],
         "Log lines that were dropped because standard error was not read quickly enough.";
     BUILD_INFO = Gauge, "ticketlock_build_info", ["version"],

@@ -2,7 +2,10 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-use std::path::Path;
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -63,6 +66,12 @@ fn copy_of_killed(options: &[&str]) -> tempfile::TempDir {
     copy
 }
 
+fn witness_of(store: &Path) -> PathBuf {
+    let database = std::fs::metadata(store.join("journal.db")).expect("a database");
+    let name = format!("ticketlock-{}-{}-{}", database.uid(), database.dev(), database.ino());
+    Path::new("/dev/shm").join(name)
+}
+
 #[test]
 fn a_kill_and_a_clean_stop_need_no_pause() {
     let store = tempfile::tempdir().expect("a directory");
@@ -115,6 +124,84 @@ fn a_waiter_is_granted_after_the_whole_bound() {
     assert_eq!(exit_code(&server.run(&["lock", "key", "true"])), 0);
     assert!(started.elapsed() >= Duration::from_secs(3));
     assert!(!is_paused(&server));
+}
+
+/// The witness of the release 0.4 names no boot.
+#[test]
+fn a_witness_without_the_present_boot_proves_nothing() {
+    let present = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("Linux");
+    for boot in ["00000000-0000-4000-8000-000000000000", ""] {
+        let store = tempfile::tempdir().expect("a directory");
+        end(serve(store.path(), LONG_BOUND), Signal::KILL);
+        let witness = witness_of(store.path());
+        let written = std::fs::read(&witness).expect("a witness");
+        let entry = written
+            .strip_suffix(present.trim().as_bytes())
+            .expect("it names the boot");
+        std::fs::write(&witness, [entry, boot.as_bytes()].concat()).expect("written");
+
+        assert!(is_paused(&serve(store.path(), &[])), "{boot:?}");
+    }
+}
+
+#[test]
+fn the_unit_for_systemd_keeps_the_witness() {
+    let unit = include_str!("../../packaging/ticketlock.service");
+    assert!(unit.lines().any(|line| line == "RemoveIPC=no"));
+    assert!(!unit.contains("DynamicUser"), "it implies RemoveIPC=yes");
+}
+
+#[test]
+fn only_its_identity_renews_and_unlocks_by_token_during_a_pause() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let store = folder.path().join("store");
+    let access = folder.path().join("access.toml").display().to_string();
+    let rule = |name| format!("[[rule]]\nidentity = '{name}'\nprefix = ''\nallow = ['acquire', 'inspect']\n");
+    std::fs::write(&access, ["ann", "bob"].map(rule).concat()).expect("written");
+    let [ann, bob] = ["ann", "bob"].map(|name| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+        let output = command.args(["new-token", name, "--access", &access]).output();
+        String::from_utf8(output.expect("the command starts").stdout).expect("text")
+    });
+
+    let server = serve(&store, &[LONG_BOUND, &["--access", &access]].concat());
+    let tokens = ["renew", "unlock"].map(|key| (key, take_plain_lock(&server, key, ann.trim())));
+    end(server, Signal::KILL);
+    std::fs::remove_file(witness_of(&store)).expect("a witness");
+
+    let server = serve(&store, &["--access", &access]);
+    for (action, token) in tokens {
+        let run_as = |secret: &str| {
+            let mut command = server.command(&[action, action, "--token", &token.to_string()]);
+            command
+                .env("TICKETLOCK_TOKEN", secret.trim())
+                .output()
+                .expect("the command starts")
+        };
+        assert_ne!(exit_code(&run_as(&bob)), 0);
+        let output = run_as(&ann);
+        assert_eq!(exit_code(&output), 0, "{output:?}");
+    }
+}
+
+/// Returns the token of a new lock. The command would request a job, which a power loss never puts in doubt.
+fn take_plain_lock(server: &ServerProcess, key: &str, secret: &str) -> u64 {
+    let body = format!(r#"{{"key": "{key}", "owner": "worker", "ttl": "600s"}}"#);
+    let request = format!(
+        "POST /v1/try-lock HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {secret}\r\nConnection: close\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(server.endpoint.trim_start_matches("http://")).expect("the server listens");
+    stream.write_all(request.as_bytes()).expect("sent");
+
+    let response = std::io::read_to_string(stream).expect("a response");
+    let (_, body) = response.split_once("\r\n\r\n").expect("a body");
+    let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
+    let token = body
+        .pointer("/granted/fencing_token")
+        .and_then(serde_json::Value::as_str);
+    token.expect("a grant").parse().expect("a number")
 }
 
 #[test]

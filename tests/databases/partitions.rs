@@ -377,3 +377,25 @@ async fn a_move_names_its_keys_and_can_be_taken_back() {
     kill_process(Pid::from_child(&mail.child), Signal::CONT).expect("it runs");
     assert!(!mail.run(&["lock", "news/1", "--no-wait", "true"]).status.success());
 }
+
+/// The other partition would grant the forgotten lock.
+#[test]
+fn no_prefix_moves_during_the_pause_after_a_rollback() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let installation = Installation::new(&database, DatabaseKind::Postgres, "it");
+    let [default, _orders] = ["default", "orders"].map(|name| installation.serve(name));
+    let kept = database.psql("select max(number) from it_journal");
+    ask(&default, "lock orders/1 --detach --ttl 1h", 0);
+
+    database.psql(&format!(
+        "lock table it_journal; delete from it_journal where number > {kept}"
+    ));
+    wait_until("the server pauses", || {
+        String::from_utf8_lossy(&default.run(&["health"]).stdout).contains("PAUSED")
+    });
+    ask(&default, "lock orders/1 --no-wait true", 75);
+
+    installation.run("move orders/ orders --wait 3s", 75);
+    drop(default);
+    installation.run("move orders/ orders --wait 8s", 75);
+}

@@ -2,6 +2,8 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+mod rollbacks;
+
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -43,6 +45,8 @@ struct JournalState {
     read_time: Duration,
     /// The time for writing one byte.
     byte_time: Duration,
+    /// Reads of the newest entry return the one with this index instead.
+    outdated: Option<usize>,
 }
 
 /// A journal in memory, which several servers can use.
@@ -109,7 +113,8 @@ impl JournalDriver for TestJournal {
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
         let state = self.state();
-        let (_, newest) = state.entries.last().expect("at least the first entry");
+        let index = state.outdated.unwrap_or(state.entries.len() - 1);
+        let (_, newest) = state.entries.get(index).expect("at least the first entry");
         let mut header = EntryHeader::decode(newest)?.0;
         header.active_time = header.active_time.max(state.active_time);
         Ok(header)

@@ -259,7 +259,7 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
             }
             Err(DriverError::Failed(problem)) if !has_explained => {
                 print_message(&format!(
-                    "the journal of the partition {source} cannot be read, so start its server: {problem}"
+                    "the journal of the partition {source} cannot be used, so start its server: {problem}"
                 ));
                 has_explained = true;
             }

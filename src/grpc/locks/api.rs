@@ -89,13 +89,10 @@ impl LockApi {
         }
         if stated.is_empty()
             && let Some(token) = token
+            && let Some(owner) = self.service.owner_of_token(key, token).await?
+            && caller.owns(&owner)
         {
-            let holder = self.service.read_token(key, token).await?.holder;
-            if let Some(holder) = holder
-                && caller.owns(&holder.spec.owner)
-            {
-                return Ok(Arc::clone(&holder.spec.owner));
-            }
+            return Ok(owner);
         }
         Ok(caller.full_owner(&stated, self.service.limits().owner_bytes_max)?)
     }

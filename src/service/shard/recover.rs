@@ -119,12 +119,7 @@ impl Shard {
         rules.restore_extras(extras, unix_time());
         rules.restore_manual_ends(time_left_by_wall_clock);
 
-        if let Some(bound) = self.context.unsynced_lease_max {
-            rules.set_unsynced_lease_max(bound);
-        }
-        if let Some(pause) = *self.context.pause.lock() {
-            rules.pause_after_loss(pause.bound, pause.end);
-        }
+        self.prepare_for_lost_steps(&mut rules);
 
         for run in rules.runs_below("").flatten() {
             self.context.note_run(run);
@@ -163,6 +158,19 @@ impl Shard {
         self.advance(state);
         self.timer_wakeup.notify_one();
         Ok(())
+    }
+
+    /// Tells recovered rules which steps the store may lose, and which it may have lost (S1 to S3).
+    fn prepare_for_lost_steps(&self, rules: &mut Rules) {
+        if let Some(bound) = self.context.unsynced_lease_max {
+            rules.set_unsynced_lease_max(bound);
+        }
+        if let Some(pause) = *self.context.pause.lock() {
+            rules.pause_after_loss(pause.bound, pause.end);
+        }
+        if let Some(left) = self.context.store.pause_after_rollback() {
+            rules.pause_after_rollback(self.context.clock.now().after(left));
+        }
     }
 
     /// Checks that the store has not lost changes that this server has committed. Otherwise tokens would be assigned

@@ -1,9 +1,12 @@
 //! The witness of a store that syncs in the background: a file in memory that names the last entry which was written.
 //!
 //! It survives the process, but not the machine. If the database contains its entry after a crash, nothing is lost.
+//!
+//! Invariant: a witness only counts if it is on a file system in memory, and was written since the machine has booted.
+//! Any other one may have gone back in time together with the database.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
@@ -11,17 +14,33 @@ use super::directory::private_file;
 use crate::store::journal::EntryId;
 
 const FOLDER: &str = "/dev/shm";
+/// Contains a UUID that the kernel draws at each boot.
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+/// The types that `statfs` reports for tmpfs and ramfs.
+const MEMORY_FILE_SYSTEMS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 /// The size of the writer and the number of an entry.
 const ID_BYTES: usize = 24;
+const BOOT_ID_BYTES: usize = 36;
+/// The size of a witness. That of the release 0.4 lacks the id of the boot, and so confirms nothing.
+const WITNESS_BYTES: usize = ID_BYTES + BOOT_ID_BYTES;
 
 pub(super) struct Witness {
     path: PathBuf,
     file: File,
+    boot_id: [u8; BOOT_ID_BYTES],
 }
 
 impl Witness {
     /// Opens the witness of a database, or creates one that names no entry. A copy of the database has another one.
     pub(super) fn open(database: &Path) -> io::Result<Self> {
+        let file_system = i128::from(rustix::fs::statfs(FOLDER)?.f_type);
+        if !MEMORY_FILE_SYSTEMS.contains(&file_system) {
+            return Err(io::Error::other(format!(
+                "{FOLDER} is not in memory: mount a tmpfs there"
+            )));
+        }
+        let boot_id = read_boot_id().map_err(|error| io::Error::other(format!("reading {BOOT_ID_FILE}: {error}")))?;
+
         let identity = std::fs::metadata(database)?;
         let user = rustix::process::geteuid().as_raw();
         let name = format!("ticketlock-{user}-{}-{}", identity.dev(), identity.ino());
@@ -39,15 +58,15 @@ impl Witness {
 
         if found.len() == 0 {
             // Later writes need no space then.
-            file.write_all_at(&[0; ID_BYTES], 0)?;
+            file.write_all_at(&[0; WITNESS_BYTES], 0)?;
         }
-        Ok(Self { path, file })
+        Ok(Self { path, file, boot_id })
     }
 
     /// Returns true if a database with this newest entry contains all that were confirmed. Its server may have written
     /// one more.
     pub(super) fn confirms(&self, newest: EntryId) -> bool {
-        let mut bytes = [0; ID_BYTES];
+        let mut bytes = [0; WITNESS_BYTES];
         if self.file.read_exact_at(&mut bytes, 0).is_err() {
             return false;
         }
@@ -55,12 +74,12 @@ impl Witness {
             number: newest.number.saturating_sub(1),
             ..newest
         };
-        bytes == encode(newest) || bytes == encode(earlier)
+        bytes == self.encode(newest) || bytes == self.encode(earlier)
     }
 
     /// Order: call this after the entry was written, and before it is confirmed.
     pub(super) fn record(&self, id: EntryId) -> io::Result<()> {
-        self.file.write_all_at(&encode(id), 0)
+        self.file.write_all_at(&self.encode(id), 0)
     }
 
     pub(super) fn remove(self) {
@@ -68,12 +87,20 @@ impl Witness {
             tracing::debug!(%error, path = ?self.path, "the witness was not removed");
         }
     }
+
+    fn encode(&self, id: EntryId) -> [u8; WITNESS_BYTES] {
+        let mut bytes = [0; WITNESS_BYTES];
+        let (entry, boot_id) = bytes.split_at_mut(ID_BYTES);
+        let (writer, number) = entry.split_at_mut(id.writer.len());
+        writer.copy_from_slice(&id.writer);
+        number.copy_from_slice(&id.number.to_le_bytes());
+        boot_id.copy_from_slice(&self.boot_id);
+        bytes
+    }
 }
 
-fn encode(id: EntryId) -> [u8; ID_BYTES] {
-    let mut bytes = [0; ID_BYTES];
-    let (writer, number) = bytes.split_at_mut(id.writer.len());
-    writer.copy_from_slice(&id.writer);
-    number.copy_from_slice(&id.number.to_le_bytes());
-    bytes
+fn read_boot_id() -> io::Result<[u8; BOOT_ID_BYTES]> {
+    let mut boot_id = [0; BOOT_ID_BYTES];
+    File::open(BOOT_ID_FILE)?.read_exact(&mut boot_id)?;
+    Ok(boot_id)
 }

@@ -329,6 +329,13 @@ impl<J: Journals> Database<J> {
         let Some(journal) = self.load_if_silent(&owner.partition).await? else {
             return Ok(false);
         };
+        // During a pause, any key may have a forgotten holder.
+        let pause_left = journal.records.pause_left(&journal.newest).unwrap_or_default();
+        if !pause_left.is_zero() {
+            return Err(refusal(
+                "the database has lost entries, and the pause after that is not over".to_owned(),
+            ));
+        }
         if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {
             return Ok(false);
         }

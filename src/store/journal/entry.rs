@@ -27,6 +27,9 @@ const MARK_FORMAT: u32 = 5;
 /// The size of the checksum at the end of an entry.
 const CHECKSUM_BYTES: usize = 4;
 
+/// The value of [`WriterState::pause_end`] in the entry that ends the doubt after a rollback.
+pub(super) const DOUBT_ENDED: Duration = Duration::ZERO;
+
 /// A random id that a server chooses whenever it takes over a journal.
 pub type WriterId = [u8; 16];
 
@@ -78,6 +81,15 @@ pub struct EntryHeader {
     pub unix_seconds: u64,
 }
 
+/// The fields of a header that only some entries of a shared journal have.
+#[derive(Clone, Copy, Default)]
+pub(super) struct WriterState {
+    /// The digest of the writer's access file.
+    pub(super) access_digest: Option<u64>,
+    /// The active time at which the pause after a rollback ends, or [`DOUBT_ENDED`]. The latest entry with it counts.
+    pub(super) pause_end: Option<Duration>,
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct WireHeader {
     #[prost(uint32, tag = "1")]
@@ -114,6 +126,9 @@ struct WireHeader {
     /// uses the tag 15.
     #[prost(fixed64, optional, tag = "16")]
     access_digest: Option<u64>,
+    /// [`WriterState::pause_end`] in milliseconds.
+    #[prost(uint64, optional, tag = "17")]
+    pause_end: Option<u64>,
 }
 
 impl WireHeader {
@@ -198,12 +213,12 @@ impl EntryHeader {
     }
 
     /// As [`encode_for`](Self::encode_for), but with a later format if the records of the journal need further
-    /// features, and with the digest of the writer's access file.
+    /// features, and with the state of the writer.
     pub(super) fn encode_current(
         &self,
         partition: &str,
         features: Features,
-        access_digest: Option<u64>,
+        state: WriterState,
         changes: &[u8],
         entry: &mut Vec<u8>,
     ) {
@@ -213,7 +228,8 @@ impl EntryHeader {
             Features::SeveralMembers => MEMBERS_FORMAT,
         };
         let mut header = self.to_wire(format, partition);
-        header.access_digest = access_digest;
+        header.access_digest = state.access_digest;
+        header.pause_end = state.pause_end.map(|end| period_to_wire(ActivePeriod(end)));
         header.write(changes, entry);
     }
 
@@ -229,6 +245,7 @@ impl EntryHeader {
         WireHeader {
             origin: None,
             access_digest: None,
+            pause_end: None,
             format,
             partition: partition.to_owned(),
             number: self.id.number,
@@ -248,6 +265,12 @@ impl EntryHeader {
     /// Returns the digest of the writer's access file from the start of an entry. Earlier releases do not write it.
     pub(in crate::store) fn access_digest_in(entry: &[u8]) -> Option<u64> {
         WireHeader::decode_length_delimited(entry).ok()?.access_digest
+    }
+
+    /// Returns [`WriterState::pause_end`] from the start of an entry.
+    pub(super) fn pause_end_in(entry: &[u8]) -> Option<Duration> {
+        let header = WireHeader::decode_length_delimited(entry).ok()?;
+        header.pause_end.map(Duration::from_millis)
     }
 
     /// Reads the header at the start of an entry, which may be incomplete. Returns the rest of `entry`.

@@ -76,6 +76,10 @@ pub(super) struct Inbox {
     pub(super) used_bytes: AtomicU64,
     /// The number of writes that were repeated because their result was unknown.
     pub(super) repeated_writes: AtomicU64,
+    /// The number of rollbacks that this server has noticed.
+    pub(super) rollbacks: AtomicU64,
+    /// The end of the pause after a rollback, on the writer's clock. It is set until no ticket is in doubt any more.
+    pub(super) pause_end: Mutex<Option<Time>>,
 }
 
 #[derive(Default)]
@@ -103,6 +107,8 @@ impl Inbox {
             backlog_max: AtomicUsize::new(FIRST_BACKLOG_BYTES),
             used_bytes: AtomicU64::new(0),
             repeated_writes: AtomicU64::new(0),
+            rollbacks: AtomicU64::new(0),
+            pause_end: Mutex::default(),
         }
     }
 

@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::record::{ActivePeriod, Change, Extra, Records, ShardExtras, TicketExtras};
+use ticketlock_core::record::{
+    ActivePeriod, Change, DelayRecord, Extra, Records, ShardExtras, TicketExtras, TicketRecord,
+};
 use ticketlock_core::types::TicketId;
 
 use super::encode::{EncodedChanges, encode_change, encode_record};
-use super::entry::{EntryHeader, check_entry};
+use super::entry::{DOUBT_ENDED, EntryHeader, check_entry};
 use super::record_format::{TicketNotes, Unreadable, decode_change, period_to_wire};
 use crate::store::shard_records::{Applied, Features, RecordChange, RecordKey, RecordTag, ShardRecords};
 use crate::store::types::{ExplainedTicket, HistoryQuery};
@@ -61,6 +63,10 @@ pub(super) struct LiveRecords {
     last_entries: BTreeMap<Features, u64>,
     /// The time of the first loaded entry, if the ends before it are unknown.
     history_start: Option<u64>,
+    /// The latest `pause_end` in the headers of the loaded entries.
+    pause_end: Option<Duration>,
+    /// The shard and the ticket of each grant since the last confirmed entry. No client knows of them yet.
+    unconfirmed_grants: Vec<(u32, TicketId)>,
 }
 
 impl LiveRecords {
@@ -81,6 +87,8 @@ impl LiveRecords {
             active_time: 0,
             last_entries: BTreeMap::new(),
             history_start: None,
+            pause_end: None,
+            unconfirmed_grants: Vec::new(),
         }
     }
 
@@ -92,6 +100,7 @@ impl LiveRecords {
             self.history_start = Some(header.unix_seconds);
         }
 
+        self.pause_end = EntryHeader::pause_end_in(entry).or(self.pause_end);
         self.start_entry(header.id.number, header.unix_seconds, header.active_time);
         while !changes.is_empty() {
             let before = changes.len();
@@ -125,6 +134,7 @@ impl LiveRecords {
         let mut ticket_extras = commit.ticket_extras.into_iter().peekable();
         for (index, change) in commit.changes.into_iter().enumerate() {
             let own = take_message(&mut encoded);
+            self.note_grant(shard, &change);
             let extras = ticket_extras.next_if(|(change_index, _)| *change_index == index);
             let notes = TicketNotes {
                 since: self.start_of(shard, &change),
@@ -149,6 +159,22 @@ impl LiveRecords {
             entry.extend_from_slice(own);
             self.apply(shard, RecordChange::Extra(record), TicketNotes::default(), own.len());
         }
+    }
+
+    /// Order: call this before the change is applied.
+    fn note_grant(&mut self, shard: u32, change: &Change) {
+        if let Change::PutTicket(record) = change
+            && record.hold.is_some()
+            && let Some(records) = self.shards.get(shard as usize)
+            && records.tag_of_same_phase(record).is_none()
+        {
+            self.unconfirmed_grants.push((shard, record.ticket));
+        }
+    }
+
+    /// Call this when the store has confirmed all entries so far.
+    pub(super) fn confirm_grants(&mut self) {
+        self.unconfirmed_grants.clear();
     }
 
     /// Returns the active time at which the times of a record have started, such as a wait timeout or a lock delay, or
@@ -403,6 +429,33 @@ impl LiveRecords {
             .flat_map(ShardRecords::keys_in_use)
             .cloned()
             .collect()
+    }
+
+    /// Returns all tickets, except for those whose grant is not confirmed.
+    pub(super) fn confirmed_tickets(&self) -> Vec<&TicketRecord> {
+        let unconfirmed = BTreeSet::from_iter(self.unconfirmed_grants.iter().copied());
+        let mut tickets = Vec::new();
+        for (shard, records) in (0..).zip(&self.shards) {
+            tickets.extend(
+                records
+                    .tickets()
+                    .filter(|record| !unconfirmed.contains(&(shard, record.ticket))),
+            );
+        }
+        tickets
+    }
+
+    pub(super) fn delays(&self) -> impl Iterator<Item = &DelayRecord> {
+        self.shards
+            .iter()
+            .flat_map(ShardRecords::delay_tags)
+            .map(|(delay, _)| delay)
+    }
+
+    /// If the loaded records are in doubt after a rollback, returns the rest of the pause at the time of an entry.
+    pub(super) fn pause_left(&self, at: &EntryHeader) -> Option<Duration> {
+        let end = self.pause_end.filter(|end| *end != DOUBT_ENDED)?;
+        Some(end.saturating_sub(at.active_time))
     }
 
     /// Returns a copy of the records of a shard.

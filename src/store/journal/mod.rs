@@ -4,6 +4,7 @@
 //! all shards into one entry at a time. `live` knows which entries are still needed. A [`JournalDriver`] stores the
 //! entries; `entry` and `messages` define their content, which `encode` writes and `record_format` reads. `counters`
 //! keeps tokens growing, also after a `backup` was restored. `partition` and `database` concern several journals.
+//! `rollback` notices if a database has lost entries.
 //!
 //! Invariant: an entry is only appended directly after the newest one, so two servers can never both write.
 
@@ -20,6 +21,7 @@ mod live;
 mod messages;
 mod partition;
 mod record_format;
+mod rollback;
 mod take_over;
 mod writer;
 
@@ -62,6 +64,8 @@ pub struct JournalStore {
     pub(super) durability: Arc<Mutex<&'static str>>,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
+    /// The clock of the writer.
+    clock: Clock,
     is_shared: bool,
     unsynced_lease_max: Option<Duration>,
     lost_lease_max: Option<Duration>,
@@ -147,6 +151,7 @@ impl JournalStore {
             options,
             identity,
             inbox,
+            clock,
             is_shared,
             unsynced_lease_max,
             lost_lease_max,
@@ -409,6 +414,16 @@ impl Store for JournalStore {
 
     fn lost_lease_max(&self) -> Option<Duration> {
         self.lost_lease_max
+    }
+
+    fn rollbacks(&self) -> u64 {
+        self.inbox.rollbacks.load(Ordering::Relaxed)
+    }
+
+    fn pause_after_rollback(&self) -> Option<Duration> {
+        let end = (*self.inbox.pause_end.lock())?;
+        let is_active = *self.inbox.role.borrow() == Role::Active;
+        is_active.then(|| end.since(self.clock.now()))
     }
 
     fn end_doubt(&self) {

@@ -27,6 +27,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 const SHORT_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after the journal could not be loaded, so that another server can try.
 const LOAD_PAUSE: Duration = Duration::from_secs(5);
+/// The time between two attempts to take over after a rollback, which do not wait for silence.
+const URGENT_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of active periods that an entry contains.
 const PERIODS_MAX: usize = 16;
 
@@ -52,6 +54,9 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.set_role(Role::Active);
                     return Ok(());
                 }
+                Err(DriverError::Taken) if self.rollbacks.is_take_over_urgent(newest.id) => {
+                    self.refuse_commits(self.clock.now().after(URGENT_INTERVAL)).await?;
+                }
                 Err(DriverError::Taken) => {}
                 Err(error) => {
                     tracing::error!(%error, "cannot load the journal, so another server may take over");
@@ -61,8 +66,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
     }
 
-    /// Waits until the active server has shut down, or has not appended an entry for [`SILENCE_MAX`]. Returns the
-    /// newest entry.
+    /// Waits until the active server has shut down, or has not appended an entry for [`SILENCE_MAX`], or until this
+    /// server has to begin the pause after a rollback. Returns the newest entry.
     async fn stand_by(&mut self) -> Result<EntryHeader, Stop> {
         let has_been_active = self.active_since > Time::default();
         let was_short = has_been_active && self.clock.now().since(self.active_since) < SHORT_PERIOD;
@@ -99,6 +104,11 @@ impl<D: JournalDriver> JournalWriter<D> {
                     }
                     let active_address = newest.address.as_str().into();
                     self.inbox.set_role(Role::Standby { active_address });
+
+                    self.rollbacks.observe(&*self.driver, newest.id).await;
+                    if self.rollbacks.is_take_over_urgent(newest.id) {
+                        return Ok(newest);
+                    }
 
                     let since = match unchanged {
                         Some((id, since)) if id == newest.id => since,
@@ -162,6 +172,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.append_empty(before.id).await?;
 
         self.live = self.load().await?;
+        self.rollbacks.decide_pause(before, &self.live);
 
         // The clock of the options only has whole seconds. The system clock adds the fraction if both agree.
         let seconds = Duration::from_secs((self.unix_seconds)());
@@ -175,7 +186,13 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.live
             .raise_marks(|mark| after_take_over(mark, before.unix_seconds, now, &self.ids));
 
-        self.epochs = vec![0; self.newest.store.shards.get() as usize];
+        // This refuses the commits of the earlier period, and keeps epochs growing although a rollback lowers the
+        // numbers of the entries.
+        for epoch in &mut self.epochs {
+            *epoch += 1;
+        }
+        self.epochs.resize(self.newest.store.shards.get() as usize, 0);
+
         let has_reserve = self.driver.reserve_space();
         self.inbox.set_full(!has_reserve);
         Ok(())

@@ -11,10 +11,11 @@ use ticketlock_core::types::Time;
 
 use super::capacity::Capacity;
 use super::driver::{DriverError, JournalDriver};
-use super::entry::{BackupOrigin, EntryHeader, EntryId};
+use super::entry::{BackupOrigin, EntryHeader, EntryId, WriterState};
 use super::inbox::{HistoryReply, Inbox, WriterRequest};
 use super::live::LiveRecords;
 use super::partition::Partition;
+use super::rollback::Rollbacks;
 use crate::store::shard_records::Features;
 use crate::store::types::{AcquiredShard, CommitCallback, Role, StoreError, WakeFn};
 use crate::sync::{Ordering, oneshot, thread};
@@ -106,6 +107,9 @@ pub(super) struct JournalWriter<D> {
     pub(super) active_since: Time,
     /// True if this server has stopped being active because the database did not respond.
     pub(super) has_given_up: bool,
+    pub(super) rollbacks: Rollbacks,
+    /// The last entry that was confirmed. `newest` may still wait for that (J2).
+    confirmed: EntryId,
     /// The time at which the last entry was confirmed.
     confirmed_at: Time,
     capacity: Capacity,
@@ -132,6 +136,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         newest: EntryHeader,
     ) -> Self {
         Self {
+            rollbacks: Rollbacks::new(Arc::clone(&inbox), clock),
+            confirmed: newest.id,
             driver,
             inbox,
             clock,
@@ -163,11 +169,13 @@ impl<D: JournalDriver> JournalWriter<D> {
             if !is_active && let Err(stop) = self.become_active().await {
                 break stop;
             }
+            self.confirmed = self.newest.id;
             self.confirmed_at = self.clock.now();
             match self.serve().await {
                 Stop::Inactive { reason, has_given_up } => {
                     tracing::warn!(reason, "this server is not active any more");
                     self.has_given_up = has_given_up;
+                    self.rollbacks.remember(self.confirmed, &self.live);
                     self.live = LiveRecords::new(&self.newest);
                     is_active = false;
                 }
@@ -321,13 +329,12 @@ impl<D: JournalDriver> JournalWriter<D> {
     fn encode_entry(&mut self, header: &EntryHeader) {
         let partition = name_of(self.partition.as_ref());
         let access_digest = *self.inbox.access_digest.lock();
-        header.encode_current(
-            partition,
-            self.live.features(),
+        let pause_end = self.rollbacks.next_pause_end(header.active_time);
+        let state = WriterState {
             access_digest,
-            &self.changes,
-            &mut self.entry,
-        );
+            pause_end,
+        };
+        header.encode_current(partition, self.live.features(), state, &self.changes, &mut self.entry);
         self.live.finish_entry(self.entry.len());
         self.untrimmed_bytes += self.entry.len();
     }
@@ -422,6 +429,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             WriterRequest::EndDoubt => {
                 self.driver.end_doubt();
+                self.rollbacks.end_doubt();
                 self.needs_sync = true;
             }
             WriterRequest::Heartbeat | WriterRequest::History(..) => {}
@@ -448,13 +456,16 @@ impl<D: JournalDriver> JournalWriter<D> {
             let mut next = self.newest.clone();
             next.id.number += 1;
             let partition = name_of(self.partition.as_ref());
-            next.encode_current(partition, self.live.features(), None, &[], &mut self.entry);
+            let state = WriterState::default();
+            next.encode_current(partition, self.live.features(), state, &[], &mut self.entry);
             self.live
                 .start_entry(next.id.number, next.unix_seconds, next.active_time);
             self.live.finish_entry(self.entry.len());
             is_repeated = self.append(next.id).await?;
             self.newest = next;
         }
+        self.confirmed = self.newest.id;
+        self.live.confirm_grants();
         Ok(())
     }
 
@@ -496,10 +507,17 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.repeated_writes.fetch_add(1, Ordering::Relaxed);
                     self.clock.sleep(RETRY_INTERVAL).await;
                 }
+                // Only a look at the journal tells a take-over from a rollback.
+                Err(DriverError::Taken) if self.driver.is_shared() => {
+                    return Err(Stop::Inactive {
+                        reason: "the journal does not end with the last entry of this server".to_owned(),
+                        has_given_up: false,
+                    });
+                }
                 Err(error) if self.driver.is_shared() => {
                     return Err(Stop::Inactive {
                         reason: error.to_string(),
-                        has_given_up: error != DriverError::Taken,
+                        has_given_up: true,
                     });
                 }
                 Err(error) => return Err(Stop::Failed(error.to_string())),

@@ -100,3 +100,14 @@ class PowerLossTest(unittest.TestCase):
         server = self.serve(image)
         self.assertEqual(run_job(server), "ran\n")
         self.assertEqual(run_job(self.lose_power(server, image)), "")
+
+    def test_a_witness_on_a_disk_proves_nothing(self) -> None:
+        disk = self.mount(self.new_disk())
+        script = 'mount --bind "$0" /dev/shm && exec "$@"'
+        prefix = ["unshare", "--mount", "sh", "-c", script, disk]
+        options = ["--sync=background", "--unsynced-lease-max=1h"]
+        with Server(*options, store=f"file:{disk}/store", prefix=prefix) as server:
+            self.assertIsNotNone(take(server, "first"))
+            server.process.kill()
+        with Server(*options, store=f"file:{disk}/store", prefix=prefix) as server:
+            self.assertIsNone(take(server, "second"))

@@ -376,6 +376,14 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.lost_lease_max()
     }
 
+    fn rollbacks(&self) -> u64 {
+        self.inner.rollbacks()
+    }
+
+    fn pause_after_rollback(&self) -> Option<Duration> {
+        self.inner.pause_after_rollback()
+    }
+
     fn end_doubt(&self) {
         self.inner.end_doubt();
     }

@@ -98,7 +98,8 @@
 //!   ones.
 //! - **S2** After such a loss, nothing is granted for the bound.
 //! - **S3** Until its client renews or resumes it, a recovered hold whose release may be lost is in doubt, and nothing
-//!   else confirms it. A client that resumes a hold whose grant was lost is told that it has none.
+//!   else confirms it. A client that resumes a hold whose grant was lost is told that it has none. After a rollback, in
+//!   which a store has lost steps of any kind, this applies to all tickets except for manual holds.
 //!
 //! # Files
 //!
@@ -268,6 +269,8 @@ pub struct Shard {
     unsynced_lease_max: Option<Duration>,
     /// The same for the steps that the store may have lost, or `None` if it has lost none (S3).
     lost_lease_max: Option<Duration>,
+    /// True if the store has also lost steps that were synced (S3).
+    is_rolled_back: bool,
     /// Nothing is granted while this is set (S2).
     pause_end: Option<Time>,
 }

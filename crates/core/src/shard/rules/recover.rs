@@ -79,6 +79,7 @@ impl Shard {
             stall_handled_until: now,
             unsynced_lease_max: None,
             lost_lease_max: None,
+            is_rolled_back: false,
             pause_end: None,
             config,
         };

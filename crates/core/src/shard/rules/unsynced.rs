@@ -41,6 +41,14 @@ impl Shard {
         }
     }
 
+    /// As [`Shard::pause_after_loss`], for a store that has lost steps of any kind. All forgotten leases must have
+    /// ended at `until`.
+    #[doc(hidden)]
+    pub fn pause_after_rollback(&mut self, until: Time) {
+        self.is_rolled_back = true;
+        self.pause_after_loss(Duration::MAX, until);
+    }
+
     /// Returns true until the pause is over, and each ticket in doubt has ended or was confirmed by its client.
     #[must_use]
     pub fn has_doubts(&self) -> bool {
@@ -81,7 +89,12 @@ impl Shard {
         let Some(bound) = self.lost_lease_max else {
             return false;
         };
-        self.tickets[index].seen_in != self.period && self.may_be_forgotten(index, bound)
+        let ticket = &self.tickets[index];
+        // A manual hold has no client that could end a doubt.
+        if ticket.seen_in == self.period || ticket.is_manual {
+            return false;
+        }
+        self.is_rolled_back || self.may_be_forgotten(index, bound)
     }
 
     /// Returns the rest of the pause, if there is one.

@@ -1,0 +1,244 @@
+//! Goal: a server that sees its database lose entries pauses for as long as forgotten locks need, and no longer (J9).
+
+use std::time::Duration;
+
+use test_support::wait::wait_until_async;
+use ticketlock::service::Service;
+use ticketlock_core::command::{LockRequest, Renew, TryReply, Unlock};
+use ticketlock_core::types::{LockSpec, Outcome, Token};
+use tokio::time::{Instant, sleep};
+
+use super::{AppendFault, TestJournal, acquire};
+
+const SECOND: Duration = Duration::from_secs(1);
+const LEASE: Duration = Duration::from_secs(100);
+const HOUR: Duration = Duration::from_secs(3_600);
+/// The time within which a server notices a rollback, and takes over.
+const TAKE_OVER: Duration = Duration::from_secs(6);
+
+/// An active server, and a replica of its journal that receives no further entries. It has the lock "known".
+struct Site {
+    journal: TestJournal,
+    service: Service,
+    known: Token,
+    replicated_entries: usize,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let journal = TestJournal::new(true);
+        let service = start_active(&journal, 1).await;
+        // A power loss would never put a lock with a delay in doubt.
+        let mut spec = LockSpec::exclusive("known", "ann");
+        spec.lock_delay = SECOND;
+        let known = take_with(&service, spec, HOUR).await.expect("free");
+        let replicated_entries = journal.state().entries.len();
+        Self {
+            journal,
+            service,
+            known,
+            replicated_entries,
+        }
+    }
+
+    fn fail_over(&self) {
+        self.journal.state().entries.truncate(self.replicated_entries);
+    }
+}
+
+async fn start_active(journal: &TestJournal, seed: u64) -> Service {
+    let service = journal.start_service(seed).await;
+    wait_until_async("the service is ready", async || service.ready().is_ok()).await;
+    service
+}
+
+async fn take_with(service: &Service, spec: LockSpec, ttl: Duration) -> Option<Token> {
+    match service.try_lock(LockRequest::new(spec, ttl)).await {
+        Ok(TryReply::Granted(grant)) => Some(grant.token),
+        _ => None,
+    }
+}
+
+async fn take(service: &Service, key: &str, ttl: Duration) -> Option<Token> {
+    take_with(service, LockSpec::exclusive(key, "ann"), ttl).await
+}
+
+async fn renew(service: &Service, key: &str, token: Token, ttl: Duration) {
+    let renewal = Renew {
+        key: key.into(),
+        owner: "ann".into(),
+        token,
+        ttl: Some(ttl),
+    };
+    assert_eq!(service.renew(vec![renewal]).await.expect("active"), [Some(ttl)]);
+}
+
+async fn unlock(service: &Service, key: &str, token: Token) {
+    let unlock = Unlock {
+        key: key.into(),
+        owner: "ann".into(),
+        token: Some(token),
+        request_id: None,
+        outcome: Outcome::default(),
+    };
+    service.unlock(unlock).await.expect("active");
+}
+
+/// Checks that the key "k" is granted soon after `end`, and not before. The first attempt can be in the entry that
+/// reveals the rollback, and must not prolong the pause.
+async fn check_pause(service: &Service, end: Instant) {
+    let token = loop {
+        if let Some(token) = take(service, "k", HOUR).await {
+            break token;
+        }
+        assert!(Instant::now() < end + TAKE_OVER, "the pause is too long");
+        sleep(SECOND / 4).await;
+    };
+    assert!(Instant::now() >= end, "granted {:?} too early", end - Instant::now());
+    unlock(service, "k", token).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pause_lasts_for_the_forgotten_lease_and_its_delay() {
+    let site = Site::start().await;
+    let mut spec = LockSpec::exclusive("k", "bob");
+    spec.lock_delay = 20 * SECOND;
+    take_with(&site.service, spec, LEASE).await.expect("free");
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now() + LEASE + 20 * SECOND).await;
+    assert_eq!(site.service.store().rollbacks(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_extension_of_a_lease_counts() {
+    let mut site = Site::start().await;
+    let token = take(&site.service, "k", SECOND).await.expect("free");
+    site.replicated_entries = site.journal.state().entries.len();
+    renew(&site.service, "k", token, LEASE).await;
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now() + LEASE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_that_changes_no_hold_is_only_reported() {
+    let site = Site::start().await;
+    let token = take(&site.service, "k", HOUR).await.expect("free");
+    unlock(&site.service, "k", token).await;
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now()).await;
+    assert_eq!(site.service.store().rollbacks(), 1);
+    assert!(site.service.check_token("known", site.known).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_whose_release_is_forgotten_is_not_confirmed() {
+    let site = Site::start().await;
+    unlock(&site.service, "known", site.known).await;
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now()).await;
+    assert!(site.service.check_token("known", site.known).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_server_continues_the_pause_and_ends_the_doubt() {
+    let site = Site::start().await;
+    take(&site.service, "k", LEASE).await.expect("free");
+    let end = Instant::now() + LEASE;
+    site.fail_over();
+    sleep(LEASE / 2).await;
+    site.service.store().close().await;
+
+    let second = start_active(&site.journal, 2).await;
+    assert!(second.check_token("known", site.known).await.is_err());
+    renew(&second, "known", site.known, HOUR).await;
+    check_pause(&second, end).await;
+    sleep(SECOND).await;
+    second.store().close().await;
+
+    let third = start_active(&site.journal, 3).await;
+    assert!(third.check_token("known", site.known).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_rollback_does_not_end_the_pause() {
+    let mut site = Site::start().await;
+    unlock(&site.service, "known", site.known).await;
+    site.replicated_entries = site.journal.state().entries.len();
+    take(&site.service, "k", LEASE).await.expect("free");
+    let end = Instant::now() + LEASE;
+    site.fail_over();
+    sleep(LEASE / 2).await;
+    site.fail_over();
+
+    check_pause(&site.service, end).await;
+    assert_eq!(site.service.store().rollbacks(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_behind_a_take_over_does_not_block_the_shards() {
+    let site = Site::start().await;
+    sleep(LEASE).await;
+    site.service.store().close().await;
+    let second = start_active(&site.journal, 2).await;
+    site.fail_over();
+
+    check_pause(&second, Instant::now()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_that_has_seen_the_lost_entries_pauses() {
+    let site = Site::start().await;
+    let standby = site.journal.start_service(2).await;
+    sleep(SECOND).await;
+    site.service.store().close().await;
+    site.fail_over();
+
+    check_pause(&standby, Instant::now() + 30 * SECOND).await;
+    assert_eq!(standby.store().rollbacks(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_replaces_one_that_does_not_know_of_the_rollback() {
+    let site = Site::start().await;
+    take(&site.service, "k", LEASE).await.expect("free");
+    let end = Instant::now() + LEASE;
+
+    // Before the first server reaches the replica, another one has written more entries to it than were lost.
+    let replica = TestJournal::new(true);
+    replica.state().entries = site.journal.state().entries.clone();
+    replica.state().entries.truncate(site.replicated_entries);
+    let other = start_active(&replica, 2).await;
+    for number in 0..50 {
+        take(&other, &format!("other/{number}"), SECOND).await.expect("free");
+    }
+    site.journal.state().entries = replica.state().entries.clone();
+
+    sleep(SECOND).await;
+    assert!(site.service.ready().is_ok(), "it does not wait for silence");
+    check_pause(&site.service, end).await;
+    assert_eq!(site.service.store().rollbacks(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_reads_and_take_overs_are_no_rollbacks() {
+    let site = Site::start().await;
+    take(&site.service, "later", HOUR).await.expect("free");
+    site.journal.state().outdated = Some(site.replicated_entries - 1);
+    site.journal.fail_next(AppendFault::Hanging);
+    sleep(TAKE_OVER).await;
+    site.journal.state().outdated = None;
+    check_pause(&site.service, Instant::now()).await;
+
+    // The other server takes over while the first one hangs. It sends no heartbeats, so the first one returns.
+    let other = site.journal.start_server(2).await;
+    site.journal.fail_next(AppendFault::Hanging);
+    site.journal.fail_next(AppendFault::Hanging);
+    acquire(&other).await;
+    sleep(TAKE_OVER).await;
+    check_pause(&site.service, Instant::now()).await;
+    assert_eq!(site.service.store().rollbacks(), 0);
+}
