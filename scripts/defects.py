@@ -20,7 +20,7 @@ HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 UNSYNCED = [*CORE, "unsynced::"]
 TOKEN_UNLOCKS = [*CORE, "token_unlocks::"]
-SERVICE = ["--lib", "--test", "service_faults"]
+SERVICE = ["-p", "ticketlock", "-p", "ticketlock-features", "--lib", "--test", "service_faults"]
 SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
 STORE = ["--workspace", "--test", "stores", "contract::"]
 JOURNAL = ["--workspace", "--test", "stores", "journal::"]
@@ -51,6 +51,12 @@ SESSION = "client-rs/src/session/"
 DEFECTS = [
     ("token-reuse", "tokens grow over a restart", RULES + "rules/recover.rs",
      "counter: records.mark,", "counter: records.base,", CORE),
+    ("shared-runtime", "a blocked application keeps its locks", "client-rs/src/client/builder.rs",
+     "Background::choose(self.handle)", "Background::choose(self.handle.or(Handle::try_current().ok()))",
+     ["--workspace", "--test", "client", "runtimes::blocked"]),
+    ("recipes-shared-runtime", "a blocked application keeps the locks of its recipes", "crates/recipes/src/locks.rs",
+     "store.runtime().unwrap_or_else(Handle::current)", "Handle::current()",
+     ["--workspace", "--test", "server", "renewal::blocked"]),
     ("line-reversed", "first in, first out", RULES + "state/ticket_list.rs",
      "self.insert_after(tickets, self.tail.get(), index);", "self.insert_after(tickets, None, index);", CORE),
     ("renewal-forgotten", "an answered renewal is kept", RULES + "rules/lease.rs",

@@ -25,6 +25,7 @@ use ticketlock_client::platform::{Dial, Io};
 use ticketlock_client::{Client, ClientBuilder};
 use ticketlock_core::sharding::ShardCount;
 use tokio::io::DuplexStream;
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::{AdminAccess, ServerConfig};
@@ -48,8 +49,11 @@ pub enum EmbeddedError {
     Serve(#[from] ServeError),
 }
 
-/// An embedded server. It runs in the tokio runtime in which it was created, until [`Embedded::stop`] is called, or
+/// An embedded server. It runs until [`Embedded::stop`] is called, the tokio runtime in which it was created ends, or
 /// this object, its clones and all clients are dropped.
+///
+/// If that runtime is multi-threaded, the server has its own threads, so it renews locks while the application blocks
+/// its workers. In a current-thread runtime, whose time a test can pause, it only runs when that runtime does.
 #[derive(Clone)]
 pub struct Embedded {
     /// Opens a connection. It also keeps the server running.
@@ -61,6 +65,17 @@ pub struct Embedded {
 struct ServerControl {
     stop: watch::Sender<bool>,
     stopped: watch::Receiver<bool>,
+}
+
+/// A runtime that a task can drop. This waits for its threads, so that the store's directory is free afterwards.
+struct ServerRuntime(Option<Runtime>);
+
+impl Drop for ServerRuntime {
+    fn drop(&mut self) {
+        // Tokio only waits for a runtime outside of tasks.
+        let runtime = self.0.take();
+        let _ = std::thread::spawn(move || drop(runtime)).join();
+    }
 }
 
 impl std::fmt::Debug for Embedded {
@@ -78,7 +93,7 @@ impl Embedded {
         let config = config();
         let ids = IdSource::system();
         let store = MemoryStore::new(ids.draw_id(), config.shards, unix_seconds());
-        Self::start(Arc::new(store), config, ids, std::future::pending()).await
+        Self::on_own_threads(Self::start(Arc::new(store), config, ids, std::future::pending())).await
     }
 
     /// Starts a server with a file store in this directory. Locks are kept after a crash or a restart. Only one process
@@ -89,12 +104,17 @@ impl Embedded {
     pub async fn file(dir: &Path) -> Result<Self, EmbeddedError> {
         let config = config();
         let ids = IdSource::system();
-        let store = file::open(dir, config.shards, Clock::new(), &ids).await?;
-        let failed = store.failed();
-        Self::start(Arc::new(store), config, ids, failed).await
+        let dir = dir.to_owned();
+        let starting = async move {
+            let store = file::open(&dir, config.shards, Clock::new(), &ids).await?;
+            let failed = store.failed();
+            Self::start(Arc::new(store), config, ids, failed).await
+        };
+        Self::on_own_threads(starting).await
     }
 
-    /// Starts a server with another store. `shards` must be the number of shards of this store.
+    /// Starts a server with another store. `shards` must be the number of shards of this store. This server always
+    /// runs in the current runtime, like the tasks and connections of its store.
     ///
     /// # Errors
     /// Returns an error if the server cannot be started.
@@ -107,6 +127,45 @@ impl Embedded {
     #[deprecated(note = "use `with_store`")]
     pub async fn on_store(store: Arc<dyn Store>, shards: ShardCount) -> Result<Self, EmbeddedError> {
         Self::with_store(store, shards).await
+    }
+
+    /// Runs `starting`, and thus all tasks of the server, in a new runtime if the current one is multi-threaded.
+    async fn on_own_threads(
+        starting: impl Future<Output = Result<Self, EmbeddedError>> + Send + 'static,
+    ) -> Result<Self, EmbeddedError> {
+        let application = Handle::current();
+        if application.runtime_flavor() != RuntimeFlavor::MultiThread {
+            return starting.await;
+        }
+
+        let built = Builder::new_multi_thread()
+            .worker_threads(application.metrics().num_workers())
+            .thread_name("ticketlock-server")
+            .enable_all()
+            .build();
+        let runtime = match built {
+            Ok(runtime) => runtime,
+            Err(error) => {
+                tracing::warn!(%error, "the embedded server cannot start its threads, and uses those of the application");
+                return starting.await;
+            }
+        };
+
+        let starting = runtime.spawn(starting);
+        let runtime = ServerRuntime(Some(runtime));
+        let server = match starting.await {
+            Ok(started) => started?,
+            // Nothing cancels the task while its runtime exists.
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        };
+
+        // The application's runtime drops this task when it ends, which also ends the server.
+        let mut stopped = server.control.stopped.clone();
+        application.spawn(async move {
+            let _ = stopped.wait_for(|stopped| *stopped).await;
+            drop(runtime);
+        });
+        Ok(server)
     }
 
     /// Starts the server. When `failed` returns, the store has failed permanently, and the server stops.

@@ -28,6 +28,7 @@
 //! Guarantees:
 //! - [`Guard::is_held`] returns true only while the server guarantees the lock. The client measures this with a clock
 //!   that includes suspend.
+//! - The client renews on its own thread, so locks are kept while the application blocks its runtime.
 //! - Dropping a guard unlocks in the background, and dropping a [`lock`](Client::lock) future leaves the queue.
 //!   [`Client::flush`] waits until this is done.
 //! - If an error leaves open whether a lock is held, its state is [`LockState::Unknown`], never `Unlocked`.

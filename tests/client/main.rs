@@ -7,6 +7,8 @@ mod credentials;
 mod endpoints;
 mod failures;
 mod gateways;
+mod logs;
 mod released;
+mod runtimes;
 mod short_leases;
 mod transports;

@@ -297,11 +297,13 @@ async fn a_dropped_guard_releases_its_lock_without_a_runtime(transport: Transpor
             .build()
             .expect("a runtime");
         let guard = runtime.block_on(async {
-            let lock = transport
-                .client(address, "inside")
+            let builder = transport.builder("inside").endpoint(format!("http://{address}"));
+            let client = builder
+                .runtime(runtime.handle().clone())
+                .connect()
                 .await
-                .lock("inside")
-                .on_disconnect(OnDisconnect::Lease);
+                .expect("connected");
+            let lock = client.lock("inside").on_disconnect(OnDisconnect::Lease);
             lock.await.expect("granted")
         });
         drop(runtime);

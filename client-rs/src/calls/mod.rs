@@ -19,6 +19,7 @@ use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
+use crate::client::runtime::Background;
 use crate::client::state::ClientState;
 use crate::net::channel::Channel;
 use crate::net::connections::CountedChannel;
@@ -361,6 +362,7 @@ impl Client {
             events,
             scope: None,
             _channel,
+            _background: Arc::clone(&self.inner.background),
         })
     }
 
@@ -408,7 +410,11 @@ impl Client {
         self.run(|inner| async move {
             let mut admin = inner.admin_client().await?;
             let parts = admin.backup(v1::BackupRequest {}).await?.into_inner();
-            Ok(Backup { parts, _admin: admin })
+            Ok(Backup {
+                parts,
+                _admin: admin,
+                _background: Arc::clone(&inner.background),
+            })
         })
         .await
     }
@@ -468,6 +474,8 @@ pub struct Backup {
     parts: Streaming<v1::BackupResponse>,
     /// Keeps the connection to the socket open.
     _admin: AdminServiceClient<Channel>,
+    /// Keeps the stream running after the client was dropped.
+    _background: Arc<Background>,
 }
 
 impl Backup {
@@ -487,6 +495,8 @@ pub struct Watch {
     events: Streaming<v1::WatchLocksResponse>,
     scope: Option<PartitionScope>,
     _channel: CountedChannel,
+    /// Keeps the stream running after the client was dropped.
+    _background: Arc<Background>,
 }
 
 impl Watch {

@@ -323,16 +323,26 @@ impl ClientBuilder {
         self
     }
 
-    /// Runs the client's tasks in this runtime, even if it is a current-thread runtime.
-    #[doc(hidden)]
+    /// Runs all of the client's tasks in this runtime, instead of on a thread of the client. This saves two switches
+    /// between threads for each call. The runtime needs timers and I/O.
+    ///
+    /// Locks are then only renewed while that runtime makes progress. A single task that blocks its thread for two
+    /// thirds of a lease can lose them, even if other workers are idle. If the runtime ends, the client is closed.
+    ///
+    /// ```no_run
+    /// # async fn f() -> Result<(), ticketlock_client::Error> {
+    /// let runtime = tokio::runtime::Handle::current();
+    /// let client = ticketlock_client::Client::builder().runtime(runtime).connect().await?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn runtime(mut self, handle: Handle) -> Self {
         self.handle = Some(handle);
         self
     }
 
-    /// Connects to the first endpoint that responds. Outside of a multi-threaded tokio runtime, the client starts its
-    /// own thread, so that it can always renew and unlock its locks.
+    /// Connects to the first endpoint that responds. The client gets a thread outside of the caller's
+    /// [`runtime`](Self::runtime), so that it can always renew and unlock its locks.
     ///
     /// # Errors
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if an endpoint, the owner or a certificate is
@@ -371,7 +381,7 @@ impl ClientBuilder {
                 plain_sessions: Mutex::default(),
                 routes: self.follows_partitions.then(Mutex::default),
                 owner,
-                background: Arc::new(background),
+                background,
                 clock: self.clock,
                 random: self.random,
                 transport: self.transport,

@@ -12,6 +12,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use crate::Error;
 use crate::client::builder::ClientBuilder;
 use crate::client::state::ClientState;
@@ -62,6 +64,13 @@ impl Client {
         self.inner.clock.now()
     }
 
+    /// The runtime that renews the locks. `ticketlock-recipes` runs its own renewals there, too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn runtime(&self) -> &Handle {
+        self.inner.background.handle()
+    }
+
     /// Requests the lock of `key`, and waits in the queue until it is granted. Await the builder to get the guard.
     ///
     /// ```no_run
@@ -106,6 +115,8 @@ impl Client {
     /// [`Error::Argument`] if there is no endpoint, or one is not of the form `http://HOST:PORT`.
     pub fn set_endpoints<S: Into<String>>(&self, endpoints: impl IntoIterator<Item = S>) -> Result<(), Error> {
         let urls: Vec<String> = endpoints.into_iter().map(Into::into).collect();
+        // A new channel starts its task in the current runtime.
+        let _entered = self.runtime().enter();
         self.inner.connections.set_urls(&urls)
     }
 

@@ -1,59 +1,69 @@
-//! The runtime of the client's background tasks. It keeps running whatever the caller does, so that locks are unlocked.
-//!
-//! The tasks run in the caller's runtime if it is multi-threaded. A current-thread runtime only makes progress while
-//! somebody blocks on it, and some programs have no runtime at all. In these cases, the client starts its own thread.
+//! The runtime of the client's background tasks. It has its own thread, so that locks are renewed and unlocked whatever
+//! the application does. In the application's runtime, even one blocked worker can stop all timers and sockets.
 
 use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use ticketlock_proto::v1::UnlockRequest;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
-use tokio::runtime::{Builder, Handle, RuntimeFlavor};
-use tokio::sync::oneshot;
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::Error;
 use crate::net::connections::Connections;
 use crate::net::connector::TransportOptions;
 use crate::platform::Dial;
 
-/// A handle to the runtime of the client's tasks. It keeps the runtime alive if the client has started it.
+/// Bound: the threads of all clients in a process. Further clients share them.
+const THREADS_MAX: usize = 16;
+
+/// The runtimes that clients have started.
+static STARTED: Mutex<Vec<Weak<Background>>> = Mutex::new(Vec::new());
+
+/// The runtime of the client's tasks. It is dropped with the last client, guard, lock future or stream that uses it.
 #[derive(Debug)]
 pub(crate) struct Background {
     handle: Handle,
-    /// Dropped with the last client, guard or lock future. This ends the client's own thread.
-    _thread: Option<oneshot::Sender<()>>,
+    /// `None` if the runtime belongs to the application.
+    owned: Option<Runtime>,
 }
 
 impl Background {
-    /// Uses `given` if there is one, then the caller's runtime if it is multi-threaded, and otherwise an own thread.
-    pub(crate) fn choose(given: Option<Handle>) -> Result<Self, Error> {
+    /// Uses `given` if there is one, and otherwise a thread that only clients use.
+    pub(crate) fn choose(given: Option<Handle>) -> Result<Arc<Self>, Error> {
         if let Some(handle) = given {
-            return Ok(Self { handle, _thread: None });
+            return Ok(Arc::new(Self { handle, owned: None }));
         }
-        match Handle::try_current() {
-            Ok(handle) if handle.runtime_flavor() == RuntimeFlavor::MultiThread => Ok(Self { handle, _thread: None }),
-            _ => Self::own_thread(),
+
+        let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
+        started.retain(|background| background.strong_count() > 0);
+        if started.len() >= THREADS_MAX
+            && let Some(least_used) = started.iter().min_by_key(|background| background.strong_count())
+            && let Some(background) = least_used.upgrade()
+        {
+            return Ok(background);
         }
+
+        let background = Arc::new(Self::start()?);
+        started.push(Arc::downgrade(&background));
+        Ok(background)
     }
 
-    fn own_thread() -> Result<Self, Error> {
-        let start_error = |error: std::io::Error| Error::Argument(format!("cannot start the client's thread: {error}"));
-        let runtime = Builder::new_current_thread()
+    fn start() -> Result<Self, Error> {
+        // Unlike a current-thread runtime, this lets the application's callbacks use `block_in_place`.
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("ticketlock")
             .enable_all()
             .build()
-            .map_err(start_error)?;
-        let handle = runtime.handle().clone();
-        let (alive, dropped) = oneshot::channel::<()>();
-        std::thread::Builder::new()
-            .name("ticketlock".to_owned())
-            .spawn(move || {
-                // An error is expected: it means that the sender was dropped.
-                let _ = runtime.block_on(dropped);
-            })
-            .map_err(start_error)?;
+            .map_err(|error| Error::Argument(format!("cannot start the client's thread: {error}")))?;
         Ok(Self {
-            handle,
-            _thread: Some(alive),
+            handle: runtime.handle().clone(),
+            owned: Some(runtime),
         })
+    }
+
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
     }
 
     /// Runs `future` to completion, even if the caller stops waiting.
@@ -67,6 +77,15 @@ impl Background {
     /// Starts a task and does not wait for it.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         drop(self.handle.spawn(future));
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.owned.take() {
+            // This can run in a task, even in one of this runtime, so it must not wait for the thread.
+            runtime.shutdown_background();
+        }
     }
 }
 

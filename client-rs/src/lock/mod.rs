@@ -12,6 +12,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use crate::Error;
 use crate::client::state::ClientState;
 use crate::lock::guard::Guard;
@@ -246,7 +248,12 @@ impl LockBuilder {
 
     /// As [`on_queued`](Self::on_queued), which it replaces, with the freeze or the promotion that affects the wait.
     pub fn on_queued_with_details(mut self, callback: impl Fn(Queued, WaitDetails) + Send + Sync + 'static) -> Self {
-        self.options().on_queued = Some(Arc::new(callback));
+        let runtime = Handle::try_current().ok();
+        self.options().on_queued = Some(Arc::new(move |queued, details| {
+            // The tasks that the callback spawns must stay off the thread that renews the locks.
+            let _entered = runtime.as_ref().map(Handle::enter);
+            callback(queued, details);
+        }));
         self
     }
 
@@ -255,7 +262,11 @@ impl LockBuilder {
     /// may overtake the first request in the queue if it is disconnected for more than a second in total. The callback
     /// must not block.
     pub fn on_suspended(mut self, callback: impl Fn() + Send + Sync + 'static) -> Self {
-        self.options().on_suspended = Some(Arc::new(callback));
+        let runtime = Handle::try_current().ok();
+        self.options().on_suspended = Some(Arc::new(move || {
+            let _entered = runtime.as_ref().map(Handle::enter);
+            callback();
+        }));
         self
     }
 

@@ -536,8 +536,24 @@ impl<C: LockObserver> LockEntry<C> {
 
     /// Changes the status that the guard reads.
     pub(super) fn update_status(&mut self, change: impl FnOnce(&mut LockStatus)) {
+        let was_lost = self.status.lost_reason.is_some();
         change(&mut self.status);
+        // Order: log first, because the program may exit as soon as it learns of the loss.
+        if !was_lost && let Some(reason) = &self.status.lost_reason {
+            self.log_loss(reason);
+        }
         self.observer.on_status_changed(&self.status);
+    }
+
+    /// Warns of a loss, unless the caller has never had the lock, or has closed the client.
+    fn log_loss(&self, reason: &LostReason) {
+        if let Phase::Held { token, .. } = self.phase
+            && !self.is_unanswered
+            && *reason != LostReason::Closed
+        {
+            let reason = reason.to_string();
+            tracing::warn!(key = self.options.key, fencing_token = token, reason, "lock lost");
+        }
     }
 
     /// Tells the guard that the lock is lost. If it was lost before, the first reason remains.

@@ -42,6 +42,8 @@ pub(super) fn start(inner: &Arc<ClientState>, session: &Arc<Session>) {
             dial: inner.dial.clone(),
         },
         owner: inner.owner.clone(),
+        endpoint: String::new(),
+        is_reconnecting: false,
         has_finished: false,
     };
     inner.background.spawn(task.run());
@@ -85,6 +87,10 @@ struct SessionTask {
     /// Used to unlock if the runtime is shut down.
     connect_options: runtime::ConnectOptions,
     owner: String,
+    /// The URL of the server that has responded last, for the log.
+    endpoint: String,
+    /// The log has reported a lost connection, and no server has responded since.
+    is_reconnecting: bool,
     has_finished: bool,
 }
 
@@ -103,6 +109,7 @@ impl SessionTask {
                     let end = self.read_responses(responses).await;
                     if end.has_received {
                         pause = PAUSE_MIN;
+                        self.log_lost_connection(end.error.as_ref());
                     }
                     self.on_stream_end(end);
                 }
@@ -114,6 +121,32 @@ impl SessionTask {
             pause = (pause * 2).min(PAUSE_MAX);
         }
         self.has_finished = true;
+    }
+
+    /// Logs the end of a stream once for each outage, unless the session has ended it because its work is done.
+    fn log_lost_connection(&mut self, error: Option<&Error>) {
+        let is_done = {
+            let state = &self.session.shared().state;
+            state.ends_when_idle && state.locks.values().all(|entry| entry.is_unlocking)
+        };
+        if is_done || self.is_reconnecting {
+            return;
+        }
+
+        self.is_reconnecting = true;
+        let error = error.map(Error::to_string);
+        tracing::warn!(endpoint = self.endpoint, owner = self.owner, error, "connection lost");
+    }
+
+    /// Notes which server has responded on a new stream, and logs the end of an outage.
+    fn on_first_response(&mut self) {
+        if let Some(inner) = self.inner.upgrade() {
+            self.endpoint = inner.connections.url();
+        }
+        if self.is_reconnecting {
+            self.is_reconnecting = false;
+            tracing::info!(endpoint = self.endpoint, owner = self.owner, "reconnected");
+        }
     }
 
     /// Prepares the next stream, and fails the waiting requests if another stream cannot help them.
@@ -194,7 +227,7 @@ impl SessionTask {
 
     /// Reads a stream to its end. Meanwhile, it does the work that becomes due, and searches for a server if the stream
     /// is silent.
-    async fn read_responses(&self, mut responses: ResponseStream) -> StreamEnd {
+    async fn read_responses(&mut self, mut responses: ResponseStream) -> StreamEnd {
         let mut has_received = false;
         let mut search = std::pin::pin!(Fuse::terminated());
         let mut timer = std::pin::pin!(Fuse::terminated());
@@ -212,13 +245,16 @@ impl SessionTask {
             if !self.session.shared().state.should_replace_stream(now) {
                 search.set(Fuse::terminated());
             } else if search.is_terminated() {
-                search.set(Box::pin(self.find_responding_server()).fuse());
+                search.set(Box::pin(Self::find_responding_server(self.inner.clone())).fuse());
             }
 
             tokio::select! {
                 biased;
                 message = responses.next() => match message {
                     Ok(Some(message)) => {
+                        if !has_received {
+                            self.on_first_response();
+                        }
                         has_received = true;
                         self.session.on_message(message);
                         if !self.session.shared().state.unacked_grants.is_empty() {
@@ -250,8 +286,8 @@ impl SessionTask {
 
     /// Returns true if the active server responds on a new connection. If it was only paused, the old stream has time
     /// to continue.
-    async fn find_responding_server(&self) -> bool {
-        let connections = self.inner.upgrade().map(|inner| Arc::clone(&inner.connections));
+    async fn find_responding_server(inner: Weak<ClientState>) -> bool {
+        let connections = inner.upgrade().map(|inner| Arc::clone(&inner.connections));
         let is_found = match connections {
             Some(connections) => connections.fail_over(connections.generation()).await.is_ok(),
             None => false,

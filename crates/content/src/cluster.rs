@@ -4,14 +4,12 @@
 //! returns to the ticket that the server may already have for it, instead of waiting behind its own ticket. The id
 //! cannot be used again after the request has ended or the client has cancelled it.
 
-use std::thread;
 use std::time::Duration;
 
-use tokio::runtime::Builder;
-use tokio::sync::{OnceCell, oneshot};
+use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use crate::client::{self, Client, ClientBuilder, Guard, LostReason, OnDisconnect, Outcome, RefusedReason, Unlocked};
+use crate::client::{self, Client, Guard, LostReason, OnDisconnect, Outcome, RefusedReason, Unlocked};
 use crate::{ClientConfig, Error, random_id};
 
 /// Bound: the timeout for one connection attempt, and for one call that does not wait in the queue.
@@ -149,33 +147,14 @@ impl Cluster {
     async fn client(&self) -> Result<&Client, client::Error> {
         let connect = || {
             let call = self.config.request_timeout.min(CALL_TIMEOUT_MAX);
-            let builder = Client::builder()
+            Client::builder()
                 .endpoints(&self.config.endpoints)
                 .owner(&self.config.node_id)
                 .connect_timeout(call)
-                .call_timeout(call);
-            connect_on_own_thread(builder)
+                .call_timeout(call)
+                .connect()
         };
         self.client.get_or_try_init(connect).await
-    }
-}
-
-/// Connects outside of the caller's runtime, so that the client starts its own thread. Otherwise, it would stop together
-/// with that runtime, and could not renew locks while downloads block all threads of the runtime.
-async fn connect_on_own_thread(builder: ClientBuilder) -> Result<Client, client::Error> {
-    let (reply, response) = oneshot::channel();
-    let connect = move || {
-        let runtime = Builder::new_current_thread().build();
-        // An error means that the caller has stopped waiting.
-        let _ = reply.send(runtime.map(|runtime| runtime.block_on(builder.connect())));
-    };
-    let thread_error = |error| client::Error::Argument(format!("cannot start the client's thread: {error}"));
-    let thread = thread::Builder::new().name("ticketlock-connect".to_owned());
-    thread.spawn(connect).map_err(thread_error)?;
-    match response.await {
-        Ok(Ok(connected)) => connected,
-        Ok(Err(error)) => Err(thread_error(error)),
-        Err(_) => Err(client::Error::Closed),
     }
 }
 

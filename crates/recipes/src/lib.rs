@@ -17,9 +17,10 @@
 //! The crate's `README.md` compares them. `DATABASES.md` describes how locks are stored in databases, for programs in other
 //! languages.
 //!
-//! Background work (renewing locks, releasing dropped locks) runs in the tokio runtime in which an object was created. If the
-//! application blocks the threads of its runtime, this stops, and locks are lost. In this case, create the client, the store and
-//! the object in a separate runtime, and keep it. The object can be used from all runtimes.
+//! Locks are renewed and released on separate threads, so they are kept while the application blocks its runtime.
+//! Listeners run in the runtime in which their object was created. These stores still depend on the application's runtime:
+//! a database connection that the application passes in, a custom store without a [`LockStore::runtime`], and an embedded
+//! server in a current-thread runtime.
 
 #![warn(missing_docs)]
 

@@ -34,7 +34,10 @@ pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Locks {
     pub store: Arc<dyn LockStore>,
+    /// Calls the store and renews the locks.
     runtime: Handle,
+    /// Calls the listeners, which must not delay renewals.
+    application: Handle,
     /// The number of tasks that release a lock or clean up a request.
     pending_releases: Arc<watch::Sender<usize>>,
     owner_mutexes: Arc<OwnerMutexes>,
@@ -127,6 +130,8 @@ pub(crate) struct Acquisition {
     pub ttl: Duration,
     /// The earliest time at which the lease can end, on the clock of [`Locks::now`].
     pub until: Duration,
+    /// The time at which the grant has arrived, on the same clock.
+    granted_at: Duration,
     pub lost: Option<Pin<Box<dyn Future<Output = String> + Send>>>,
     pub attachment: Option<Arc<dyn Any + Send + Sync>>,
     /// Locked until the lock is released or belongs to the caller.
@@ -158,14 +163,15 @@ impl Drop for Acquisition {
 }
 
 impl Locks {
-    /// Creates an instance that runs its background tasks in the current tokio runtime.
+    /// Creates an instance that calls listeners in the current tokio runtime.
     ///
     /// # Panics
     /// If it is called outside a tokio runtime.
     pub fn new(store: Arc<dyn LockStore>) -> Self {
         Self {
+            runtime: store.runtime().unwrap_or_else(Handle::current),
+            application: Handle::current(),
             store,
-            runtime: Handle::current(),
             pending_releases: Arc::default(),
             owner_mutexes: Arc::default(),
         }
@@ -191,6 +197,11 @@ impl Locks {
         drop(self.runtime.spawn(future));
     }
 
+    /// Starts a task that calls listeners of the application.
+    pub fn spawn_in_application(&self, future: impl Future<Output = ()> + Send + 'static) {
+        drop(self.application.spawn(future));
+    }
+
     /// Waits until the locks of dropped guards and cancelled requests are released.
     pub async fn flush(&self) {
         // The sender exists as long as `self`.
@@ -206,6 +217,35 @@ impl Locks {
     /// Dropping the future cancels the request and releases the lock if it was acquired.
     pub async fn acquire(&self, mut request: AcquireRequest, pause: Duration) -> Result<Acquisition, NotAcquired> {
         request.check(self.store.as_ref())?;
+        if let Some(on_position) = request.on_position.take() {
+            let application = self.application.clone();
+            request.on_position = Some(Arc::new(move |position| {
+                // The tasks that the callback spawns must stay off the thread that renews the locks.
+                let _entered = application.enter();
+                on_position(position);
+            }));
+        }
+
+        let deadline = request.wait.map(|wait| self.now().saturating_add(wait));
+        loop {
+            let mut acquired = self.request_in_task(request.clone(), pause).await?;
+            if self.now() < acquired.granted_at + acquired.ttl / 4 {
+                return Ok(acquired);
+            }
+
+            // The caller was blocked when the grant arrived, and renewals only start after it has taken the lock.
+            if let Some(until) = self.renew(&acquired.hold, acquired.ttl).await? {
+                acquired.until = until;
+                return Ok(acquired);
+            }
+            // Order: finish the release first, because the next request has the same owner.
+            self.release(acquired.into_hold(), self.now(), || {}).await?;
+            request.wait = deadline.map(|deadline| deadline.saturating_sub(self.now()));
+        }
+    }
+
+    /// Starts the task of a request, and waits for its result.
+    async fn request_in_task(&self, mut request: AcquireRequest, pause: Duration) -> Result<Acquisition, NotAcquired> {
         let limit = request
             .wait
             .map(|wait| if wait.is_zero() { CALL_TIMEOUT } else { wait });
@@ -306,6 +346,7 @@ impl Locks {
             hold,
             ttl: request.ttl,
             until: self.with_clock_margin(grant.until),
+            granted_at: self.now(),
             lost: grant.lost,
             attachment: grant.attachment,
             owner_guard: None,
@@ -327,6 +368,14 @@ impl Locks {
         let store = Arc::clone(&self.store);
         let key = key.to_owned();
         self.call(async move { store.inspect(&key).await }).await
+    }
+
+    /// Subscribes to the changes of a key. This may open a connection, so it has to run in the store's runtime.
+    pub async fn changes(&self, key: &str) -> Option<watch::Receiver<()>> {
+        let store = Arc::clone(&self.store);
+        let key = key.to_owned();
+        let subscribing = self.runtime.spawn(async move { store.changes(&key).await });
+        subscribing.await.ok().flatten()
     }
 
     /// Releases a lock, and calls `then` after the store has confirmed that the token does not hold it any more. Returns false if

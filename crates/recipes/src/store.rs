@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::request::AcquireRequest;
@@ -51,6 +52,13 @@ pub trait LockStore: Send + Sync + fmt::Debug {
     /// True if the store is a Ticketlock server, which supports shared locks, permits and queue positions.
     fn is_server(&self) -> bool {
         false
+    }
+
+    /// The runtime in which the recipes call this store and renew its locks. To keep them while the application blocks
+    /// its threads, return a separate runtime, and open the store's connections there. With the default, `None`, each
+    /// recipe uses the runtime in which it was created.
+    fn runtime(&self) -> Option<Handle> {
+        None
     }
 
     /// Returns the current time on the clock that measures leases. It must include the time that the machine is suspended.

@@ -1,5 +1,7 @@
 //! The stores that a configuration can select by name.
 
+#[cfg(any(feature = "redis", feature = "mysql", feature = "postgres", feature = "etcd"))]
+mod background;
 #[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
 mod connection;
 #[cfg(feature = "embedded")]

@@ -3,6 +3,7 @@
 //! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
 //!   [`examples`] runs example programs against it.
 //! - [`ports`] reserves a port for a server that starts later.
+//! - [`blocked_runtime`] is the runtime of an application that blocks its workers.
 //! - [`wait`] waits for a condition that has no event.
 //! - [`simulated_time`] gives the Rust client a clock that does not depend on the speed of the machine.
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
@@ -12,6 +13,7 @@
 //! Tests that use [`databases`] or [`small_disk`] need more than Rust, so their targets have `test = false`.
 
 pub mod agent_programs;
+pub mod blocked_runtime;
 pub mod built;
 #[cfg(feature = "server")]
 pub mod calls;

@@ -77,7 +77,7 @@ impl AutoRenewalLock {
             schedule,
             close_request,
         };
-        locks.spawn(async move {
+        locks.spawn_in_application(async move {
             task.run().await;
             done.send_replace(true);
         });

@@ -83,7 +83,9 @@ impl DistributedLock {
             lease_changed: Arc::clone(&lease_changed),
             operation_changed: Notify::new(),
         });
-        shared.locks.spawn(watch_lease(Arc::downgrade(&shared), lease_changed));
+        shared
+            .locks
+            .spawn_in_application(watch_lease(Arc::downgrade(&shared), lease_changed));
         Self { shared }
     }
 

@@ -100,7 +100,7 @@ impl Election {
     pub async fn observe(&self) -> ElectionObserver {
         ElectionObserver {
             election: self.clone(),
-            changes: self.locks.store.changes(&self.key).await,
+            changes: self.locks.changes(&self.key).await,
             reported: None,
         }
     }
@@ -179,7 +179,7 @@ impl ElectionObserver {
                 let changed = tokio::time::timeout(with_jitter(max_pause), changes.changed()).await;
                 if matches!(changed, Ok(Err(_))) {
                     // The subscription has ended.
-                    self.changes = self.election.locks.store.changes(&self.election.key).await;
+                    self.changes = self.election.locks.changes(&self.election.key).await;
                     tokio::time::sleep(with_jitter(POLL_INTERVAL)).await;
                 }
             }

@@ -8,7 +8,9 @@ use ticketlock_etcd::{
     ASCEND, BY_CREATE_REVISION, COMPARE_CREATE, Client, Compare, Config, DESCEND, Error, KeyValue, Operation,
     PutRequest, RangeRequest, RequestOp, Tls, TxnRequest, TxnResponse,
 };
+use tokio::runtime::Handle;
 
+use super::background;
 use crate::config_error::ConfigError;
 use crate::request::{AcquireRequest, database_key};
 use crate::store::{Acquired, Grant, Hold, Holder, LockStore, StoreError};
@@ -60,6 +62,10 @@ impl EtcdStore {
     /// # Errors
     /// If a field is invalid, or etcd is unavailable or refuses the user.
     pub async fn connect(config: &EtcdConfig, prefix: &str) -> Result<Self, ConfigError> {
+        background::adopt(Self::from_config(config, prefix)).await
+    }
+
+    async fn from_config(config: &EtcdConfig, prefix: &str) -> Result<Self, ConfigError> {
         let password = config.password.read("etcd")?.unwrap_or_default();
         let tls = match &config.tls {
             Some(tls) => Some(Tls {
@@ -303,6 +309,10 @@ fn seconds(seconds: i64) -> Duration {
 impl LockStore for EtcdStore {
     fn name(&self) -> &str {
         &self.name
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        background::runtime()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {

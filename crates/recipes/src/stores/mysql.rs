@@ -8,8 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, DriverError, Error, IoError, Params, Pool, params};
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use super::background;
 use super::connection::RESPONSE_TIMEOUT;
 use super::mysql_pool::{self, ReplaceablePool};
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
@@ -111,6 +113,10 @@ impl MySqlStore {
     /// # Errors
     /// If a field is invalid, or the database is unavailable or refuses the connection.
     pub async fn connect(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
+        background::adopt(Self::from_config(config, prefix)).await
+    }
+
+    async fn from_config(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
         let (address, options) = mysql_pool::options(config)?;
         let build = |has_galera| {
             let pool = ReplaceablePool::new(options.clone(), has_galera);
@@ -270,6 +276,10 @@ fn holder((token, owner, left): Row) -> Holder {
 impl LockStore for MySqlStore {
     fn name(&self) -> &str {
         &self.shared.name
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        background::runtime()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {

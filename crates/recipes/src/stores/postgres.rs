@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, InvalidSetting, Settings, warn_about_second_table};
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row};
 
+use super::background;
 use super::connection::RESPONSE_TIMEOUT;
 use super::notifications::Notifications;
 use super::table::{EXPIRED_ROW_RETENTION, Table, milliseconds};
@@ -119,6 +121,10 @@ impl PostgresStore {
     /// # Errors
     /// If a field is invalid, or PostgreSQL is unavailable or refuses the connection.
     pub async fn connect(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
+        background::adopt(Self::from_config(config, prefix)).await
+    }
+
+    async fn from_config(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
         let table = Table::new("postgres", &config.table_name, prefix)?;
         let connector = connector(config)?;
         let name = format!("postgres at {}", connector.hosts());
@@ -375,6 +381,10 @@ fn holder(row: &Row, first: usize) -> Holder {
 impl LockStore for PostgresStore {
     fn name(&self) -> &str {
         &self.shared.name
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        background::runtime()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use redis::aio::{MultiplexedConnection, PubSubSink};
 use redis::{RedisError, Script};
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::task::AbortHandle;
 use tokio_stream::StreamExt as _;
 
+use super::background;
 use super::connection::RESPONSE_TIMEOUT;
 use super::notifications::Notifications;
 use super::redis_nodes::RedisNodes;
@@ -104,6 +106,10 @@ impl RedisStore {
     /// # Errors
     /// If a field is invalid, or Redis is unavailable or refuses the connection.
     pub async fn connect(config: &RedisConfig, prefix: &str) -> Result<Self, ConfigError> {
+        background::adopt(Self::from_config(config, prefix)).await
+    }
+
+    async fn from_config(config: &RedisConfig, prefix: &str) -> Result<Self, ConfigError> {
         let nodes = RedisNodes::new(config)?;
         let name = format!("redis at {}", config.addr);
         let store = Self::build(name, prefix.to_owned(), Some(nodes), None)?;
@@ -270,6 +276,10 @@ fn milliseconds(left: i64) -> Duration {
 impl LockStore for RedisStore {
     fn name(&self) -> &str {
         &self.name
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        background::runtime()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {

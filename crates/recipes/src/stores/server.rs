@@ -10,6 +10,7 @@ use ticketlock_client::{
     Client, ClientBuilder, Error, Guard, LockBuilder, Obstacle, OnDisconnect, Outcome, RefusedReason, RenewResult,
     SameOwner, UnlockResult, Unlocked,
 };
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::attempts::CLEANUP_TIMEOUT;
@@ -173,6 +174,10 @@ impl From<ticketlock_client::Holder> for Holder {
 impl LockStore for ServerStore {
     fn name(&self) -> &str {
         NAME
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        Some(self.client.runtime().clone())
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use test_support::blocked_runtime::{runtime_with, while_blocked};
 use test_support::built::example_path;
 use test_support::store_fixture::StoreFixture;
 use test_support::wait::wait_until_async;
@@ -58,6 +59,24 @@ pub async fn a_late_unlock_releases_nobody_elses_lock(fixture: Arc<StoreFixture>
     second.unlock("late").await.expect("still held");
     let free = second.unlock("late").await;
     assert!(matches!(free, Err(LockerError::NotHeld { .. })), "{free:?}");
+}
+
+/// The application connects to the store in its runtime, and then blocks that for longer than a lease.
+pub async fn blocked_workers_lose_no_lock(fixture: Arc<StoreFixture>) {
+    // Order: connect this first, because an embedded server ends with the runtime that has started it.
+    let rival = fixture.locker("rival").await;
+    let application = tokio::task::spawn_blocking(move || {
+        let ttl = Duration::from_secs(5);
+        let runtime = runtime_with(2);
+        let locker = runtime.block_on(fixture.locker("blocked"));
+        runtime
+            .block_on(locker.lock("blocked", options().with_ttl(ttl)))
+            .expect("free");
+        let waiting = rival.lock("blocked", options().with_deadline(ttl * 3 / 2));
+        while_blocked(&runtime, || fixture.runtime.block_on(waiting)).expect_err("held all the time");
+        runtime.block_on(locker.unlock("blocked")).expect("still held");
+    });
+    application.await.expect("no panic");
 }
 
 pub async fn a_lock_is_renewed_until_it_is_released(fixture: Arc<StoreFixture>) {
@@ -234,7 +253,8 @@ pub async fn the_same_program_runs_on_every_store(fixture: Arc<StoreFixture>) {
         let token = line.and_then(|line| line.strip_prefix(start));
         token.unwrap_or_else(|| panic!("{output:?}")).parse().expect("a token")
     };
-    let mut lines = text.lines();
+    // The first line names the backend.
+    let mut lines = text.lines().skip(1);
     let processed = token(lines.next(), "processed order:123 with token ");
     assert!(token(lines.next(), "shipped order:123 with token ") > processed);
 }

@@ -34,6 +34,7 @@ const CASES_FOR_ALL_STORES: &[(&str, SharedStoreCase)] = &cases![
     guarantees::a_lock_expires_with_its_lease,
     guarantees::a_late_unlock_releases_nobody_elses_lock,
     guarantees::a_lock_is_renewed_until_it_is_released,
+    guarantees::blocked_workers_lose_no_lock,
     guarantees::a_cancelled_wait_leaves_nothing_behind,
     guarantees::an_owner_can_lock_again,
     guarantees::a_cancelled_call_does_not_release_the_next_one,

@@ -4,12 +4,15 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use test_support::blocked_runtime::{runtime_with, while_blocked};
+use test_support::server::wait_for_lock;
+use test_support::side_by_side;
 use test_support::wait::wait_until_async;
 use ticketlock::service::Service;
 use ticketlock::telemetry::Telemetry;
 use ticketlock_client::Client;
+use ticketlock_recipes::leased::{AutoRenewalListener, LockClient};
 use ticketlock_recipes::locker::{LockOptions, LockerConfig};
-use tokio::runtime::Builder;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::test_server::{TestServer, server_store, start_server_with_telemetry};
@@ -49,14 +52,14 @@ async fn a_lock_is_renewed_at_a_third_of_its_lease_until_its_unlock() {
             .expect("granted after the previous lease has ended");
     }
     assert!(locker.fencing_token("renewed").is_some(), "the lock must still be held");
-    // Each grant of the key `clock` was confirmed by one renewal.
-    let renewed = renewals(&telemetry, &service) - leases;
+    // Each grant of the key `clock` was confirmed by one renewal, and detached by another.
+    let renewed = renewals(&telemetry, &service) - 2 * leases;
     // At least two full leases have passed. The pause between renewals is between a quarter and a half of a lease. This includes
     // jitter and delays on a slow machine.
     assert!((4..=12).contains(&renewed), "{renewed} renewals in {leases} leases");
 
     // Unlock just after a renewal. One that is still on its way would be counted after the unlock.
-    let is_renewed = async || renewals(&telemetry, &service) > renewed + leases;
+    let is_renewed = async || renewals(&telemetry, &service) > renewed + 2 * leases;
     wait_until_async("the lock is renewed once more", is_renewed).await;
     locker.unlock("renewed").await.expect("held");
     let before = renewals(&telemetry, &service);
@@ -66,47 +69,73 @@ async fn a_lock_is_renewed_at_a_third_of_its_lease_until_its_unlock() {
         .expect("granted after the previous lease has ended");
     assert_eq!(
         renewals(&telemetry, &service),
-        before + 1,
+        before + 2,
         "the lock must not be renewed after the unlock"
     );
 }
 
-/// Goal: a locker that was created in a separate runtime renews its locks while the application blocks all threads of its own
-/// runtime.
+struct SilentListener;
+
+impl AutoRenewalListener for SilentListener {
+    fn on_acquired(&self) {}
+    fn on_lost(&self) {}
+}
+
+/// Goal: the recipes keep their locks while the application blocks all workers for three leases.
 #[test]
-fn a_separate_runtime_renews_locks_of_a_blocked_application() {
-    let runtime = || {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        runtime.expect("a runtime")
-    };
-    let (background, application) = (runtime(), runtime());
-    let (locker, observer) = background.block_on(async {
-        let server = TestServer::new().await;
-        let locker = LockerConfig::default().build_on(server.store("me").await);
-        (locker.expect("a locker"), server.client("observer").await)
+fn blocked_workers_lose_no_lock() {
+    side_by_side([1, 2, 8], |workers| {
+        let outside = runtime_with(1);
+        let server = outside.block_on(TestServer::new());
+        let application = runtime_with(workers);
+        let (locker, renewed, token) = application.block_on(async {
+            let store = server.store("me").await;
+            let locker = LockerConfig::default().build_on(Arc::clone(&store)).expect("a locker");
+            locker
+                .lock("r", LockOptions::default().with_ttl(TTL))
+                .await
+                .expect("free");
+            let renewed = LockClient::new(store, "").create_auto_renewal_lock("a", TTL, Arc::new(SilentListener));
+            let renewed = renewed.expect("a lock object");
+            let token = wait_until_async("the lock is acquired", async || renewed.fencing_token()).await;
+            (locker, renewed, token)
+        });
+
+        let rival = async { server.client("rival").await.lock("r").wait(3 * TTL).await };
+        let refused = while_blocked(&application, || outside.block_on(rival));
+        assert_eq!(refused.expect_err("held for three leases").reason(), "WAIT_TIMEOUT");
+
+        assert_eq!(renewed.fencing_token(), Some(token));
+        application.block_on(locker.unlock("r")).expect("still held");
     });
-    let locking = locker.lock("r", LockOptions::default().with_ttl(Duration::from_secs(3)));
-    application.block_on(locking).expect("free");
-    let (unblock, work) = std::sync::mpsc::channel::<()>();
-    let (started, is_blocked) = std::sync::mpsc::channel();
-    application.spawn(async move {
-        started.send(()).expect("the test waits");
-        // Returns an error when the sender is dropped.
-        work.recv()
+}
+
+/// Goal: a caller that takes its grant more than a lease too late gets a lock that is held.
+#[test]
+fn a_late_caller_gets_a_valid_lease() {
+    let options = LockOptions::default().with_ttl(TTL);
+    side_by_side([options.clone(), options.without_renewal()], |options| {
+        runtime_with(1).block_on(async {
+            let server = TestServer::new().await;
+            let other = server.client("other").await;
+            let held = other.lock("r").await.expect("free");
+            let locker = LockerConfig::default()
+                .build_on(server.store("me").await)
+                .expect("a locker");
+            let mut locking = locker.lock("r", options);
+            tokio::select! {
+                biased;
+                result = &mut locking => panic!("it has not waited: {result:?}"),
+                _ = wait_for_lock(&other, "r", |lock| lock.waiters.len() == 1) => drop(held),
+            }
+
+            // This ends when a lease without renewal has expired, or after a renewed one has outlasted its first end.
+            drop(other.lock("r").wait(TTL * 4 / 3).await);
+
+            locking.await.expect("granted");
+            locker.unlock("r").await.expect("held");
+        });
     });
-    is_blocked.recv().expect("the task runs");
-    let (mut renewals, mut previous) = (0, Duration::MAX);
-    background.block_on(wait_until_async("the lock is renewed three times", async || {
-        let locks = observer.list("").await.expect("a response");
-        let holder = locks.first().and_then(|lock| lock.holders.first());
-        let left = holder.expect("the lock must not be lost").lease_left;
-        renewals += usize::from(left > previous);
-        previous = left;
-        renewals == 3
-    }));
-    drop(unblock);
-    assert!(locker.fencing_token("r").is_some());
-    application.block_on(locker.unlock("r")).expect("held");
 }
 
 /// A buffer that contains the log lines of the subscriber.

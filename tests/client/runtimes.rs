@@ -1,0 +1,102 @@
+//! Goal: the client does not depend on what the application does with its runtime.
+
+use std::time::Duration;
+
+use test_support::blocked_runtime::{runtime_with, while_blocked};
+use test_support::server::{connect, serve};
+use test_support::side_by_side;
+use ticketlock::Embedded;
+use ticketlock_client::{Client, OnDisconnect, Outcome, Unlocked};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::mpsc;
+
+/// A renewal may be late by two seconds before this lease ends.
+const TTL: Duration = Duration::from_secs(3);
+
+#[test]
+fn blocked_workers_lose_no_lock() {
+    side_by_side([1, 2, 8], |workers| {
+        let server = runtime_with(1);
+        let address = server.block_on(serve());
+        let application = runtime_with(workers);
+        let guards = application.block_on(async {
+            let plain = Client::builder().endpoint(address.to_string()).plain_streams(true);
+            let embedded = Embedded::memory().await.expect("a server").client();
+            let moved = connect(serve().await, "moved").await;
+            moved.set_endpoints([address.to_string()]).expect("valid");
+
+            let mut guards = Vec::new();
+            for client in [
+                connect(address, "session").await,
+                plain.owner("plain").connect().await.expect("connected"),
+                embedded.owner("embedded").connect().await.expect("connected"),
+                moved,
+            ] {
+                guards.push(client.lock(client.owner()).ttl(TTL).await.expect("free"));
+                for policy in [OnDisconnect::Release, OnDisconnect::Lease] {
+                    let lock = client.lock(format!("{}/{policy:?}", client.owner()));
+                    guards.push(lock.ttl(TTL).on_disconnect(policy).await.expect("free"));
+                }
+            }
+            guards
+        });
+
+        let rival = async { connect(address, "rival").await.lock("session").wait(3 * TTL).await };
+        let refused = while_blocked(&application, || server.block_on(rival));
+        assert_eq!(refused.expect_err("held for three leases").reason(), "WAIT_TIMEOUT");
+
+        for guard in guards {
+            assert!(guard.is_held(), "{guard:?} with {workers} workers");
+            let unlocked = application.block_on(guard.unlock(Outcome::success()));
+            assert_eq!(unlocked.expect("a response"), Unlocked::Unlocked);
+        }
+    });
+}
+
+#[test]
+fn an_embedded_server_frees_its_directory_when_the_runtime_ends() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for _ in 0..3 {
+        let server = runtime_with(2).block_on(Embedded::file(dir.path()));
+        assert!(server.expect("the directory is free").has_stopped());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_outlives_its_client() {
+    let address = serve().await;
+    let mut events = connect(address, "watcher").await.watch("k").await.expect("a watch");
+    let holder = connect(address, "holder").await;
+    for _ in 0..5 {
+        drop(holder.lock("k").await.expect("granted"));
+        events.next().await.expect("still open").expect("an event");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_clients_share_their_threads() {
+    let address = serve().await;
+    let mut clients = Vec::new();
+    for _ in 0..40 {
+        clients.push(connect(address, "one of many").await);
+    }
+
+    let mut threads = std::collections::HashSet::new();
+    for client in &clients {
+        let thread = client.runtime().spawn(async { std::thread::current().id() });
+        threads.insert(thread.await.expect("no panic"));
+    }
+    assert!(threads.len() <= 16, "{threads:?}");
+}
+
+#[tokio::test]
+async fn a_callback_spawns_its_tasks_in_the_runtime_of_the_application() {
+    let client = connect(serve().await, "me").await;
+    let _held = client.on_behalf_of("other").lock("k").await.expect("free");
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let waiting = client.lock("k").on_queued(move |_| {
+        let _ = report.send(Handle::current().runtime_flavor());
+    });
+    tokio::spawn(waiting.into_future());
+    assert_eq!(reports.recv().await, Some(RuntimeFlavor::CurrentThread));
+}
