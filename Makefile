@@ -222,7 +222,7 @@ GENERATOR_FILES = proto/ticketlock/v1/* proto/generated/* crates/content/proto/t
 generate: action
 	UPDATE_GENERATED=1 cargo check --locked -p ticketlock-proto-check
 	sha256sum $(sort $(wildcard $(GENERATOR_FILES))) >tools/proto-check/SHA256SUMS
-	UPDATE_GENERATED=1 cargo test --locked --lib openapi
+	UPDATE_GENERATED=1 cargo test --locked -p ticketlock -p ticketlock-features --lib openapi
 	cp proto/generated/descriptors.bin clients/python/src/ticketlock/
 	cp grafana/alerts.yml packaging/helm/ticketlock/files/
 	cp grafana/dashboards/ticketlock.json packaging/helm/ticketlock/files/dashboard.json

@@ -30,13 +30,30 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn the_tests_reuse_the_build_of_the_server() {
-    let for_run = packages(&["--edges=no-dev"]);
+    let for_run = packages(&[
+        "--edges=no-dev",
+        "--package=ticketlock",
+        "--package=ticketlock-features",
+    ]);
     let for_tests = packages(&["--workspace"]);
     let different: Vec<_> = for_run.difference(&for_tests).collect();
     assert!(
         different.is_empty(),
         "add the features that `cargo tree --workspace --format '{{p}} {{f}}'` shows for these packages to \
          tools/features/Cargo.toml: {different:#?}"
+    );
+}
+
+#[test]
+fn the_examples_reuse_the_build_of_the_tests() {
+    let mut for_examples = packages(&[]);
+    // This crate is small, and its other features would add large dependencies to the first run of an example.
+    for_examples.retain(|package| !package.starts_with("ticketlock-fencing "));
+    let for_tests = packages(&["--workspace"]);
+    let different: Vec<_> = for_examples.difference(&for_tests).collect();
+    assert!(
+        different.is_empty(),
+        "these packages have further features in the tests: {different:#?}"
     );
 }
 

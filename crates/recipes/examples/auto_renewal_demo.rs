@@ -1,8 +1,11 @@
-//! Holds a lock that is renewed automatically. Releases it when the process receives SIGINT or SIGTERM.
+//! A lock that renews itself, and tells a listener when it is acquired or lost.
+//!
+//! `cargo run --example auto_renewal_demo` shows this on an embedded server. With an endpoint, the program holds its lock
+//! until it receives SIGINT or SIGTERM:
 //!
 //! ```text
 //! ticketlock serve --store memory: --listen 127.0.0.1:0 --http off   # prints its address
-//! cargo run -p ticketlock-recipes --example auto_renewal_demo -- ENDPOINT [LEASE_MS]
+//! cargo run --example auto_renewal_demo -- ENDPOINT [LEASE_MS]
 //! ```
 //!
 //! Start it in two terminals. If you stop the first process with Ctrl-C or SIGTERM, the second one gets the lock immediately. If
@@ -14,6 +17,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock::Embedded;
 use ticketlock_client::Client;
 use ticketlock_recipes::ServerStore;
 use ticketlock_recipes::leased::{AutoRenewalListener, LockClient};
@@ -45,7 +49,9 @@ impl AutoRenewalListener for PrintingListener {
 
 async fn demo() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let endpoint = args.next().ok_or("usage: auto_renewal_demo ENDPOINT [LEASE_MS]")?;
+    let Some(endpoint) = args.next() else {
+        return outlast_the_lease().await;
+    };
     let lease: u64 = args.next().unwrap_or_else(|| "30000".to_owned()).parse()?;
     // Order: handle signals before the lock is acquired. Otherwise, a signal could end the process without releasing it.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -60,5 +66,24 @@ async fn demo() -> Result<(), Box<dyn std::error::Error>> {
     }
     locks.stop(Duration::from_secs(3)).await?;
     println!("released");
+    Ok(())
+}
+
+/// Keeps a lock for longer than its lease, and then loses it, because the server stops.
+async fn outlast_the_lease() -> Result<(), Box<dyn std::error::Error>> {
+    let lease = Duration::from_secs(3);
+    let server = Embedded::memory().await?;
+    let locks = LockClient::new(Arc::new(ServerStore::new(server.client().connect().await?, "")), "demo");
+    println!("waiting for demo/renewed, with a lease of {lease:?}");
+    let lock = locks.create_auto_renewal_lock("renewed", lease, Arc::new(PrintingListener))?;
+
+    let work = Duration::from_secs(5);
+    tokio::time::sleep(work).await;
+    println!("still held after {work:?}: {}", lock.is_held_by_current_client());
+
+    println!("the server stops, so the lease runs out");
+    server.stop().await;
+    tokio::time::sleep(lease).await;
+    lock.close().await;
     Ok(())
 }

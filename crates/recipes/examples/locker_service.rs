@@ -1,7 +1,7 @@
 //! A service that uses a `Locker`. The same program works with every store: only its configuration file is different.
 //!
 //! ```text
-//! cargo run -p ticketlock-recipes --all-features --example locker_service -- [CONFIG]
+//! cargo run --example locker_service -- [CONFIG]
 //! ```
 //!
 //! CONFIG is a file that ends with `.json`, `.yaml` or `.toml`. `LockerConfig` describes its fields. Without a file, the service
@@ -35,6 +35,7 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
             ..LockerConfig::default()
         },
     };
+    println!("backend: {}", config.backend);
     let orders = Orders {
         locker: config.build(&Stores::default()).await?,
     };
