@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
+import sys
 from typing import TYPE_CHECKING, cast
 
-from ticketlock import _api, _options, _process
+from ticketlock import _api, _exits, _options, _process
 from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
@@ -36,6 +37,8 @@ class BaseLock:
 
     def __init__(self, claim: Claim, ticket: Ticket) -> None:
         self._claim = claim
+        # An exception that the program already handles says nothing about the work.
+        self._earlier_error: BaseException | None = sys.exc_info()[1]
         self.key = ticket.key
         # Higher than all earlier tokens of this key. Resources should refuse writes
         # with a token that is smaller than the highest one.
@@ -61,10 +64,13 @@ class BaseLock:
         """The seconds for which the lock is certainly held without another renewal."""
         return self._claim.valid_for()
 
+    def _is_success(self, error_of_block: BaseException | None) -> bool:
+        return _exits.is_success(error_of_block, self._earlier_error)
+
     def _on_failed_exit(
         self, problem: Error, error_of_block: BaseException | None
     ) -> None:
-        if self._needs_confirmation(is_success(error_of_block)):
+        if self._needs_confirmation(self._is_success(error_of_block)):
             raise problem
         if isinstance(problem, Unavailable):
             _log.warning("%s", problem)
@@ -83,14 +89,6 @@ class BaseLock:
             and success is not _options.UNSTATED
             and bool(success)
         )
-
-
-def is_success(error_of_block: BaseException | None) -> bool:
-    """True if a block has ended normally, or ends the program with the status 0."""
-    if isinstance(error_of_block, SystemExit):
-        code = error_of_block.code
-        return code is None or (isinstance(code, int) and code == 0)
-    return error_of_block is None
 
 
 def is_busy(refusal: NotAcquired) -> bool:

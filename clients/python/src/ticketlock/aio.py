@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from ticketlock import _options, _process
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy, is_success
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._ticket import Done
@@ -503,7 +503,7 @@ class Lock(BaseLock):
         Raises `LockLost` if it was lost before, unless there is another error.
         """
         try:
-            await self._unlock(is_success(error), "")
+            await self._unlock(self._is_success(error), "")
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ticketlock import _options, _process, aio
 from ticketlock._client import Configuration, Sessions, closed
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy, is_success
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
@@ -414,7 +414,7 @@ class Lock(BaseLock):
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._unlock(is_success(error), "")
+            self._unlock(self._is_success(error), "")
         except (Unavailable, LockLost) as problem:
             self._on_failed_exit(problem, error)
 

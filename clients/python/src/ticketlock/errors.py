@@ -10,7 +10,10 @@ from ticketlock import _api
 class Error(Exception):
     """A failed request."""
 
-    def __init__(self, reason: str, message: str) -> None:
+    def __init__(self, reason: str, message: str | None = None) -> None:
+        if message is None:
+            # Frameworks such as Celery rebuild an error from its `args`, which only has the whole text.
+            reason, _, message = str(reason).partition(": ")
         super().__init__(f"{reason}: {message}" if message else reason)
         self.reason = reason
         # Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`.

@@ -1,0 +1,66 @@
+"""Decides whether the work under a lock has succeeded, from the way in which it ends."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import signal
+import traceback
+from types import CodeType, FrameType
+
+
+def is_success(error: BaseException | None, earlier: BaseException | None) -> bool:
+    """True if the work has ended normally, or has itself exited with the status 0.
+
+    `earlier` is the exception that the program was handling when the work began.
+    """
+    if not isinstance(error, SystemExit):
+        return error is None
+    is_zero = error.code is None or (isinstance(error.code, int) and error.code == 0)
+    return is_zero and not _is_interruption(error, earlier)
+
+
+def _is_interruption(
+    error: BaseException | None, earlier: BaseException | None
+) -> bool:
+    """Also finds an interruption that a clean-up has replaced with its own exit."""
+    if error is None or error is earlier or isinstance(error, Exception):
+        return False
+    if not isinstance(error, SystemExit):
+        # This is Ctrl-C, or the cancellation of a task.
+        return True
+    return _has_left_handler(error) or _is_interruption(error.__context__, earlier)
+
+
+def _has_left_handler(error: SystemExit) -> bool:
+    # A signal handler that still runs has not interrupted the work, but started it.
+    running = {frame for frame, _ in traceback.walk_stack(inspect.currentframe())}
+    frames = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
+    return any(_is_handler(frame) for frame in frames - running)
+
+
+def _is_handler(frame: FrameType) -> bool:
+    """Python calls a signal handler with a number and the frame that it interrupts."""
+    call = inspect.getargvalues(frame)
+    names = [*call.args, call.varargs] if call.varargs else call.args
+    # Some styles delete unused parameters.
+    lacks_arguments = any(name not in call.locals for name in names)
+    if lacks_arguments and frame.f_code in _installed_handlers():
+        return True
+
+    arguments = [call.locals.get(name) for name in call.args]
+    further = call.locals.get(call.varargs or "")
+    if isinstance(further, tuple):
+        arguments.extend(further)
+    caller = frame.f_back
+    return caller is not None and any(value is caller for value in arguments[1:])
+
+
+def _installed_handlers() -> list[CodeType | None]:
+    codes = []
+    for number in signal.valid_signals():
+        handler = signal.getsignal(number)
+        if isinstance(handler, functools.partial):
+            handler = handler.func
+        codes.append(getattr(handler, "__code__", None))
+    return codes
