@@ -4,6 +4,7 @@ package ticketlock
 
 import (
 	"fmt"
+	"log"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -51,6 +52,10 @@ func (o *LockOptions) completeJob() error {
 		if id == "" || len(id) > onceBytesMax || !utf8.ValidString(id) || strings.IndexFunc(id, unicode.IsControl) >= 0 {
 			const expected = "an id of 1 to 128 bytes of UTF-8 without control characters, such as a date"
 			return invalidJob(field, fmt.Sprintf("Once: expected %s, not %q", expected, id))
+		}
+		if strings.Contains(id, "$(") || strings.Contains(id, "%F") {
+			const problem = "is not expanded, so the job is skipped after its first success; pass the date itself"
+			log.Printf("ticketlock: Once: the id %q %s", id, problem)
 		}
 	}
 	if o.dependsOnRuns() && (o.Shared || o.Permits != 0) {

@@ -74,3 +74,12 @@ func TestJobOptionsAreChecked(t *testing.T) {
 	lock := must(client.Lock(background, "k", once("monday")))
 	check(t, reasonOf(errorOf(client.Lock(lock.Context(), "k", LockOptions{Reentrant: true}))), "MODE_MISMATCH")
 }
+
+func TestUnexpandedIDWorksWithAWarning(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	for _, id := range []string{"$(date)", "day-%F"} {
+		check(t, must(client.Lock(background, "k", once(id))).Unlock(), nil)
+		check(t, warnings.contains(id+`" is not expanded`), true)
+	}
+}

@@ -158,6 +158,12 @@ class ModelTest(cases.SignalCases):
         self.check_red(run, "stays locked until its lease ends")
         self.assertEqual(len(self.tickets("holders")), 1)
 
+    def test_an_unexpanded_id_gets_a_warning(self) -> None:
+        run = self.start("v1", Changes({"sequence": "none", "once": "$(date +%F)"}))
+        self.assertTrue(run.is_green(), run.log)
+        self.assertRegex(run.log, "::warning.*is not expanded")
+        self.check_end("v1")
+
     def test_a_killed_keeper_is_red(self) -> None:
         run = self.start_and_hold("v1")
         for pid in run.leftovers():

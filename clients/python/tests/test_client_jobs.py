@@ -138,6 +138,12 @@ class JobTest(unittest.TestCase):
             once="x" * 129,
         )
 
+    def test_an_unexpanded_id_works_with_a_warning(self) -> None:
+        for once in ("$(date)", "day-%F"):
+            with self.assertLogs("ticketlock") as logs:
+                self.client.lock("k", once=once).unlock()
+            self.assertIn(f"{once!r} is not expanded", logs.output[0])
+
     def test_only_the_job_itself_reports_its_success(self) -> None:
         with (
             self.assertRaisesRegex(RuntimeError, "still re-entered"),

@@ -30,6 +30,7 @@ import {
   toDuration,
   toFencingToken,
   toFlag,
+  toKey,
   toLimit,
   toObject,
   toOutcome,
@@ -169,7 +170,7 @@ export class Client {
     }
     // Unlike the other callbacks, this one is required, so a missing one is checked as a text.
     checkCallback("work", work || "nothing");
-    const request = toRequest(toText("key", key), options, clock(), "wait");
+    const request = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
     const entered = isReentrant ? this.reenter(request) : undefined;
     const lock = entered ? entered.lock : await this.acquire(request, options);
@@ -211,7 +212,7 @@ export class Client {
 
   /** Returns who holds the key, and who waits for it. */
   async get(key: string): Promise<LockInfo> {
-    key = toText("key", key);
+    key = toKey(key);
     return toLockInfo(await this.call(key, GET_LOCK, { key }));
   }
 
@@ -222,7 +223,7 @@ export class Client {
     ttlMs?: number,
   ): Promise<number> {
     const item = {
-      key: toText("key", key),
+      key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
       ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL"),
     };
@@ -242,7 +243,7 @@ export class Client {
     options?: UnlockOptions,
   ): Promise<boolean> {
     const request = {
-      key: toText("key", key),
+      key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
       outcome: toOutcome(options),
     };
@@ -296,7 +297,7 @@ export class Client {
         "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
       );
     }
-    return toRequest(toText("key", key), options, clock(), waitMode);
+    return toRequest(toKey(key), options, clock(), waitMode);
   }
 
   /** Returns the scope in which the current task holds this key, if there is one. Throws if its lock does not satisfy the request. */

@@ -29,6 +29,8 @@ const MISTAKES = new Map([
   ["wait", "waitTimeoutMs"],
   ["record_run", "recordRun"],
 ]);
+/** The types of keys that have had their warning. */
+const warnedKeyTypes = new Set<string>();
 
 export interface LockOptions {
   /** Limits the time in the queue. 0 means that the request never waits. Default: no limit, as with `Infinity`. */
@@ -256,6 +258,20 @@ export function toText(name: string, value: unknown): string {
   return text;
 }
 
+/** Warns once for each type other than a string. An array, for example, does not lock its items. */
+export function toKey(value: unknown): string {
+  const key = toText("key", value);
+  const type = Array.isArray(value) ? "array" : typeof value;
+  if (type !== "string" && !warnedKeyTypes.has(type)) {
+    warnedKeyTypes.add(type);
+    process.emitWarning(
+      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      { code: "TICKETLOCK_KEY_TYPE" },
+    );
+  }
+  return key;
+}
+
 /** Flags often come from variables, so a text or a number counts as in a condition, and an empty text as missing. */
 export function toFlag(name: string, value: unknown): boolean | undefined {
   if (value === undefined || value === null || value === "") {
@@ -347,6 +363,12 @@ function toOnce(value: unknown): string | undefined {
       "once",
       value,
       'the id of the job as a string that is not empty, such as "2026-12-24"',
+    );
+  }
+  if (value.includes("$(") || value.includes("%F")) {
+    process.emitWarning(
+      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      { code: "TICKETLOCK_UNEXPANDED_ID" },
     );
   }
   return value;

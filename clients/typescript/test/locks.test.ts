@@ -304,6 +304,20 @@ test("a task that waits for its own lock gets a warning", async (t) => {
   );
 });
 
+test("an array as a key and an unexpanded id work with a warning", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const warned = once(process, "warning");
+  const keys = ["a", "b"] as unknown as string;
+  assert.equal(await client.withLock(keys, (lock) => lock.key), "a,b");
+  assert.match((await warned)[0].message, /the single key "a,b"/);
+
+  for (const id of ["$(date)", "day-%F"]) {
+    const warnedOfId = once(process, "warning");
+    await client.withLock("k", { once: id }, () => undefined);
+    assert.equal((await warnedOfId)[0].code, "TICKETLOCK_UNEXPANDED_ID");
+  }
+});
+
 test("each odd value has an error that names its option", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const numbers = [NaN, -1, "soon", {}, true];

@@ -43,6 +43,11 @@ async function keep(order: Order): Promise<void> {
     giveUp();
   }
 
+  // The keeper has no output of its own for the warnings of the client.
+  process.on("warning", ({ message }) => {
+    void report({ kind: "warning", text: message });
+  });
+
   let client: Client | undefined;
   let lock: Lock;
   try {

@@ -14,7 +14,7 @@ import { findRunner } from "./processes.js";
 import * as runner from "./runner.js";
 import { describeSteps, LOCK_IDS } from "./steps.js";
 
-type Result = Exclude<Report, { kind: "progress" }>;
+type Result = Exclude<Report, { kind: "progress" | "warning" }>;
 
 async function main(): Promise<void> {
   runner.mask(input("token"));
@@ -62,6 +62,8 @@ async function startKeeper(order: Order): Promise<Result> {
     keeper.on("message", (report: Report) => {
       if (report.kind === "progress") {
         runner.log(report.text);
+      } else if (report.kind === "warning") {
+        runner.annotate("warning", report.text);
       } else {
         resolve(report);
       }

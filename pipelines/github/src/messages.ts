@@ -20,6 +20,7 @@ export interface Order {
 /** From the keeper to the main step: any number of `progress`, and then one of the others. */
 export type Report =
   | { kind: "progress"; text: string }
+  | { kind: "warning"; text: string }
   | { kind: "acquired"; fencingToken: number; member: string | undefined }
   | { kind: "skipped"; text: string }
   | { kind: "failed"; text: string };

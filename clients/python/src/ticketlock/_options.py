@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime
 import functools
 import inspect
+import logging
 import math
 import operator
 import os
@@ -22,6 +23,7 @@ from ticketlock.info import ReleaseRequest, WaitDetails
 if TYPE_CHECKING:
     from ticketlock import _messages
 
+_log = logging.getLogger("ticketlock")
 Seconds = float | datetime.timedelta
 # The limit of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
@@ -370,7 +372,14 @@ def _once(value: object) -> str | None:
             "once: the id is empty; "
             "pass the id of the job, or None to run it every time"
         )
-    return text("once", value)
+    once = text("once", value)
+    if "$(" in once or "%F" in once:
+        _log.warning(
+            "once: the id %r is not expanded, so the job is skipped after its first "
+            "success; pass the date itself",
+            once,
+        )
+    return once
 
 
 def _sequence(value: Any) -> int | None:

@@ -41,6 +41,14 @@ final class Arguments {
               + id
               + "\"");
     }
+    if (id.contains("$(") || id.contains("%F")) {
+      Settings.LOG.log(
+          System.Logger.Level.WARNING,
+          "once: the id \""
+              + id
+              + "\" is not expanded, so the job is skipped after its first success; pass the date"
+              + " itself");
+    }
     return id;
   }
 
