@@ -86,25 +86,35 @@ func (c *Client) Renew(ctx context.Context, key string, fencingToken uint64, ttl
 		return 0, invalidTTL(ttl)
 	}
 	started := now()
-	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
-		return server.Renew(ctx, &pb.RenewRequest{Items: []*pb.RenewItem{{Key: key, FencingToken: fencingToken, Ttl: optional(ttl)}}})
-	})
+	renewal, err := c.renew(ctx, &pb.RenewItem{Key: key, FencingToken: fencingToken, Ttl: optional(ttl)})
 	if err != nil {
 		return 0, err
+	} else if renewal.Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
+		return 0, invalidTTL(ttl)
+	}
+	return later(0, certainPart(renewal.Ttl.AsDuration())-(now()-started)), nil
+}
+
+func (c *Client) renew(ctx context.Context, item *pb.RenewItem) (*pb.RenewResult, error) {
+	response, err := c.call(ctx, item.Key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
+		return server.Renew(ctx, &pb.RenewRequest{Items: []*pb.RenewItem{item}})
+	})
+	if err != nil {
+		return nil, err
 	}
 	results := response.(*pb.RenewResponse).Results
 	if len(results) == 0 {
-		return 0, nil
-	} else if results[0].Status == pb.RenewStatus_RENEW_STATUS_INVALID_TTL {
-		return 0, invalidTTL(ttl)
+		return &pb.RenewResult{}, nil
 	}
-	return later(0, certainPart(results[0].Ttl.AsDuration())-(now()-started)), nil
+	return results[0], nil
 }
 
 // UnlockToken releases a detached lock. It returns false if the lock had already ended.
 func (c *Client) UnlockToken(ctx context.Context, key string, fencingToken uint64) (bool, error) {
+	// With the id, the server gives a repetition the answer to the first attempt.
+	id := randomBytes(16)
 	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
-		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken})
+		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken, UnlockId: id})
 	})
 	return err == nil && response.(*pb.UnlockResponse).Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED, err
 }

@@ -54,7 +54,7 @@ func TestTokenFunctionChangesTheToken(t *testing.T) {
 	identity := func() string {
 		number++
 		key := strconv.Itoa(number)
-		must(must(client.Lock(background, key, LockOptions{})).Detach())
+		must(client.Lock(background, key, LockOptions{}))
 		name, _, _ := strings.Cut(must(client.Get(background, key)).Holders[0].Owner, "/")
 		return name
 	}

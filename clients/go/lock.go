@@ -133,19 +133,35 @@ func (l *Lock) Release() (bool, error) {
 	return first && err == nil, err
 }
 
-// Detach leaves the lock to its lease. It returns the fencing token, with which any client can call Renew and UnlockToken.
+// Detach hands the lock over with a new lease, and waits for the server to confirm. It returns the fencing token, with
+// which any client can call Renew and UnlockToken. The renewals also stop if it returns ErrUnavailable.
 func (l *Lock) Detach() (uint64, error) {
+	if err := l.stopRenewing(); err != nil {
+		return 0, err
+	}
+
+	item := &pb.RenewItem{Key: l.Key(), FencingToken: l.token, Detach: true}
+	renewal, err := l.hold.client.renew(context.Background(), item)
+	if err != nil {
+		return 0, err
+	} else if renewal.Status != pb.RenewStatus_RENEW_STATUS_RENEWED {
+		return 0, l.hold.ticket.lost("EXPIRED", "has ended")
+	}
+	return l.token, nil
+}
+
+func (l *Lock) stopRenewing() error {
 	h := l.hold
 	h.client.mu.Lock()
 	defer h.client.mu.Unlock()
 	if err := l.notHeld(); err != nil {
-		return 0, err
+		return err
 	} else if len(h.entries) > 1 {
-		return 0, errors.New("the lock " + l.Key() + " has been re-entered; unlock the other entries before Detach")
+		return errors.New("the lock " + l.Key() + " has been re-entered; unlock the other entries before Detach")
 	}
 	h.connection.session.detach(&h.ticket)
 	h.onEnded(nil)
-	return l.token, nil
+	return nil
 }
 
 func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {

@@ -355,3 +355,13 @@ func TestSessionLeavesAServerThatHasBecomeAStandby(t *testing.T) {
 	m.runFor(retryPause)
 	check(t, r.take()+m.summary(), "lock k")
 }
+
+func TestSessionBlamesNoOtherProgramForAForgottenLock(t *testing.T) {
+	m := newMachine(t)
+	r, _ := m.hold("k", LockOptions{})
+	m.unlock(&r.ticket, nil, m.now)
+	event := unlockEvent(pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED)
+	event.GetUnlock().ReleasedBy = pb.ReleasedBy_RELEASED_BY_UNKNOWN
+	m.answer(m.onlyCall(), event)
+	check(t, r.take(), "ended DISCONNECTED")
+}

@@ -118,22 +118,23 @@ func (t *ticket) dependsOnArrival() bool { return t.options.Newest && t.options.
 func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	o := &t.options
 	request := &pb.LockRequest{
-		Key:          t.key,
-		RequestId:    t.requestID,
-		OnDisconnect: pb.OnDisconnect_ON_DISCONNECT_GRACE,
-		ClientRenews: true,
-		Mode:         o.mode(),
-		Permits:      o.Permits,
-		Capacity:     o.Capacity,
-		Ttl:          optional(o.TTL),
-		MinHold:      optional(o.MinHold),
-		MaxHold:      optional(o.MaxHold),
-		LockDelay:    optional(o.LockDelay),
-		Newest:       o.Newest,
-		Once:         o.Once,
-		Sequence:     o.Sequence,
-		RecordRun:    o.RecordRun,
-		Metadata:     o.Metadata,
+		Key:           t.key,
+		RequestId:     t.requestID,
+		OnDisconnect:  pb.OnDisconnect_ON_DISCONNECT_GRACE,
+		ClientRenews:  true,
+		ReportsDetach: true,
+		Mode:          o.mode(),
+		Permits:       o.Permits,
+		Capacity:      o.Capacity,
+		Ttl:           optional(o.TTL),
+		MinHold:       optional(o.MinHold),
+		MaxHold:       optional(o.MaxHold),
+		LockDelay:     optional(o.LockDelay),
+		Newest:        o.Newest,
+		Once:          o.Once,
+		Sequence:      o.Sequence,
+		RecordRun:     o.RecordRun,
+		Metadata:      o.Metadata,
 	}
 	if queueUpdates := o.OnQueued != nil || o.OnWait != nil; queueUpdates || o.OnContended != nil {
 		request.Events = &pb.EventOptions{QueueUpdates: queueUpdates, Contended: o.OnContended != nil}
@@ -294,9 +295,14 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 		return nil
 	case response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED:
 		return t.lost(withoutPrefix(response.EndedBy), "was lost")
+	case response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_OTHER:
+		return t.unlockedByOther()
 	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
 		return t.expired("was lost")
+	case c.firstAttempt && response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_UNKNOWN:
+		return t.lost("DISCONNECTED", "is not known to the server any more")
 	case c.firstAttempt:
+		// Servers up to version 0.4 do not say who has released a lock.
 		return t.unlockedByOther()
 	case t.options.isJobSuccess(c.outcome):
 		// The earlier attempt has probably released the lock, but the response does not prove that.

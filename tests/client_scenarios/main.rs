@@ -6,6 +6,7 @@ mod agent;
 mod endings;
 mod environment;
 mod examples;
+mod hand_overs;
 mod jobs;
 mod kinds;
 mod leases;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 use agent::{Agent, Language};
 use endings::*;
 use environment::*;
+use hand_overs::*;
 use jobs::*;
 use kinds::*;
 use leases::*;
@@ -276,6 +278,9 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_holder_is_asked_for_its_lock,
     a_lock_is_left_to_another_process,
     only_a_confirmed_lock_is_detached,
+    only_a_detached_job_succeeds_by_its_token,
+    a_lost_lock_is_not_detached,
+    a_repeated_unlock_knows_who_has_released,
     a_paused_deployment_does_not_become_the_newest,
     a_disconnected_deployment_does_not_become_the_newest,
     a_success_needs_its_confirmation,

@@ -83,7 +83,7 @@ class ConnectionTest(unittest.TestCase):
         )
 
         def identity() -> str:
-            client.lock(key := os.urandom(8).hex()).detach()
+            client.lock(key := os.urandom(8).hex())
             return client.get(key).holders[0].owner.partition("/")[0]
 
         self.assertEqual(identity(), "first")

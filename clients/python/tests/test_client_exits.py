@@ -74,14 +74,21 @@ class ExitTest(unittest.TestCase):
             with self.assertRaises(SystemExit):
                 yield key
             if is_done:
-                self.assertRaises(ticketlock.AlreadyDone, self.client.lock, key, once="1")
+                self.assertRaises(
+                    ticketlock.AlreadyDone, self.client.lock, key, once="1"
+                )
             else:
                 self.client.lock(key, once="1").unlock()
 
         asyncio.run(run_jobs())
 
     def test_an_exit_in_a_signal_handler_is_a_failure(self) -> None:
-        handlers = (stop, Worker().stop, functools.partial(stop, "first"), stop_without_arguments)
+        handlers = (
+            stop,
+            Worker().stop,
+            functools.partial(stop, "first"),
+            stop_without_arguments,
+        )
         for handler in handlers:
             with self.subTest(handler):
                 self.check(functools.partial(interrupt, handler), is_done=False)
@@ -110,11 +117,21 @@ class ExitTest(unittest.TestCase):
 
 class ErrorTest(unittest.TestCase):
     def test_a_rebuilt_error_keeps_its_class_reason_and_text(self) -> None:
-        kinds = (ticketlock.Error, ticketlock.Unavailable, ticketlock.NotAcquired, ticketlock.AlreadyDone, ticketlock.LockLost)
+        kinds = (
+            ticketlock.Error,
+            ticketlock.Unavailable,
+            ticketlock.NotAcquired,
+            ticketlock.AlreadyDone,
+            ticketlock.LockLost,
+        )
         for kind, message in itertools.product(kinds, ("", "ann: stuck")):
             error = kind("REVOKED", message)
             error.metadata = {"field": "key"}
-            copies = [copy.copy(error), copy.deepcopy(error), pickle.loads(pickle.dumps(error))]
+            copies = [
+                copy.copy(error),
+                copy.deepcopy(error),
+                pickle.loads(pickle.dumps(error)),
+            ]
             for other in copies:
                 self.assertEqual(other.metadata, error.metadata)
             for other in (*copies, type(error)(*error.args)):

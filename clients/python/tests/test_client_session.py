@@ -332,6 +332,17 @@ class SessionTest(unittest.TestCase):
             self.answer(call, unlock={"result": _api.ALREADY_RELEASED})
             self.assertEqual(self.events(ticket), [expected])
 
+    def test_a_forgotten_lock_blames_no_other_program(self) -> None:
+        ticket, _ = self.hold()
+        self.session.requests.unlock(ticket, None, self.now)
+        (call,) = self.calls()
+        response = {
+            "result": _api.ALREADY_RELEASED,
+            "released_by": _api.RELEASED_BY_UNKNOWN,
+        }
+        self.answer(call, unlock=response)
+        self.assertEqual(self.events(ticket), ["on_unlocked DISCONNECTED"])
+
     def test_an_idle_session_has_no_deadline(self) -> None:
         ticket, call = self.hold()
         self.answer(call, lost={"reason": "LOST_REASON_REVOKED"})

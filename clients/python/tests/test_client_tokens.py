@@ -65,7 +65,7 @@ class TokenFunctionTest(unittest.TestCase):
 
         def identity() -> str:
             key = os.urandom(8).hex()
-            client.lock(key).detach()
+            client.lock(key)
             return client.get(key).holders[0].owner.partition("/")[0]
 
         self.assertEqual(identity(), "first")

@@ -60,6 +60,7 @@ const lockRequest = message({
   once: [21, text],
   sequence: [22, integer],
   recordRun: [23, flag],
+  reportsDetach: [25, flag],
 });
 const freeze = message({
   prefix: [1, text],
@@ -106,6 +107,7 @@ const unlockRequest = message({
   requestId: [4, bytes],
   outcome: [5, outcome],
   abandoned: [6, flag],
+  unlockId: [11, bytes],
 });
 const unlockResponse = message({
   result: [
@@ -119,12 +121,14 @@ const unlockResponse = message({
     ),
   ],
   endedBy: [2, lostReason],
+  releasedBy: [5, enumeration("UNKNOWN", "OTHER")],
 });
 
 const renewItem = message({
   key: [1, text],
   fencingToken: [2, integer],
   ttl: [3, duration],
+  detach: [4, flag],
 });
 const renewResult = message({
   status: [1, enumeration("RENEWED", "NOT_HELD", "INVALID_TTL")],

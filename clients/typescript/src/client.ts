@@ -23,7 +23,7 @@ import {
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { endsWithin, keepAlive } from "./liveness.js";
-import { ignoreUnavailable, LEAVE_MS, Lock } from "./lock.js";
+import { ignoreUnavailable, LEAVE_MS, Lock, newRequestId } from "./lock.js";
 import { Metadata } from "./metadata.js";
 import {
   checkCallback,
@@ -246,6 +246,8 @@ export class Client {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
       outcome: toOutcome(options),
+      // With the id, the server gives a repetition the answer to the first attempt.
+      unlockId: newRequestId(),
     };
     const response = await this.call(request.key, UNLOCK, request);
     return response.result === "RELEASED";

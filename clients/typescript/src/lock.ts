@@ -81,7 +81,7 @@ export class Lock {
   private letProcessEnd: (() => void) | undefined;
   /** The listener of `options.signal`, which cancels the wait. */
   private cancel: (() => void) | undefined;
-  /** The result of the release that a caller waits for. */
+  /** The result of the release or hand-over that a caller waits for. */
   private releasing: Pending<void> | undefined;
   /** The results of the calls of `extend` that are in progress. */
   private extensions: Map<Renewal, Pending<void>> | undefined;
@@ -209,12 +209,27 @@ export class Lock {
     return this.extend();
   }
 
-  /** Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlockToken`. */
+  /**
+   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
+   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
+   */
+  async handOver(): Promise<number> {
+    const token = this.detach();
+    this.releasing = new Pending();
+    beginWork();
+    await this.releasing.promise;
+    return token;
+  }
+
+  /**
+   * Like `handOver`, but tells the server in the background. Until then, `ticketlock unlock` records a failure. So use
+   * `handOver` before `process.exit` or `execSync`.
+   */
   detach(): number {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
-    this.connection.wake();
     this.end();
+    this.leaveInBackground();
     return this.fencingToken;
   }
 
@@ -384,11 +399,11 @@ export class Lock {
     this.onLeft?.();
     if (this.state !== "ended") {
       this.end(error instanceof LockLost ? error : undefined);
-      this.settleRelease(error);
     }
+    this.settleRelease(error);
   }
 
-  /** Gives the callers of `unlock` their result, if there are any. */
+  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
   private settleRelease(error: Error | undefined): void {
     const release = this.releasing;
     if (!release) {
@@ -499,7 +514,7 @@ let randomPool = Buffer.alloc(0);
 let randomUsed = 0;
 
 /** A call for random bytes costs about as much as a whole lock, so one call serves many. */
-function newRequestId(): Buffer {
+export function newRequestId(): Buffer {
   if (randomUsed === randomPool.length) {
     randomPool = randomBytes(256 * REQUEST_ID_BYTES);
     randomUsed = 0;

@@ -178,6 +178,7 @@ export function toRequest(
     newest:
       toFlag("newest", options.newest) || sequence !== undefined || undefined,
     clientRenews: true,
+    reportsDetach: true,
     once,
     sequence,
     recordRun,

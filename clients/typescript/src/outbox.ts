@@ -227,15 +227,7 @@ export class Outbox {
         if (!this.reserve(ticket.request.bytes + noteBytes)) {
           return false;
         }
-        const abandoned = call.isAbandoned || undefined;
-        const unlock = {
-          key: ticket.request.key,
-          fencingToken: ticket.token,
-          requestId: ticket.requestId,
-          outcome,
-          abandoned,
-        };
-        this.batch.push({ id: this.register(call), unlock });
+        this.batch.push(toSessionCall(this.register(call), call));
       }
       this.unlocks.delete(call);
     }
@@ -318,6 +310,19 @@ export class Outbox {
     }
     return true;
   }
+}
+
+function toSessionCall(
+  id: number,
+  { ticket, outcome, isAbandoned, isDetach }: Unlock,
+): SessionCall {
+  const { token: fencingToken, requestId } = ticket;
+  const { key } = ticket.request;
+  if (isDetach) {
+    return { id, renew: { key, fencingToken, detach: true } };
+  }
+  const abandoned = isAbandoned || undefined;
+  return { id, unlock: { key, fencingToken, requestId, outcome, abandoned } };
 }
 
 /** Returns what is left of a wait, as the server expects it: nothing if there is no limit, and 0 only if the request never waits. */

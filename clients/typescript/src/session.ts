@@ -142,10 +142,7 @@ export class Session {
     if (ticket.phase === "held") {
       this.unlocks.start(ticket, { outcome, wasHeld: now < ticket.heldUntil });
     }
-    if (ticket.unlock) {
-      // The next `tick` also counts time from before this call, so the timeout gets one more step.
-      ticket.unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
-    }
+    this.startTimeout(ticket);
   }
 
   /** Schedules a renewal for the application. The notification `extended` has its result. */
@@ -161,9 +158,10 @@ export class Session {
     return call;
   }
 
-  /** Leaves a held lock to its lease. */
+  /** Leaves a held lock to its lease, and tells the server. The notification `unlocked` has the result. */
   detach(ticket: Ticket): void {
-    this.end(ticket);
+    this.unlocks.start(ticket, { wasHeld: true, isDetach: true });
+    this.startTimeout(ticket);
   }
 
   /** Gives up all unlocks that are left. */
@@ -303,6 +301,13 @@ export class Session {
       this.leases.checkAt,
       this.quietEnd,
     );
+  }
+
+  private startTimeout({ unlock }: Ticket): void {
+    if (unlock) {
+      // The next `tick` also counts time from before this call, so the timeout gets one more step.
+      unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
+    }
   }
 
   /** Schedules a message for a quiet stream. It gets a heartbeat or a probe if possible, so that the server has to respond. */
@@ -563,6 +568,8 @@ export class Session {
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
       if (error) {
         this.unlocks.onError(call, error, now);
+      } else if (call.isDetach) {
+        this.unlocks.onDetached(call, renew ?? {});
       } else {
         this.unlocks.onResponse(call, unlock ?? {});
       }

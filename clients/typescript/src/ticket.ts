@@ -34,7 +34,7 @@ export type Notification =
   | { kind: "releaseRequested"; request: ReleaseRequest }
   | { kind: "extended"; renewal: Renewal; error?: TicketlockError }
   | { kind: "lost"; error: LockLost }
-  /** The unlock or cancellation has finished. With a `LockLost`, the lock had ended before. */
+  /** The unlock, detach or cancellation has finished. With a `LockLost`, the lock had ended before. */
   | { kind: "unlocked"; error?: TicketlockError }
   /** No server has confirmed the unlock in time. It continues. */
   | { kind: "overdue"; error: TicketlockError };
@@ -117,6 +117,8 @@ export interface Unlock {
   outcome: Outcome | undefined;
   /** The lease has ended in the client, so the server has to treat the lock as lost. */
   isAbandoned: boolean;
+  /** The lock is handed over instead of released. The call is then sent as a last renewal. */
+  isDetach: boolean;
   /** The lease was certain when the unlock began. */
   wasHeld: boolean;
   /** A server may have executed an earlier attempt. */

@@ -1,6 +1,12 @@
-// The part of a session that repeats unlocks and cancellations until a server responds, and decides what the response means.
+// The part of a session that repeats unlocks, detaches and cancellations until a server responds, and decides
+// what the response means.
 
-import { isJob, type Outcome, type UnlockResponse } from "./api.js";
+import {
+  isJob,
+  type Outcome,
+  type RenewResult,
+  type UnlockResponse,
+} from "./api.js";
 import {
   isTemporary,
   LockLost,
@@ -17,6 +23,7 @@ interface Ending {
   outcome?: Outcome;
   /** The lease was certain when the unlock began. */
   wasHeld: boolean;
+  isDetach?: boolean;
 }
 
 export class Unlocks {
@@ -51,7 +58,8 @@ export class Unlocks {
     for (const call of this.pending) {
       if (runMs >= call.overdueAt) {
         call.overdueAt = Infinity;
-        const text = `no server has confirmed the release of ${call.ticket.request.key}; the client tries until it is closed`;
+        const step = call.isDetach ? "hand-over" : "release";
+        const text = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
         report(call.ticket, new Unavailable("UNAVAILABLE", text));
       }
     }
@@ -65,34 +73,17 @@ export class Unlocks {
   }
 
   /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
-  onResponse(
-    { ticket, outcome, wasHeld, isRepeated, error }: Unlock,
-    { result, endedBy }: UnlockResponse,
-  ): void {
-    // Without a reason, the lock has ended by an unlock. That can only have been one of this client if a response was lost.
-    const wasUnlocked = result === "ALREADY_RELEASED" && wasHeld && !endedBy;
-    const isOwnRelease = result === "RELEASED" || (wasUnlocked && isRepeated);
-    // A cancellation has no token, and no lock that it could have lost.
-    if (ticket.token && !isOwnRelease) {
-      const { key } = ticket.request;
-      if (wasUnlocked) {
-        error = new LockLost(
-          "UNLOCKED",
-          `another program has released the lock ${key}`,
-        );
-      } else {
-        error = new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
-      }
-    } else if (
-      result !== "RELEASED" &&
-      outcome?.status === "SUCCESS" &&
-      isJob(ticket.request.message)
-    ) {
-      // A server that has forgotten a loss gives the same answer.
-      const text = `the lock ${ticket.request.key} has ended, but no server has confirmed the success of its job`;
-      error = new Unavailable("UNAVAILABLE", text);
+  onResponse(call: Unlock, response: UnlockResponse): void {
+    this.onFinished(call.ticket, errorOf(call, response) ?? call.error);
+  }
+
+  onDetached({ ticket }: Unlock, { status }: RenewResult): void {
+    if (status === "RENEWED") {
+      this.onFinished(ticket);
+    } else {
+      const text = `the lock ${ticket.request.key} has ended`;
+      this.onFinished(ticket, new LockLost("EXPIRED", text));
     }
-    this.onFinished(ticket, error);
   }
 
   /** Repeats an unlock after a temporary error. After another error, tries once more without the outcome, and then gives up. */
@@ -114,7 +105,10 @@ export class Unlocks {
   }
 
   /** Moves a ticket to the phase `unlocking`, and returns its unlock, which the caller has to schedule. */
-  private create(ticket: Ticket, { outcome, wasHeld }: Ending): Unlock {
+  private create(
+    ticket: Ticket,
+    { outcome, wasHeld, isDetach = false }: Ending,
+  ): Unlock {
     this.outbox.remove(ticket);
     ticket.phase = "unlocking";
     ticket.unlock = {
@@ -123,6 +117,7 @@ export class Unlocks {
       outcome,
       wasHeld,
       isAbandoned: false,
+      isDetach,
       isRepeated: false,
       isDelayed: false,
       overdueAt: Infinity,
@@ -131,4 +126,44 @@ export class Unlocks {
     this.pending.add(ticket.unlock);
     return ticket.unlock;
   }
+}
+
+function errorOf(
+  { ticket, outcome, wasHeld, isRepeated }: Unlock,
+  { result, endedBy, releasedBy }: UnlockResponse,
+): TicketlockError | undefined {
+  // A cancellation has no token, and no lock that it could have lost.
+  if (result === "RELEASED" || !ticket.token) {
+    return undefined;
+  }
+
+  const { key, message } = ticket.request;
+  if (releasedBy === "OTHER") {
+    return unlockedByOther(key);
+  }
+  if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
+    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+  }
+  if (!isRepeated && releasedBy === "UNKNOWN") {
+    const text = `the server does not know the lock ${key} any more`;
+    return new LockLost("DISCONNECTED", text);
+  }
+  if (!isRepeated) {
+    // Servers up to version 0.4 do not say who has released a lock.
+    return unlockedByOther(key);
+  }
+
+  // The response to an earlier attempt was probably lost. But a server that has forgotten a loss gives the same answer.
+  if (outcome?.status === "SUCCESS" && isJob(message)) {
+    const text = `the lock ${key} has ended, but no server has confirmed the success of its job`;
+    return new Unavailable("UNAVAILABLE", text);
+  }
+  return undefined;
+}
+
+function unlockedByOther(key: string): LockLost {
+  return new LockLost(
+    "UNLOCKED",
+    `another program has released the lock ${key}`,
+  );
 }

@@ -162,7 +162,7 @@ const actions = {
     );
   },
   detach: async (name) =>
-    console.log(`${name} detached ${locks.get(name).detach()}`),
+    console.log(`${name} detached ${await locks.get(name).handOver()}`),
   renew: async (name, key, token, ttl) =>
     console.log(
       `${name} valid ${Math.floor((await client.renew(key, Number(token), Number(ttl))) / 1000)}`,

@@ -199,6 +199,10 @@ test("no heartbeat keeps a lock that is detached, or not renewed automatically",
     ];
     if (autoRenew) {
       driver.session.detach(other);
+      assert.deepEqual(
+        driver.answer(RENEWED).map((it) => it.renew?.detach),
+        [true],
+      );
     }
     driver.wait(3_000);
     assert.deepEqual(
@@ -359,6 +363,26 @@ test("a lock that has already ended counts as released only if a response was lo
     driver.answer({ unlock: { result: "ALREADY_RELEASED" } });
     assert.deepEqual(driver.told(), [expected]);
   }
+});
+
+test("a lock that the server has forgotten blames no other program", () => {
+  const driver = new Driver();
+  driver.session.unlock(driver.hold("a"), undefined, driver.now);
+  driver.answer({
+    unlock: { result: "ALREADY_RELEASED", releasedBy: "UNKNOWN" },
+  });
+  assert.deepEqual(driver.told(), ["a unlocked DISCONNECTED"]);
+});
+
+test("a detach is repeated after an outage, and never gives the lock up", () => {
+  const driver = new Driver();
+  driver.session.detach(driver.hold("a"));
+  driver.calls();
+  driver.session.onStreamLost(noResponse(), driver.now);
+  driver.wait(60_000);
+  assert.deepEqual(driver.told(), ["a overdue UNAVAILABLE"]);
+  driver.open();
+  assert.deepEqual(driver.sent(), ["renew a"]);
 });
 
 test("an unlock without a response is reported, and continues", () => {

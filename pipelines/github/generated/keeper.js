@@ -277,7 +277,8 @@ var lockRequest = message({
   clientRenews: [20, flag],
   once: [21, text],
   sequence: [22, integer],
-  recordRun: [23, flag]
+  recordRun: [23, flag],
+  reportsDetach: [25, flag]
 });
 var freeze = message({
   prefix: [1, text],
@@ -322,7 +323,8 @@ var unlockRequest = message({
   fencingToken: [3, integer],
   requestId: [4, bytes],
   outcome: [5, outcome],
-  abandoned: [6, flag]
+  abandoned: [6, flag],
+  unlockId: [11, bytes]
 });
 var unlockResponse = message({
   result: [
@@ -335,12 +337,14 @@ var unlockResponse = message({
       "CANCELLED"
     )
   ],
-  endedBy: [2, lostReason]
+  endedBy: [2, lostReason],
+  releasedBy: [5, enumeration("UNKNOWN", "OTHER")]
 });
 var renewItem = message({
   key: [1, text],
   fencingToken: [2, integer],
-  ttl: [3, duration]
+  ttl: [3, duration],
+  detach: [4, flag]
 });
 var renewResult = message({
   status: [1, enumeration("RENEWED", "NOT_HELD", "INVALID_TTL")],
@@ -558,7 +562,7 @@ var Ticket = class {
   sentAt = 0;
   /** The number of `lock` calls that a server may have executed. */
   attempts = 0;
-  /** A server has reported a position or a grant, or has asked for a pause. */
+  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
   hasReachedServer = false;
   /** A server has reported a position or a grant. */
   wasInQueue = false;
@@ -1362,6 +1366,7 @@ var MISTAKES = /* @__PURE__ */ new Map([
   ["wait", "waitTimeoutMs"],
   ["record_run", "recordRun"]
 ]);
+var warnedKeyTypes = /* @__PURE__ */ new Set();
 function toRequest(key, options, now, waitMode) {
   checkNames(options);
   const permits = toCount("permits", options.permits);
@@ -1440,6 +1445,7 @@ function toRequest(key, options, now, waitMode) {
     ),
     newest: toFlag("newest", options.newest) || sequence !== void 0 || void 0,
     clientRenews: true,
+    reportsDetach: true,
     once: once3,
     sequence,
     recordRun
@@ -1503,6 +1509,18 @@ function toText(name, value) {
     throw wrongType(name, value, "a string");
   }
   return text2;
+}
+function toKey(value) {
+  const key = toText("key", value);
+  const type = Array.isArray(value) ? "array" : typeof value;
+  if (type !== "string" && !warnedKeyTypes.has(type)) {
+    warnedKeyTypes.add(type);
+    process.emitWarning(
+      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      { code: "TICKETLOCK_KEY_TYPE" }
+    );
+  }
+  return key;
 }
 function toFlag(name, value) {
   if (value === void 0 || value === null || value === "") {
@@ -1571,6 +1589,12 @@ function toOnce(value) {
       "once",
       value,
       'the id of the job as a string that is not empty, such as "2026-12-24"'
+    );
+  }
+  if (value.includes("$(") || value.includes("%F")) {
+    process.emitWarning(
+      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      { code: "TICKETLOCK_UNEXPANDED_ID" }
     );
   }
   return value;
@@ -1708,7 +1732,7 @@ var Lock = class {
   letProcessEnd;
   /** The listener of `options.signal`, which cancels the wait. */
   cancel;
-  /** The result of the release that a caller waits for. */
+  /** The result of the release or hand-over that a caller waits for. */
   releasing;
   /** The results of the calls of `extend` that are in progress. */
   extensions;
@@ -1818,12 +1842,26 @@ var Lock = class {
   renew() {
     return this.extend();
   }
-  /** Leaves the lock to its lease. Returns the fencing token, with which any client can call `renew` and `unlockToken`. */
+  /**
+   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
+   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
+   */
+  async handOver() {
+    const token = this.detach();
+    this.releasing = new Pending();
+    beginWork();
+    await this.releasing.promise;
+    return token;
+  }
+  /**
+   * Like `handOver`, but tells the server in the background. Until then, `ticketlock unlock` records a failure. So use
+   * `handOver` before `process.exit` or `execSync`.
+   */
   detach() {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
-    this.connection.wake();
     this.end();
+    this.leaveInBackground();
     return this.fencingToken;
   }
   /**
@@ -1974,10 +2012,10 @@ var Lock = class {
     this.onLeft?.();
     if (this.state !== "ended") {
       this.end(error instanceof LockLost ? error : void 0);
-      this.settleRelease(error);
     }
+    this.settleRelease(error);
   }
-  /** Gives the callers of `unlock` their result, if there are any. */
+  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
   settleRelease(error) {
     const release2 = this.releasing;
     if (!release2) {
@@ -3512,15 +3550,7 @@ var Outbox = class {
         if (!this.reserve(ticket.request.bytes + noteBytes)) {
           return false;
         }
-        const abandoned = call.isAbandoned || void 0;
-        const unlock = {
-          key: ticket.request.key,
-          fencingToken: ticket.token,
-          requestId: ticket.requestId,
-          outcome: outcome2,
-          abandoned
-        };
-        this.batch.push({ id: this.register(call), unlock });
+        this.batch.push(toSessionCall(this.register(call), call));
       }
       this.unlocks.delete(call);
     }
@@ -3591,6 +3621,15 @@ var Outbox = class {
     return true;
   }
 };
+function toSessionCall(id, { ticket, outcome: outcome2, isAbandoned, isDetach }) {
+  const { token: fencingToken, requestId } = ticket;
+  const { key } = ticket.request;
+  if (isDetach) {
+    return { id, renew: { key, fencingToken, detach: true } };
+  }
+  const abandoned = isAbandoned || void 0;
+  return { id, unlock: { key, fencingToken, requestId, outcome: outcome2, abandoned } };
+}
 function waitTimeoutMs(waitEnd, now) {
   if (waitEnd === Infinity) {
     return void 0;
@@ -3629,7 +3668,8 @@ var Unlocks = class {
     for (const call of this.pending) {
       if (runMs >= call.overdueAt) {
         call.overdueAt = Infinity;
-        const text2 = `no server has confirmed the release of ${call.ticket.request.key}; the client tries until it is closed`;
+        const step = call.isDetach ? "hand-over" : "release";
+        const text2 = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
         report2(call.ticket, new Unavailable("UNAVAILABLE", text2));
       }
     }
@@ -3641,24 +3681,16 @@ var Unlocks = class {
     }
   }
   /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
-  onResponse({ ticket, outcome: outcome2, wasHeld, isRepeated, error }, { result, endedBy }) {
-    const wasUnlocked = result === "ALREADY_RELEASED" && wasHeld && !endedBy;
-    const isOwnRelease = result === "RELEASED" || wasUnlocked && isRepeated;
-    if (ticket.token && !isOwnRelease) {
-      const { key } = ticket.request;
-      if (wasUnlocked) {
-        error = new LockLost(
-          "UNLOCKED",
-          `another program has released the lock ${key}`
-        );
-      } else {
-        error = new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
-      }
-    } else if (result !== "RELEASED" && outcome2?.status === "SUCCESS" && isJob(ticket.request.message)) {
-      const text2 = `the lock ${ticket.request.key} has ended, but no server has confirmed the success of its job`;
-      error = new Unavailable("UNAVAILABLE", text2);
+  onResponse(call, response) {
+    this.onFinished(call.ticket, errorOf(call, response) ?? call.error);
+  }
+  onDetached({ ticket }, { status }) {
+    if (status === "RENEWED") {
+      this.onFinished(ticket);
+    } else {
+      const text2 = `the lock ${ticket.request.key} has ended`;
+      this.onFinished(ticket, new LockLost("EXPIRED", text2));
     }
-    this.onFinished(ticket, error);
   }
   /** Repeats an unlock after a temporary error. After another error, tries once more without the outcome, and then gives up. */
   onError(call, error, now) {
@@ -3677,7 +3709,7 @@ var Unlocks = class {
     }
   }
   /** Moves a ticket to the phase `unlocking`, and returns its unlock, which the caller has to schedule. */
-  create(ticket, { outcome: outcome2, wasHeld }) {
+  create(ticket, { outcome: outcome2, wasHeld, isDetach = false }) {
     this.outbox.remove(ticket);
     ticket.phase = "unlocking";
     ticket.unlock = {
@@ -3686,6 +3718,7 @@ var Unlocks = class {
       outcome: outcome2,
       wasHeld,
       isAbandoned: false,
+      isDetach,
       isRepeated: false,
       isDelayed: false,
       overdueAt: Infinity,
@@ -3695,6 +3728,36 @@ var Unlocks = class {
     return ticket.unlock;
   }
 };
+function errorOf({ ticket, outcome: outcome2, wasHeld, isRepeated }, { result, endedBy, releasedBy }) {
+  if (result === "RELEASED" || !ticket.token) {
+    return void 0;
+  }
+  const { key, message: message2 } = ticket.request;
+  if (releasedBy === "OTHER") {
+    return unlockedByOther(key);
+  }
+  if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
+    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+  }
+  if (!isRepeated && releasedBy === "UNKNOWN") {
+    const text2 = `the server does not know the lock ${key} any more`;
+    return new LockLost("DISCONNECTED", text2);
+  }
+  if (!isRepeated) {
+    return unlockedByOther(key);
+  }
+  if (outcome2?.status === "SUCCESS" && isJob(message2)) {
+    const text2 = `the lock ${key} has ended, but no server has confirmed the success of its job`;
+    return new Unavailable("UNAVAILABLE", text2);
+  }
+  return void 0;
+}
+function unlockedByOther(key) {
+  return new LockLost(
+    "UNLOCKED",
+    `another program has released the lock ${key}`
+  );
+}
 
 // ../../clients/typescript/src/session.ts
 var CONNECT_MS = 5e3;
@@ -3795,9 +3858,7 @@ var Session = class {
     if (ticket.phase === "held") {
       this.unlocks.start(ticket, { outcome: outcome2, wasHeld: now < ticket.heldUntil });
     }
-    if (ticket.unlock) {
-      ticket.unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
-    }
+    this.startTimeout(ticket);
   }
   /** Schedules a renewal for the application. The notification `extended` has its result. */
   extend(ticket, ttlMs) {
@@ -3811,9 +3872,10 @@ var Session = class {
     this.outbox.addCall(call);
     return call;
   }
-  /** Leaves a held lock to its lease. */
+  /** Leaves a held lock to its lease, and tells the server. The notification `unlocked` has the result. */
   detach(ticket) {
-    this.end(ticket);
+    this.unlocks.start(ticket, { wasHeld: true, isDetach: true });
+    this.startTimeout(ticket);
   }
   /** Gives up all unlocks that are left. */
   close() {
@@ -3937,6 +3999,11 @@ var Session = class {
       this.quietEnd
     );
   }
+  startTimeout({ unlock }) {
+    if (unlock) {
+      unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
+    }
+  }
   /** Schedules a message for a quiet stream. It gets a heartbeat or a probe if possible, so that the server has to respond. */
   keepStreamAlive() {
     this.isMessageDue = true;
@@ -3949,6 +4016,9 @@ var Session = class {
   }
   /** Fails the call that was too large for a message of its own. If the message had several calls, the outbox sends smaller ones. */
   onMessageTooLarge(error, now) {
+    for (const ticket2 of this.tickets) {
+      ticket2.hasReachedServer = true;
+    }
     const id = this.outbox.onMessageTooLarge();
     const ticket = this.outbox.attached.get(id);
     if (ticket) {
@@ -4143,6 +4213,8 @@ var Session = class {
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
       if (error) {
         this.unlocks.onError(call, error, now);
+      } else if (call.isDetach) {
+        this.unlocks.onDetached(call, renew ?? {});
       } else {
         this.unlocks.onResponse(call, unlock ?? {});
       }
@@ -4422,7 +4494,7 @@ var Client = class {
       work = third;
     }
     checkCallback("work", work || "nothing");
-    const request2 = toRequest(toText("key", key), options, clock(), "wait");
+    const request2 = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
     const entered = isReentrant ? this.reenter(request2) : void 0;
     const lock = entered ? entered.lock : await this.acquire(request2, options);
@@ -4460,13 +4532,13 @@ var Client = class {
   }
   /** Returns who holds the key, and who waits for it. */
   async get(key) {
-    key = toText("key", key);
+    key = toKey(key);
     return toLockInfo(await this.call(key, GET_LOCK, { key }));
   }
   /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
   async renew(key, fencingToken, ttlMs) {
     const item = {
-      key: toText("key", key),
+      key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
       ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL")
     };
@@ -4481,9 +4553,11 @@ var Client = class {
   /** Releases a detached lock. Returns false if it had already ended. The default reports a success, also for a job. */
   async unlockToken(key, fencingToken, options) {
     const request2 = {
-      key: toText("key", key),
+      key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
-      outcome: toOutcome(options)
+      outcome: toOutcome(options),
+      // With the id, the server gives a repetition the answer to the first attempt.
+      unlockId: newRequestId()
     };
     const response = await this.call(request2.key, UNLOCK, request2);
     return response.result === "RELEASED";
@@ -4525,7 +4599,7 @@ var Client = class {
         "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call"
       );
     }
-    return toRequest(toText("key", key), options, clock(), waitMode);
+    return toRequest(toKey(key), options, clock(), waitMode);
   }
   /** Returns the scope in which the current task holds this key, if there is one. Throws if its lock does not satisfy the request. */
   reenter({ key, message: message2 }) {
@@ -4927,6 +5001,9 @@ async function keep(order) {
   if (!process.connected) {
     giveUp();
   }
+  process.on("warning", ({ message: message2 }) => {
+    void report({ kind: "warning", text: message2 });
+  });
   let client;
   let lock;
   try {
@@ -4944,7 +5021,9 @@ async function keep(order) {
   await report({ kind: "acquired", fencingToken, member });
   const { end, post } = await ending;
   const result = await release(lock, end);
-  await client.close();
+  if (end.haveStepsEnded) {
+    await client.close();
+  }
   if (post) {
     await new Promise((resolve2) => {
       post.end(JSON.stringify(result), resolve2);
@@ -4983,7 +5062,7 @@ async function abandonment({ runner, steps }) {
 async function release(lock, end) {
   try {
     if (!end.haveStepsEnded) {
-      lock.detach();
+      lock.checkHeld();
       const text2 = `${lock.key} stays locked until its lease ends, because a step may still run`;
       return { hasFailed: false, text: text2 };
     }

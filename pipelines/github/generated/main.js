@@ -312,6 +312,8 @@ async function startKeeper(order) {
     keeper.on("message", (report) => {
       if (report.kind === "progress") {
         log(report.text);
+      } else if (report.kind === "warning") {
+        annotate("warning", report.text);
       } else {
         resolve(report);
       }

@@ -66,7 +66,10 @@ async function keep(order: Order): Promise<void> {
 
   const { end, post } = await ending;
   const result = await release(lock, end);
-  await client.close();
+  // If a step may still run, `close` must not release the lock. The renewals then end with this process.
+  if (end.haveStepsEnded) {
+    await client.close();
+  }
   if (post) {
     await new Promise<void>((resolve) => {
       post.end(JSON.stringify(result), resolve);
@@ -112,7 +115,7 @@ async function abandonment({ runner, steps }: Order): Promise<Ending> {
 async function release(lock: Lock, end: JobEnd): Promise<Release> {
   try {
     if (!end.haveStepsEnded) {
-      lock.detach();
+      lock.checkHeld();
       const text = `${lock.key} stays locked until its lease ends, because a step may still run`;
       return { hasFailed: false, text };
     }

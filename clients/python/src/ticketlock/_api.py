@@ -42,6 +42,8 @@ def enum_number(enum: str, name: str) -> int:
 
 RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_RELEASED")
 ALREADY_RELEASED = enum_number("UnlockResult", "UNLOCK_RESULT_ALREADY_RELEASED")
+RELEASED_BY_OTHER = enum_number("ReleasedBy", "RELEASED_BY_OTHER")
+RELEASED_BY_UNKNOWN = enum_number("ReleasedBy", "RELEASED_BY_UNKNOWN")
 RENEWED = enum_number("RenewStatus", "RENEW_STATUS_RENEWED")
 INVALID_TTL = enum_number("RenewStatus", "RENEW_STATUS_INVALID_TTL")
 ATTACH_ONLY = enum_number("AttachMode", "ATTACH_MODE_ONLY")

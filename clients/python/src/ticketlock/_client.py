@@ -23,7 +23,7 @@ from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
 from ticketlock._settings import File, Settings, Token, TokenFunction
 from ticketlock._ticket import UNLOCKING, Done
-from ticketlock.errors import Error, Unavailable
+from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import Holder, LockInfo, Waiter
 
 if TYPE_CHECKING:
@@ -147,10 +147,22 @@ class Sessions:
         item = _api.RenewItem(key=key, fencing_token=token, ttl=_api.duration(ttl))
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
 
+    def report_detach(self, key: str, token: int, done: Done[int]) -> None:
+        def read(response: _messages.RenewResponse) -> int | Error:
+            if response.results[0].status == _api.RENEWED:
+                return token
+            return LockLost("EXPIRED", f"the lock {key} has ended")
+
+        item = _api.RenewItem(key=key, fencing_token=token, detach=True)
+        self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
+
     def unlock_token(
         self, key: str, token: int, outcome: _messages.Outcome | None, done: Done[bool]
     ) -> None:
-        request = _api.UnlockRequest(key=key, fencing_token=token, outcome=outcome)
+        # With the id, the server gives a repetition the answer to the first attempt.
+        request = _api.UnlockRequest(
+            key=key, fencing_token=token, outcome=outcome, unlock_id=os.urandom(16)
+        )
         self._call("Unlock", key, request, _was_released, done)
 
     def close(

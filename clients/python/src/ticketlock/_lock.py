@@ -265,7 +265,7 @@ class Claim:
             )
         else:
             self.hold.detach()
-            done(self.hold.ticket.token)
+            self.sessions.report_detach(self.options.key, self.hold.ticket.token, done)
 
     def watch(self, done: Done[None]) -> None:
         if self.has_ended:

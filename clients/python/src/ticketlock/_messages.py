@@ -205,6 +205,7 @@ class Operator(Message, Protocol):
 class UnlockResponse(Message, Protocol):
     result: int
     ended_by: int
+    released_by: int
 
 
 class RenewResult(Message, Protocol):

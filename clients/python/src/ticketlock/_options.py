@@ -204,6 +204,7 @@ class Terms:
         self.encoded: bytes = _api.LockRequest(
             on_disconnect="ON_DISCONNECT_GRACE",
             client_renews=True,
+            reports_detach=True,
             # An older server refuses this mode, instead of ignoring the condition.
             mode=_api.EXCLUSIVE_JOB if condition else self.mode.name,
             permits=self.mode.permits,

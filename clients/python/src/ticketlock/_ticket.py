@@ -203,9 +203,15 @@ class Ticket:
                 _api.reason("LostReason", response.ended_by),
                 f"the lock {self.key} was lost",
             )
+        if response.released_by == _api.RELEASED_BY_OTHER:
+            return self.unlocked_by_other()
         if response.result != _api.ALREADY_RELEASED or call.started >= self.deadline:
             return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
+        if call.attempts <= 1 and response.released_by == _api.RELEASED_BY_UNKNOWN:
+            text = f"the server does not know the lock {self.key} any more"
+            return LockLost("DISCONNECTED", text)
         if call.attempts <= 1:
+            # Servers up to version 0.4 do not say who has released a lock.
             return self.unlocked_by_other()
         is_job = self.request.record_run or self.request.mode == _api.EXCLUSIVE_JOB
         # The response to an earlier attempt may have been lost. But a server that has

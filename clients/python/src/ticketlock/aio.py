@@ -481,10 +481,10 @@ class Lock(BaseLock):
         await self._ask(self._claim.extend, _options.seconds("ttl", ttl))
 
     async def detach(self) -> int:
-        """Leaves the lock to its lease.
+        """Hands the lock over with a new lease, and waits for the server to confirm.
 
         Returns the fencing token, with which any client can call `renew` and
-        `unlock_token`.
+        `unlock_token`. The renewals also stop if this raises `Unavailable`.
         """
         self._claim.check_process()
         return await self._ask(self._claim.detach)

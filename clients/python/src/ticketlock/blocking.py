@@ -396,10 +396,10 @@ class Lock(BaseLock):
         _ask(self._claim.sessions, self._claim.extend, _options.seconds("ttl", ttl))
 
     def detach(self) -> int:
-        """Leaves the lock to its lease.
+        """Hands the lock over with a new lease, and waits for the server to confirm.
 
         Returns the fencing token, with which any client can call `renew` and
-        `unlock_token`.
+        `unlock_token`. The renewals also stop if this raises `Unavailable`.
         """
         self._claim.check_process()
         return _ask(self._claim.sessions, self._claim.detach)

@@ -5,8 +5,6 @@ import io.ticketlock.v1.GetLockRequest;
 import io.ticketlock.v1.GetLockResponse;
 import io.ticketlock.v1.LockInfo;
 import io.ticketlock.v1.RenewItem;
-import io.ticketlock.v1.RenewRequest;
-import io.ticketlock.v1.RenewResponse;
 import io.ticketlock.v1.RenewResult;
 import io.ticketlock.v1.RenewStatus;
 import io.ticketlock.v1.UnlockRequest;
@@ -200,8 +198,7 @@ public final class Client implements AutoCloseable {
   public Duration renew(String key, long fencingToken, Duration ttl) {
     RenewItem item = Messages.renewItem(Arguments.required("key", key), fencingToken, ttl);
     long sent = Clock.now();
-    RenewResult result =
-        ((RenewResponse) call(key, RenewRequest.newBuilder().addItems(item).build())).getResults(0);
+    RenewResult result = sessions.askToRenew(item);
     if (result.getStatus() == RenewStatus.RENEW_STATUS_INVALID_TTL) {
       throw TicketlockException.invalidTtl(item);
     }
@@ -215,6 +212,8 @@ public final class Client implements AutoCloseable {
         UnlockRequest.newBuilder()
             .setKey(Arguments.required("key", key))
             .setFencingToken(fencingToken)
+            // With the id, the server gives a repetition the answer to the first attempt.
+            .setUnlockId(RequestIds.single())
             .build();
     return ((UnlockResponse) call(key, request)).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
   }

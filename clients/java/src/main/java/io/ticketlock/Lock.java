@@ -1,6 +1,8 @@
 package io.ticketlock;
 
 import io.ticketlock.v1.Outcome;
+import io.ticketlock.v1.RenewItem;
+import io.ticketlock.v1.RenewStatus;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -74,11 +76,17 @@ public final class Lock implements AutoCloseable {
   }
 
   /**
-   * Leaves the lock to its lease. Returns the fencing token, with which any client can call {@link
-   * Client#renew} and {@link Client#unlockToken}.
+   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing
+   * token, with which any client can call {@link Client#renew} and {@link Client#unlockToken}. The
+   * renewals also stop if this throws {@link UnavailableException}.
    */
   public long detach() {
     claim.sessions.ask(claim::detach);
+    RenewItem item =
+        RenewItem.newBuilder().setKey(key()).setFencingToken(fencingToken).setDetach(true).build();
+    if (claim.sessions.askToRenew(item).getStatus() != RenewStatus.RENEW_STATUS_RENEWED) {
+      throw ticket.loss("EXPIRED", "has ended");
+    }
     return fencingToken;
   }
 

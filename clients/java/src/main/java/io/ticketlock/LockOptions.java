@@ -19,6 +19,7 @@ public final class LockOptions {
   private static final LockRequest DEFAULTS =
       LockRequest.newBuilder()
           .setClientRenews(true)
+          .setReportsDetach(true)
           .setOnDisconnect(OnDisconnect.ON_DISCONNECT_GRACE)
           .build();
 

@@ -14,6 +14,13 @@ final class RequestIds {
   private final byte[] buffer = new byte[64 * ID_BYTES];
   private int used = buffer.length;
 
+  /** Returns one id. Unlike {@link #next}, any thread may call this. */
+  static ByteString single() {
+    byte[] id = new byte[ID_BYTES];
+    new SecureRandom().nextBytes(id);
+    return ByteString.copyFrom(id);
+  }
+
   ByteString next() {
     if (used == buffer.length) {
       random.nextBytes(buffer);

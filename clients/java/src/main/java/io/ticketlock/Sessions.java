@@ -1,6 +1,10 @@
 package io.ticketlock;
 
 import com.google.protobuf.Message;
+import io.ticketlock.v1.RenewItem;
+import io.ticketlock.v1.RenewRequest;
+import io.ticketlock.v1.RenewResponse;
+import io.ticketlock.v1.RenewResult;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -73,6 +77,13 @@ final class Sessions {
     CompletableFuture<T> result = new CompletableFuture<>();
     loop.post(() -> task.accept(result));
     return join(result);
+  }
+
+  /** Renews a lock by its token, and waits like {@link #ask}. */
+  RenewResult askToRenew(RenewItem item) {
+    RenewRequest request = RenewRequest.newBuilder().addItems(item).build();
+    Message response = ask(result -> call(item.getKey(), request, result, 0));
+    return ((RenewResponse) response).getResults(0);
   }
 
   /**

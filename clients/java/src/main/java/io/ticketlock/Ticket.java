@@ -7,6 +7,7 @@ import io.ticketlock.v1.LostReason;
 import io.ticketlock.v1.Operator;
 import io.ticketlock.v1.Refused;
 import io.ticketlock.v1.RefusedReason;
+import io.ticketlock.v1.ReleasedBy;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
@@ -223,20 +224,29 @@ final class Ticket {
     if (response.getEndedBy() != LostReason.LOST_REASON_UNSPECIFIED) {
       return loss(name(response.getEndedBy()), "was lost");
     }
+    if (response.getReleasedBy() == ReleasedBy.RELEASED_BY_OTHER) {
+      return unlockedByOther();
+    }
     if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED
         || call.started >= deadline) {
       return loss(expiryReason, "was lost");
     }
+    if (call.attempts <= 1 && response.getReleasedBy() == ReleasedBy.RELEASED_BY_UNKNOWN) {
+      return loss("DISCONNECTED", "is not known to the server any more");
+    }
+    if (call.attempts <= 1) {
+      // Servers up to version 0.4 do not say who has released a lock.
+      return unlockedByOther();
+    }
     // The response to an earlier attempt may have been lost.
-    if (call.attempts > 1
-        && Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
+    if (Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
       String text =
           "the lock "
               + key
               + " has ended, but no server has confirmed the success; the job may run again";
       return new UnavailableException("UNAVAILABLE", text);
     }
-    return call.attempts > 1 ? null : unlockedByOther();
+    return null;
   }
 
   /** Returns the name of a reason without its prefix, such as {@code WAIT_TIMEOUT}. */

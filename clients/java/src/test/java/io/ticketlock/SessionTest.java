@@ -247,6 +247,15 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aForgottenLockBlamesNoOtherProgram() {
+    session.unlock(hold("k", new LockOptions()), null, now);
+    answer(
+        onlyCall(),
+        "unlock { result: UNLOCK_RESULT_ALREADY_RELEASED released_by: RELEASED_BY_UNKNOWN }");
+    assertEquals(List.of("k unlocked DISCONNECTED"), events());
+  }
+
+  @Test
   void anEndlessLeaseDoesNotOverflow() {
     Ticket ticket = request("k", new LockOptions().ttl(ChronoUnit.FOREVER.getDuration()));
     pause(Duration.ofDays(10 * 365).toNanos());

@@ -72,7 +72,11 @@ final class TaskLease {
         if (lock == null) {
           return false;
         }
-        token = lock.detach();
+        token = lock.fencingToken();
+        if (!detach(lock)) {
+          warn("is skipped: its lease has ended before a server responded");
+          return false;
+        }
         break;
       } catch (LockLostException error) {
         warn("is skipped: " + error.getMessage());
@@ -87,6 +91,18 @@ final class TaskLease {
     thread.setDaemon(true);
     thread.start();
     return true;
+  }
+
+  /** Returns false if the lease has ended meanwhile. */
+  private boolean detach(Lock lock) {
+    Duration leaseEnd = LeasePlan.now().plus(lock.validFor());
+    try {
+      lock.detach();
+    } catch (UnavailableException error) {
+      // The lock blocks all other nodes for its lease, so the task has to run here.
+      warn("has its lock, but no server responds: " + error.getMessage());
+    }
+    return LeasePlan.now().compareTo(leaseEnd) < 0;
   }
 
   /**

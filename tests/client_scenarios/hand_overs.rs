@@ -1,0 +1,104 @@
+//! Goal: the server knows whether a client has detached its lock, and a client knows who has released it.
+
+use test_support::cli_server::ServerProcess;
+use test_support::proxy::{Link, Proxy};
+use test_support::wait::wait_until;
+use tokio::runtime::Runtime;
+
+use super::agent::{Agent, Language};
+use super::start_behind_proxy;
+
+fn unlock_by_command(server: &ServerProcess, key: &str, token: &str) {
+    let unlocked = server.run(&["unlock", key, "--token", token]);
+    assert!(unlocked.status.success(), "{unlocked:?}");
+}
+
+/// The result is the same while the program is connected, and after both the program and the server were killed.
+pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = format!("file:{}", folder.path().join("store").display());
+    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    let mut agent = Agent::start(language, &server.endpoint);
+    let working = agent.ask("lock working working 600000 - once=today", "granted");
+    let passed = agent.ask("lock passed passed 600000 - once=today detach", "detached");
+    unlock_by_command(&server, "working", &working);
+    unlock_by_command(&server, "passed", &passed);
+
+    let crashed = agent.ask("lock crashed crashed 600000 - once=today", "granted");
+    let left = agent.ask("lock left left 600000 - once=today detach", "detached");
+    drop(agent);
+    let server = server.kill_and_restart(&store);
+    unlock_by_command(&server, "crashed", &crashed);
+    unlock_by_command(&server, "left", &left);
+
+    let mut next = Agent::start(Language::Rust, &server.endpoint);
+    for key in ["working", "crashed"] {
+        next.ask(&format!("lock {key} {key} 30000 - once=today"), "granted");
+    }
+    for key in ["passed", "left"] {
+        let reason = next.ask(&format!("lock {key} {key} 30000 - once=today"), "refused");
+        assert_eq!(reason, "ALREADY_DONE");
+    }
+}
+
+pub fn a_lost_lock_is_not_detached(language: Language) {
+    let server = ServerProcess::start();
+    let runtime = Runtime::new().expect("a runtime");
+    let (link, mut agent) = runtime.block_on(start_behind_proxy(language, &server));
+    let token = agent.ask("lock it k 600000 -", "granted");
+    link.send_replace(Link::Reset);
+    unlock_by_command(&server, "k", &token);
+
+    agent.send("detach it");
+    link.send_replace(Link::Open);
+    let (kind, value) = agent.next_event("it");
+    assert!(["lost", "failed"].contains(&kind.as_str()), "{kind} {value}");
+}
+
+/// Each unlock loses the response to its first attempt, so the client only sees that to the repetition.
+pub fn a_repeated_unlock_knows_who_has_released(language: Language) {
+    let server = ServerProcess::start();
+    let runtime = Runtime::new().expect("a runtime");
+    let address = server.endpoint.trim_start_matches("http://").parse();
+    let proxy = runtime.block_on(Proxy::start(address.expect("an address")));
+    let mut agent = Agent::start(language, &format!("http://{}", proxy.address));
+    let mut next = Agent::start(Language::Rust, &server.endpoint);
+    // The long key tells the unlock from other messages.
+    let key = "k".repeat(500);
+    let request = |name: &str| format!("lock {name} {key} 600000 -");
+    let send_and_lose_response = |agent: &mut Agent, command: &str| {
+        let bytes_before = proxy.request_bytes();
+        proxy.link.send_replace(Link::NoResponses);
+        agent.send(command);
+        wait_until("the unlock is sent", || {
+            proxy.request_bytes() > bytes_before + key.len()
+        });
+    };
+    let reconnect = || {
+        proxy.cut();
+        proxy.link.send_replace(Link::Open);
+    };
+
+    agent.ask(&request("own"), "granted");
+    send_and_lose_response(&mut agent, "unlock own");
+    let token = next.ask(&request("next"), "granted");
+    reconnect();
+    agent.expect("own", "unlocked");
+
+    // Some clients open another connection for their first call outside of the session.
+    agent.ask("get connected k", "state");
+    send_and_lose_response(&mut agent, &format!("unlock_token by_token {key} {token}"));
+    next.expect("next", "lost");
+    reconnect();
+    assert_eq!(agent.expect("by_token", "released"), "true");
+
+    let token = agent.ask(&request("taken"), "granted");
+    proxy.link.send_replace(Link::NoResponses);
+    next.ask(&format!("unlock_token taken {key} {token}"), "released");
+    send_and_lose_response(&mut agent, "unlock taken");
+    reconnect();
+    let reason = agent.expect("taken", "lost");
+    if !matches!(language, Language::Rust) {
+        assert_eq!(reason, "UNLOCKED");
+    }
+}
