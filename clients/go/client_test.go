@@ -119,6 +119,7 @@ func TestMoreLocksThanASessionCanHave(t *testing.T) {
 func TestLargeRequestDoesNotHarmOthers(t *testing.T) {
 	t.Parallel()
 	client, _ := connect(t, "--request-bytes-max", "2048")
+	awaitSession(client)
 	lock := must(client.Lock(background, "held", LockOptions{}))
 	results := concurrently(101, func(i int) error {
 		key := fmt.Sprintf("%100d", i)

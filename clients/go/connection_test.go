@@ -112,8 +112,10 @@ func TestServerThatHangsIsNoticedWithoutACall(t *testing.T) {
 func TestCallsEndWithTheirContextOrTheTimeout(t *testing.T) {
 	t.Parallel()
 	server := startServer(t)
-	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: 3 * second})
+	client := newTestClient(t, ClientOptions{Endpoints: server.address})
+	awaitSession(client)
 	lock := must(client.Lock(background, "k", LockOptions{TTL: time.Hour}))
+	shortenTimeout(client, 3*second)
 	server.hang()
 	for _, call := range []func(context.Context) error{
 		func(ctx context.Context) error { return errorOf(client.Get(ctx, "k")) },
@@ -153,9 +155,11 @@ func startPartitions(t *testing.T, flags ...string) (first, orders *process, sto
 		}), true)
 	}
 	await(clients + "/health")
-	first = startServer(t, append(flags, "--store", store+"?partition=default", "--http", host+":18477")...)
+	// By default, a starting server exits if etcd is slow to answer once.
+	const wait = "--wait-for-store=1m"
+	first = startServer(t, append(flags, wait, "--store", store+"?partition=default", "--http", host+":18477")...)
 	await("http://" + host + ":18477/readyz")
-	orders = startServer(t, "--store", store+"?partition=orders", "--http", host+":18478")
+	orders = startServer(t, wait, "--store", store+"?partition=orders", "--http", host+":18478")
 	await("http://" + host + ":18478/readyz")
 	runCommand("move", "orders/", "orders", "--store", store)
 	return first, orders, store
@@ -189,6 +193,7 @@ func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
 	cert, _, flags := newCertificate(t.TempDir())
 	first, _, _ := startPartitions(t, flags...)
 	client := newTestClient(t, ClientOptions{Endpoints: "https://" + first.address, CA: cert, FollowPartitions: true})
+	awaitSession(client)
 	check(t, reasonOf(errorOf(client.Lock(background, "orders/1", LockOptions{}))), "WRONG_PARTITION")
 	check(t, warnings.contains("does not change from TLS"), true)
 }

@@ -19,6 +19,10 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 	var tooLarge *call
 	if err.Reason == "MESSAGE_TOO_LARGE" {
 		tooLarge = s.outbox.onTooLarge()
+		// The server responds, but finding its limit takes several streams.
+		for t := range s.tickets {
+			t.wasServed = true
+		}
 	}
 	s.forgetStream()
 	s.problem = err

@@ -48,11 +48,13 @@ func TestJobIsRecorded(t *testing.T) {
 func TestJobReportsAnUnconfirmedSuccess(t *testing.T) {
 	t.Parallel()
 	server := startServer(t)
-	client := newTestClient(t, ClientOptions{Endpoints: server.address, Timeout: 5 * time.Second})
+	client := newTestClient(t, ClientOptions{Endpoints: server.address})
+	awaitSession(client)
 	released := must(client.Lock(background, "a", once("monday")))
 	unserved := must(client.Lock(background, "b", once("monday")))
 	check(t, released.Unlock(), nil)
 	check(t, errors.Is(released.UnlockWithOutcome(true, ""), ErrLockLost), true)
+	shortenTimeout(client, 5*time.Second)
 	server.kill()
 	check(t, errors.Is(unserved.UnlockWithOutcome(true, ""), ErrUnavailable), true)
 }

@@ -8,7 +8,9 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"log"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -79,7 +81,18 @@ func serve(flags ...string) *process {
 	output := must(command.StdoutPipe())
 	server := launch(command)
 	server.address = regexp.MustCompile(`grpc=(\S+)`).FindStringSubmatch(must(bufio.NewReader(output).ReadString('\n')))[1]
+	awaitServer(server.address)
 	return server
+}
+
+// awaitServer returns when the server handles connections, with or without TLS. It prints its address before most of the
+// work of its start, which can take longer than connectTimeout on a busy machine.
+func awaitServer(address string) {
+	socket := must(net.Dial("tcp", address)).(*net.TCPConn)
+	defer socket.Close()
+	must(0, socket.SetDeadline(time.Now().Add(patience)))
+	must(0, socket.CloseWrite())
+	must(io.ReadAll(socket))
 }
 
 func startServer(t *testing.T, flags ...string) *process {
@@ -116,6 +129,16 @@ func newTestClient(t *testing.T, options ClientOptions) *Client {
 func connect(t *testing.T, flags ...string) (client, other *Client) {
 	options := ClientOptions{Endpoints: startServer(t, flags...).address}
 	return newTestClient(t, options), newTestClient(t, options)
+}
+
+// awaitSession lets a client connect with a call that has its whole timeout. A first lock only has connectTimeout.
+func awaitSession(client *Client) { must(client.Get(background, "k")) }
+
+// shortenTimeout changes the timeout of the open sessions, so that it does not limit the set-up of a test.
+func shortenTimeout(client *Client, timeout time.Duration) {
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	client.eachConnection(func(conn *connection) { conn.session.timeout = timeout })
 }
 
 // breakConnections ends the present streams of a client.

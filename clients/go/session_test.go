@@ -365,3 +365,18 @@ func TestSessionBlamesNoOtherProgramForAForgottenLock(t *testing.T) {
 	m.answer(m.onlyCall(), event)
 	check(t, r.take(), "ended DISCONNECTED")
 }
+
+func TestSessionKeepsItsRequestsWhileItFindsTheLimitOfMessages(t *testing.T) {
+	m := newMachine(t)
+	r := m.request("k", LockOptions{})
+	for number := 0; number < 100; number++ {
+		m.request("other", LockOptions{})
+	}
+	for attempt := 0; attempt < 3; attempt++ {
+		m.calls()
+		m.runFor(connectTimeout)
+		m.onStreamLost(&Error{Reason: "MESSAGE_TOO_LARGE"}, m.now)
+		m.open("store", 10_000)
+	}
+	check(t, r.take(), "")
+}

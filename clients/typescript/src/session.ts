@@ -323,6 +323,11 @@ export class Session {
 
   /** Fails the call that was too large for a message of its own. If the message had several calls, the outbox sends smaller ones. */
   private onMessageTooLarge(error: TicketlockError, now: number): void {
+    // The server responds, but finding its limit takes several streams.
+    for (const ticket of this.tickets) {
+      ticket.hasReachedServer = true;
+    }
+
     // If the message had several calls, the id is 0, which belongs to no call, so nothing fails.
     const id = this.outbox.onMessageTooLarge();
     const ticket = this.outbox.attached.get(id);

@@ -66,7 +66,7 @@ export class Ticket {
   sentAt = 0;
   /** The number of `lock` calls that a server may have executed. */
   attempts = 0;
-  /** A server has reported a position or a grant, or has asked for a pause. */
+  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
   hasReachedServer = false;
   /** A server has reported a position or a grant. */
   wasInQueue = false;

@@ -246,6 +246,9 @@ class Requests:
         too_large = None
         if error.reason == "MESSAGE_TOO_LARGE":
             too_large = self._outbox.on_too_large()
+            # The server responds, but finding its limit takes several streams.
+            for ticket in self.tickets:
+                ticket.was_served = True
         self.is_welcomed = False
         self.failure = None
         self._problem = str(error)

@@ -243,7 +243,14 @@ final class Session {
   void onStreamLost(TicketlockException cause, long now) {
     // A stream that has worked is opened again in any case, because there may be a new token.
     boolean isFinal = !requests.isWelcomed && !(cause instanceof UnavailableException);
-    Call tooLarge = cause.reason().equals("MESSAGE_TOO_LARGE") ? outbox.onTooLarge() : null;
+    Call tooLarge = null;
+    if (cause.reason().equals("MESSAGE_TOO_LARGE")) {
+      tooLarge = outbox.onTooLarge();
+      // The server responds, but finding its limit takes several streams.
+      for (Ticket ticket : requests.tickets) {
+        ticket.wasServed = true;
+      }
+    }
     TicketlockException error = isFinal ? cause : cause.asUnavailable();
     resetStream();
     requests.problem = cause.getMessage();
