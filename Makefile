@@ -32,7 +32,7 @@
 #   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
 #   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
 #   sim              runs the simulation with SEEDS=A..B, or with a single seed.
-#   journeys         checks all interfaces and options together for an hour, on the file store and on PostgreSQL with a standby.
+#   journeys         checks all interfaces and options together for an hour, in three setups at once.
 #   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
@@ -201,8 +201,9 @@ JOURNEY_SECONDS ?= 3600
 journeys: export TICKETLOCK_JOURNEY_SECONDS = $(JOURNEY_SECONDS)
 journeys: test-programs
 	$(JOURNEYS) --no-run
-	TICKETLOCK_JOURNEY_STORE=postgres $(JOURNEYS) -- --nocapture >$(TARGET)/journeys-postgres.log 2>&1 & \
-	  status=0; $(JOURNEYS) -- --nocapture || status=$$?; wait $$! || status=$$?; cat $(TARGET)/journeys-postgres.log; exit $$status
+	for setup in file background postgres; do \
+	  TICKETLOCK_JOURNEY_SETUPS=$$setup $(JOURNEYS) -- --nocapture >$(TARGET)/journeys-$$setup.log 2>&1 & runs="$${runs:-} $$!"; \
+	done; status=0; for run in $$runs; do wait $$run || status=$$?; done; cat $(TARGET)/journeys-*.log; exit $$status
 	@echo "make journeys: passed"
 
 abuse:

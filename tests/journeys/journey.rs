@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
+use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -12,11 +13,12 @@ use test_support::proxy::Link;
 use ticketlock_history::Time;
 
 use crate::clock::{now, pause};
-use crate::json::{is_set, texts};
+use crate::json::texts;
+use crate::operator::Operator;
 use crate::plan::{JOB_FAILED, Plan, SKIP_CODE};
 use crate::program::{Line, Program};
 use crate::record::{Answer, Fault, Hold, Journey, Unlock};
-use crate::site::ticketlock;
+use crate::site::UNAVAILABLE;
 use crate::table::TABLE;
 use crate::traveller::{Interface, Traveller};
 
@@ -26,6 +28,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 const INTERRUPTION_MS: u64 = 2_500;
 const WHILE_WAITING: [&str; 4] = ["cut_waiting", "pause_waiting", "cancel", "kill_waiting"];
 const WHILE_HOLDING: [&str; 4] = ["cut_holding", "pause_holding", "terminate", "kill_holding"];
+const FOREIGN_UNLOCKS: [&str; 3] = ["unlock_holder", "unlock_as_success", "unlock_as_failure"];
+/// Usually long enough for a program to send its unlock.
+const UNHEARD_MS: u64 = 300;
 /// `ticketlock lock` prints one of these if it has not released its lock as usual.
 const WARNINGS: [&str; 3] = ["lock was lost", "cannot release", "has not confirmed"];
 const LOST: i32 = 76;
@@ -37,16 +42,19 @@ const REFUSALS: [(&str, &str); 5] = [
     ("an operator removed the ticket", "REVOKED"),
     ("the wait timeout has passed", "WAIT_TIMEOUT"),
 ];
-const LOSSES: [(&str, &str); 2] = [
+const LOSSES: [(&str, &str); 3] = [
+    ("another program has released", "UNLOCKED"),
     ("took it away", "REVOKED"),
     ("maximum hold time was reached", "MAX_HOLD"),
 ];
 
-pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
+pub fn travel(traveller: &Traveller, operator: Operator<'_>, plan: Plan, random: &mut Rng) -> Journey {
+    let ended_connections = traveller.ended_connections();
     let requested_at = now();
     let (program, lines, request) = traveller.request(&plan);
     let mut guide = Guide {
         traveller,
+        operator,
         program,
         lines,
         lease_questions: VecDeque::new(),
@@ -55,11 +63,12 @@ pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
         journey: Journey::new(plan, requested_at),
     };
     guide.note(requested_at, format!("> {request}"));
-    guide.wait_for_grant();
+    guide.wait_for_grant(random);
+    guide.journey.has_lost_connection = traveller.ended_connections() > ended_connections;
     if guide.journey.hold.is_some() && guide.has("detach") {
         guide.use_detached_lock(random);
     } else if guide.journey.hold.is_some() {
-        guide.use_lock();
+        guide.use_lock(random);
     }
     if guide.is_command() {
         guide.read_reasons();
@@ -71,6 +80,7 @@ pub fn travel(traveller: &Traveller, plan: Plan, random: &mut Rng) -> Journey {
 /// Talks to the program of a journey, and keeps the record.
 struct Guide<'a> {
     traveller: &'a Traveller,
+    operator: Operator<'a>,
     program: Arc<Program>,
     lines: Receiver<Line>,
     /// The times of the questions about the lease that have no answer yet.
@@ -82,13 +92,16 @@ struct Guide<'a> {
 }
 
 impl Guide<'_> {
-    fn wait_for_grant(&mut self) {
+    fn wait_for_grant(&mut self, random: &mut Rng) {
         while !self.is_over && self.journey.hold.is_none() {
             let line = self.hear();
             let is_position = line.value.contains("you are next") || line.value.contains("ahead of you");
             if (line.kind == "queued" || is_position) && self.journey.queued_at.is_none() {
                 self.journey.queued_at = Some(line.at);
                 self.interrupt(WHILE_WAITING);
+                if self.has("promoted") {
+                    self.operator.promote(&self.journey.plan, random);
+                }
             }
             match line.kind.as_str() {
                 "granted" | "detached" => self.on_grant(line.value.parse().expect("a token"), line.at),
@@ -133,7 +146,7 @@ impl Guide<'_> {
         });
     }
 
-    fn use_lock(&mut self) {
+    fn use_lock(&mut self, random: &mut Rng) {
         let is_entered_once = !self.journey.plan.reenters() || self.check_reentry();
         self.ask_for_lease();
         if (self.has("permits") || self.has("member_below"))
@@ -147,12 +160,15 @@ impl Guide<'_> {
             self.hold().members = Some(line.value.split_terminator(',').map(str::to_owned).collect());
         }
         self.interrupt(WHILE_HOLDING);
+        self.call_operator(random);
         let work_end = now() + self.journey.plan.work;
         while !self.is_over && now() < work_end {
             self.ask_for_lease();
             pause(30);
         }
-        if !self.is_over {
+        if !self.is_over && self.has("unlock_unheard") {
+            self.finish_after_unheard_unlock(random);
+        } else if !self.is_over {
             self.finish();
         }
         if self.hold().was_stopped {
@@ -162,6 +178,47 @@ impl Guide<'_> {
             // The inner entry may still keep the lock.
             unlock.answer = None;
         }
+    }
+
+    /// Lets the operator end the lock, if the plan says so. The program keeps it meanwhile.
+    fn call_operator(&mut self, random: &mut Rng) {
+        let token = self.hold().token;
+        let key = self.journey.plan.key.clone();
+        if self.has("revoked") {
+            self.operator.revoke(&key, token, random);
+        } else if self.has("forced") {
+            self.operator.act_on_holder("force_unlock", &key, token, random);
+        } else if self.has("unlocked") {
+            self.let_operator_unlock(random);
+        } else if self.has("unlock_dead") {
+            self.interrupt(["unlock_dead"]);
+            self.operator.act_on_holder("unlock_holder", &key, token, random);
+        }
+    }
+
+    fn let_operator_unlock(&mut self, random: &mut Rng) {
+        let token = self.hold().token;
+        let action = random.choice(FOREIGN_UNLOCKS).expect("an action");
+        self.operator
+            .act_on_holder(action, &self.journey.plan.key, token, random);
+    }
+
+    /// The program can only learn of the operator's unlock when it repeats its own.
+    fn finish_after_unheard_unlock(&mut self, random: &mut Rng) {
+        let from = self.note_interruption("unlock_unheard");
+        let traveller = self.traveller;
+        traveller.set_link(Link::NoResponses);
+        self.let_operator_unlock(random);
+
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                pause(UNHEARD_MS);
+                traveller.cut_connections();
+                traveller.set_link(Link::Open);
+            });
+            self.finish();
+        });
+        self.note_outage(from);
     }
 
     /// The command reports the status 0 of a stopped job as a success, unless other hosts would then skip the job.
@@ -213,12 +270,7 @@ impl Guide<'_> {
     fn on_lease(&mut self, line: &Line) {
         let asked_at = self.lease_questions.pop_front().expect("a question");
         let left = Duration::from_millis(line.value.parse().expect("a number"));
-        let is_held = if self.is_command() {
-            !self.has("on_lost_ignore")
-        } else {
-            !left.is_zero()
-        };
-        if is_held {
+        if self.is_command() || !left.is_zero() {
             // With `release`, the lock ends as soon as its program is killed.
             self.rely_until(if self.has("release") { asked_at } else { asked_at + left });
         }
@@ -259,8 +311,10 @@ impl Guide<'_> {
             self.await_line("exit");
         }
         self.interrupt(WHILE_HOLDING);
+        self.call_operator(random);
         pause(self.journey.plan.work.as_millis().try_into().expect("a short time"));
-        let may_use_agent = !self.is_command() && !self.has("kill_holding") && !self.has("failure");
+        let is_killed = self.has("kill_holding") || self.has("unlock_dead");
+        let may_use_agent = !self.is_command() && !is_killed && !self.has("failure");
         match random.u32(..3) {
             0 if may_use_agent => self.renew_through_agent(),
             1 => self.renew_through_command(),
@@ -269,7 +323,7 @@ impl Guide<'_> {
         if may_use_agent && !self.has_program_ended && random.bool() {
             self.unlock_through_agent();
         } else {
-            self.unlock_through_command();
+            self.unlock_through_command(random);
         }
     }
 
@@ -306,35 +360,29 @@ impl Guide<'_> {
             "true" => (line.at, Answer::Unlocked),
             _ => (line.at, Answer::NotHeld),
         });
-        let outcome = match self.traveller.interface {
-            Interface::Java | Interface::Go => Some(""),
-            _ => Some("SUCCESS"),
-        };
         self.hold().unlock = Some(Unlock {
             sent_at,
-            outcome,
+            outcome: Some("SUCCESS"),
             answer,
         });
     }
 
-    fn unlock_through_command(&mut self) {
+    fn unlock_through_command(&mut self, random: &mut Rng) {
         let (step, outcome) = match self.has("failure") {
             true => ("unlock_failed", "FAILURE"),
+            false if random.u32(..3) == 0 => ("unlock_succeeded", "SUCCESS"),
             false => ("unlock", "SUCCESS"),
         };
         let sent_at = now();
-        let (code, printed) = self.run_step(step);
+        let (code, _) = self.run_step(step);
         let answer = match code {
             Some(0) => Some((now(), Answer::Unlocked)),
             Some(LOST) => Some((now(), Answer::NotHeld)),
             _ => None,
         };
-        // See the known faults in the table. The command has to say that it has reported a failure.
-        let printed: Value = serde_json::from_str(&printed).unwrap_or_default();
-        let is_known_fault = self.traveller.interface.is_portable() && is_set(&printed, "/was_connected");
         self.hold().unlock = Some(Unlock {
             sent_at,
-            outcome: Some(if is_known_fault { "FAILURE" } else { outcome }),
+            outcome: Some(outcome),
             answer,
         });
     }
@@ -344,32 +392,29 @@ impl Guide<'_> {
         let values = self.journey.plan.values().with("token", self.hold().token);
         let arguments = TABLE.step(step, &values);
         self.note(now(), format!("> {}", arguments.join(" ")));
-        let output = ticketlock(&self.traveller.endpoints(), &arguments).output();
+        let output = self.traveller.settings.ticketlock(&arguments).output();
         let output = output.expect("the command runs");
         let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         self.note(now(), format!("{} {}{}", output.status, printed.trim(), errors.trim()));
+        if !matches!(output.status.code(), Some(0 | LOST | UNAVAILABLE)) {
+            self.journey.malfunction = Some(format!("the step {step} was refused"));
+        }
         (output.status.code(), printed.into_owned())
     }
 
     /// Carries out those of these options that the plan has.
-    fn interrupt(&mut self, options: [&'static str; 4]) {
+    fn interrupt(&mut self, options: impl IntoIterator<Item = &'static str>) {
         for option in options {
             if !self.has(option) || self.has_program_ended {
                 continue;
             }
-            self.journey.interruptions.push(option);
-            let from = now();
-            self.note(from, format!("> ({option})"));
+            let from = self.note_interruption(option);
             match option {
                 "cut_waiting" | "cut_holding" => {
                     self.traveller.set_link(Link::Reset);
                     self.watch_interruption();
                     self.traveller.set_link(Link::Open);
-                    self.journey.outages.push(Fault {
-                        name: "outage",
-                        from,
-                        until: now(),
-                    });
+                    self.note_outage(from);
                 }
                 "pause_waiting" | "pause_holding" => {
                     self.program.signal(Signal::STOP);
@@ -382,6 +427,22 @@ impl Guide<'_> {
                 _ => self.program.signal(Signal::KILL),
             }
         }
+    }
+
+    /// Returns the time at which it begins.
+    fn note_interruption(&mut self, option: &'static str) -> Time {
+        let from = now();
+        self.journey.interruptions.push(option);
+        self.note(from, format!("> ({option})"));
+        from
+    }
+
+    fn note_outage(&mut self, from: Time) {
+        self.journey.outages.push(Fault {
+            name: "outage",
+            from,
+            until: now(),
+        });
     }
 
     /// Lets an interruption pass. The job of a command goes on meanwhile, and has to end before its lock does.
@@ -492,5 +553,5 @@ fn certain_part(lease: Duration) -> Duration {
 
 /// Returns true if an option is a fault of the program or of its network.
 pub fn is_interruption(option: &str) -> bool {
-    WHILE_WAITING.contains(&option) || WHILE_HOLDING.contains(&option)
+    WHILE_WAITING.contains(&option) || WHILE_HOLDING.contains(&option) || option.starts_with("unlock_")
 }

@@ -2,16 +2,18 @@
 //!
 //! Real programs use real servers in rounds. In a round, each [`traveller`] makes one [`journey`] after the other on the same five keys,
 //! with options that a [`plan`] draws from the [`table`]. Meanwhile, an [`operator`] acts and the [`site`] has faults. On further keys,
-//! each [`trial`] finds out if "free" is true. Then the [`judge`] reads the [`record`].
+//! each [`trial`] finds out if "free" is true. Then the [`judge`] reads the [`record`], and only excuses the [`allowances`].
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
 //! | `SEED` | random | Repeats the choices of a run, but not their timing. |
-//! | `TICKETLOCK_JOURNEY_SECONDS` | 170 | No round begins after this time. |
-//! | `TICKETLOCK_JOURNEY_STORE` | `file` | `postgres` starts an active server and a standby. |
+//! | `TICKETLOCK_JOURNEY_SECONDS` | 170 | No round begins after this time. Unless it is set, none follows a finding. |
+//! | `TICKETLOCK_JOURNEY_SETUPS` | `background,file` | Each [`Setup`] gets a round in turn. There is also `postgres`. |
+//! | `TICKETLOCK_JOURNEY_PAUSE_MS` | 600 | The longest pause between two journeys. A longer one lowers the load. |
 
 #![expect(clippy::expect_used, clippy::panic, clippy::print_stdout, reason = "tests")]
 
+mod allowances;
 mod clock;
 mod coverage;
 mod history;
@@ -37,14 +39,18 @@ use parking_lot::Mutex;
 use test_support::number_from;
 
 use clock::{now, pause};
+use operator::Operator;
 use plan::{Keys, Plan};
 use record::Round;
-use site::Site;
+use site::{Setup, Site};
 use summary::Summary;
+use table::TABLE;
 use traveller::Interface;
 
 /// Journeys, actions and faults begin for this long. The round ends when all of them have ended.
 const ROUND: Duration = Duration::from_secs(25);
+/// On a busy machine, a run goes on for up to this time until each interface has had a lock.
+const OVERTIME: Duration = Duration::from_secs(300);
 /// Further findings of a rule are only counted.
 const STORIES_PER_RULE: usize = 3;
 
@@ -52,16 +58,24 @@ const STORIES_PER_RULE: usize = 3;
 fn journeys_keep_the_guarantees() {
     let seed = number_from("SEED", fastrand::usize(..1_000_000)) as u64;
     let end = Duration::from_secs(number_from("TICKETLOCK_JOURNEY_SECONDS", 170) as u64);
-    let store = std::env::var("TICKETLOCK_JOURNEY_STORE").unwrap_or("file".to_owned());
-    println!("SEED={seed} TICKETLOCK_JOURNEY_STORE={store}");
-    let site = Site::start(&store);
+    let ends_with_finding = std::env::var_os("TICKETLOCK_JOURNEY_SECONDS").is_none();
+    let setups = std::env::var("TICKETLOCK_JOURNEY_SETUPS").unwrap_or("background,file".to_owned());
+    println!("SEED={seed} TICKETLOCK_JOURNEY_SETUPS={setups}");
+    let sites: Vec<Site> = setups.split(',').map(Setup::named).map(Site::start).collect();
+
     let mut random = Rng::with_seed(seed);
     let mut summary = Summary::default();
     let mut broken_rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut stories = String::new();
-    for number in (0..).take_while(|_| now() < end) {
-        let round = play_round(&site, &Keys::new(number), end.min(now() + ROUND), &mut random);
-        summary.add(&round);
+    for (number, site) in (0..).zip(sites.iter().cycle()) {
+        let has_all_interfaces = summary.grants.len() == Interface::ALL.len();
+        let end = if has_all_interfaces { end } else { end + OVERTIME };
+        if now() >= end {
+            break;
+        }
+
+        let keys = Keys::new(number, site.setup == Setup::Background);
+        let round = play_round(site, &keys, end.min(now() + ROUND), &mut random);
         let mut reported = BTreeSet::new();
         for finding in judge::judge(&round) {
             let name = finding.subject();
@@ -72,11 +86,16 @@ fn journeys_keep_the_guarantees() {
             names.push(name);
             if names.len() <= STORIES_PER_RULE {
                 let story = finding.story(&round);
-                println!("SEED={seed}, {story}");
+                println!("SEED={seed}, {:?}, {story}", site.setup);
                 stories += &story;
             }
         }
+        summary.add(&round);
+        if ends_with_finding && !broken_rules.is_empty() {
+            break;
+        }
     }
+
     println!("{summary}");
     // The stories are repeated, because the summary is long, and a shortened log may only have its end.
     assert!(broken_rules.is_empty(), "SEED={seed}: {broken_rules:#?}\n{stories}");
@@ -85,16 +104,19 @@ fn journeys_keep_the_guarantees() {
 
 fn play_round(site: &Site, keys: &Keys, end: Duration, random: &mut Rng) -> Round {
     operator::define_pool(site, keys);
+    let pause_ms_max = number_from("TICKETLOCK_JOURNEY_PAUSE_MS", 600) as u64;
+    let stalls = site.detect_stalls();
     let round = Mutex::new(Round::default());
     thread::scope(|scope| {
         let round = &round;
+        let operator = Operator { site, round };
         for traveller in &site.travellers {
             for _ in 0..traveller.interface.lanes() {
                 let random = random.fork();
                 scope.spawn(move || {
-                    repeat(end, 600, random, |random| {
+                    repeat(end, pause_ms_max, random, |random| {
                         let plan = Plan::draw(traveller.interface, keys, random);
-                        let journey = journey::travel(traveller, plan, &mut random.fork());
+                        let journey = journey::travel(traveller, operator, plan, &mut random.fork());
                         round.lock().journeys.push(journey);
                     });
                 });
@@ -103,26 +125,37 @@ fn play_round(site: &Site, keys: &Keys, end: Duration, random: &mut Rng) -> Roun
         let operators_random = random.fork();
         scope.spawn(move || {
             repeat(end, 1_000, operators_random, |random| {
-                let (read, act) = operator::act(site, keys, &mut random.fork());
-                let mut round = round.lock();
-                round.reads.push(read);
-                round.acts.extend(act);
+                operator.act(keys, &mut random.fork());
             });
         });
+        for closure in &TABLE.closures {
+            scope.spawn(move || {
+                let result = trial::close(site, &keys.key(closure.name), closure);
+                round.lock().closures.extend(result);
+            });
+        }
         let trials_random = random.fork();
         scope.spawn(move || {
-            repeat(end, 1_000, trials_random, |random| {
+            repeat(end, 2 * pause_ms_max, trials_random, |random| {
                 let key = keys.key(&format!("trial-{}/key", now().as_millis()));
                 let trial = trial::make(site, &key, &mut random.fork());
                 round.lock().trials.extend(trial);
             });
         });
         repeat(end, 10_000, random.fork(), |random| {
-            let fault = site.cause_fault(random);
-            round.lock().faults.push(fault);
+            let chosen = site.choose_fault(round.lock().faults.is_empty(), random);
+            let (fault, power_loss) = site.cause_fault(chosen, random);
+            let mut round = round.lock();
+            round.faults.push(fault);
+            round.power_losses.extend(power_loss);
         });
     });
+
     let mut round = round.into_inner();
+    round.faults.extend(stalls.finish());
+    round.acts.sort_by_key(|act| act.sent_at);
+    // Order: a request that ends between these two reads is in both.
+    round.unfinished = history::unfinished(site, keys);
     round.history = history::read(site, keys);
     round
 }

@@ -11,6 +11,18 @@ use crate::traveller::Interface;
 
 /// Each option can occur on each key, but the table makes it more likely on one of them.
 pub const KEY_NAMES: [&str; 5] = ["plain", "job", "deploy", "rollout", "pool"];
+/// A further key, whose requests a power loss may remove.
+const UNSYNCED_KEY: &str = "unsynced";
+/// A request with one of these is synced before it is answered.
+const LASTING_OPTIONS: [&str; 7] = [
+    "once",
+    "sequence",
+    "record_run",
+    "reenter_last",
+    "newest",
+    "min_hold",
+    "lock_delay",
+];
 /// The permits of a semaphore.
 const CAPACITY: u32 = 3;
 /// The members that the pool can have at different times. All of them can be in use, because a removed one stays with its holder.
@@ -21,9 +33,9 @@ pub const STATED_CAPACITY: u32 = 2;
 const REQUESTS_PER_ID: u64 = 16;
 /// A mistyped sequence number is too high by this much, so the next deployments are skipped.
 pub const MISTYPED_BY: u64 = 60;
-/// The job of the command. It answers like an agent, for as long as it runs.
+/// The job of the command. It answers like an agent, for as long as it runs. Its owner can begin with an identity.
 const JOB: &str = r#"
-echo "$TICKETLOCK_OWNER granted $TICKETLOCK_FENCING_TOKEN"
+echo "${TICKETLOCK_OWNER#*/} granted $TICKETLOCK_FENCING_TOKEN"
 while read -r question name outcome; do
   case $question in
     slot) echo "$name slot $TICKETLOCK_SLOT" ;;
@@ -35,7 +47,7 @@ done
 exit 4"#;
 /// The start of a job that ends with the status 0 if it gets a signal.
 const TRAPS: &str = r#"
-for signal in TERM HUP USR1; do trap "echo $TICKETLOCK_OWNER stopping $signal; exit 0" $signal; done"#;
+for signal in TERM HUP USR1; do trap "echo ${TICKETLOCK_OWNER#*/} stopping $signal; exit 0" $signal; done"#;
 pub const JOB_FAILED: i32 = 3;
 pub const CONFLICT_CODE: i32 = 79;
 pub const SKIP_CODE: i32 = 80;
@@ -43,16 +55,23 @@ pub const SKIP_CODE: i32 = 80;
 /// The keys of a round. Each round has its own, so that their history is complete.
 pub struct Keys {
     round: u64,
+    has_unsynced_key: bool,
     /// Job ids and sequence numbers grow with this.
     requests: AtomicU64,
 }
 
 impl Keys {
-    pub fn new(round: u64) -> Self {
+    pub fn new(round: u64, has_unsynced_key: bool) -> Self {
         Self {
             round,
+            has_unsynced_key,
             requests: AtomicU64::new(0),
         }
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = String> {
+        let unsynced = self.has_unsynced_key.then_some(UNSYNCED_KEY);
+        KEY_NAMES.into_iter().chain(unsynced).map(|name| self.key(name))
     }
 
     pub fn key(&self, name: &str) -> String {
@@ -75,7 +94,12 @@ pub struct Plan {
 
 impl Plan {
     pub fn draw(interface: Interface, keys: &Keys, random: &mut Rng) -> Self {
-        let key = random.choice(KEY_NAMES).expect("a key");
+        let is_unsynced = keys.has_unsynced_key && interface != Interface::Command && random.u32(..3) == 0;
+        let key = if is_unsynced {
+            UNSYNCED_KEY
+        } else {
+            random.choice(KEY_NAMES).expect("a key")
+        };
         let number = keys.requests.fetch_add(1, Ordering::Relaxed);
         let mut plan = Self {
             name: format!("{interface:?}-{}-{number}", keys.round),
@@ -90,7 +114,7 @@ impl Plan {
         };
         if plan.has("detach") {
             // The judge counts this lease from the request, so it has to outlast the wait.
-            plan.ttl = Duration::from_secs(8);
+            plan.ttl = Duration::from_secs(if random.bool() { 4 } else { 8 });
             // The server takes back a grant that is not acknowledged within a second.
             plan.work = Duration::from_millis(if random.u32(..3) == 0 { 50 } else { 1_200 });
         }
@@ -124,6 +148,15 @@ impl Plan {
     pub fn is_recorded(&self) -> bool {
         let asks_for_record = self.has("record_run") || self.has("reenter_last");
         self.interface == Interface::Command || asks_for_record || self.depends_on_runs()
+    }
+
+    /// Returns true if the program neither says when it detaches a lock, nor identifies its unlocks by token.
+    pub fn states_nothing(&self) -> bool {
+        self.interface.is_api() && !self.has("states_facts")
+    }
+
+    pub fn is_always_synced(&self) -> bool {
+        self.interface == Interface::Command || LASTING_OPTIONS.iter().any(|name| self.has(name))
     }
 
     pub fn is_deployment(&self) -> bool {
@@ -200,6 +233,7 @@ impl Plan {
 
 fn draw_options(interface: Interface, key: &str, random: &mut Rng) -> Vec<&'static RequestOption> {
     let mut candidates: Vec<&RequestOption> = TABLE.options.iter().collect();
+    candidates.retain(|option| key != UNSYNCED_KEY || !LASTING_OPTIONS.contains(&option.name));
     // Otherwise, the earlier one of two options that exclude each other would always win.
     random.shuffle(&mut candidates);
     let mut options: Vec<&RequestOption> = Vec::new();

@@ -3,15 +3,20 @@
 //! The time of a request is taken before it is sent, and that of a response after it has arrived. So a slow machine can only hide a
 //! violation, and never makes one up.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ticketlock_history::Time;
 
+use crate::allowances;
 use crate::plan::Plan;
 use crate::traveller::Interface;
 
 /// Freezes and manual holds of the table last at least a second longer than this, because a restart rounds their end.
 const CLOSED_FOR: Duration = Duration::from_secs(2);
+/// The time that each revoke leaves a holder.
+pub const REVOKE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Round {
@@ -19,9 +24,15 @@ pub struct Round {
     pub acts: Vec<Act>,
     pub reads: Vec<Read>,
     pub faults: Vec<Fault>,
+    pub power_losses: Vec<PowerLoss>,
     pub trials: Vec<Trial>,
+    pub closures: Vec<Closure>,
     /// What `ticketlock history` printed after the round.
     pub history: Vec<HistoryEntry>,
+    /// The journeys that still had a ticket then.
+    pub unfinished: Vec<String>,
+    /// How often the judge has needed each allowance.
+    pub excused: Mutex<BTreeMap<&'static str, usize>>,
 }
 
 /// One request, from its start until its program was done with it.
@@ -30,6 +41,8 @@ pub struct Journey {
     pub requested_at: Time,
     /// The time at which the program was first told that it waits.
     pub queued_at: Option<Time>,
+    /// A connection of its host has ended during the wait, for any reason.
+    pub has_lost_connection: bool,
     pub hold: Option<Hold>,
     /// The reason that the program was told, as the history spells it.
     pub refusal: Option<String>,
@@ -67,7 +80,7 @@ pub struct Hold {
 
 pub struct Unlock {
     pub sent_at: Time,
-    /// The outcome as the history spells it, or empty for an unlock without one. `None` if the job of a command never got to report one.
+    /// The outcome as the history spells it. `None` if the job of a command never got to report one.
     pub outcome: Option<&'static str>,
     /// `None` if the program does not know what has happened.
     pub answer: Option<(Time, Answer)>,
@@ -77,7 +90,7 @@ pub struct Unlock {
 pub enum Answer {
     Unlocked,
     Lost,
-    /// An unlock by the token has found no lock, perhaps because an earlier attempt of the same call has released it.
+    /// An unlock by the token has found no lock.
     NotHeld,
 }
 
@@ -87,6 +100,7 @@ impl Journey {
             plan,
             requested_at,
             queued_at: None,
+            has_lost_connection: false,
             hold: None,
             refusal: None,
             exit_code: None,
@@ -112,6 +126,13 @@ impl Journey {
 }
 
 impl Hold {
+    /// Returns the names of its slot and its members.
+    pub fn seats(&self) -> Vec<String> {
+        let slot = self.slot.iter().map(|slot| format!("slot {slot}"));
+        let members = self.members.iter().flatten().map(|name| format!("member {name}"));
+        slot.chain(members).collect()
+    }
+
     /// Returns the outcome that the program has sent.
     pub fn outcome(&self) -> Option<&'static str> {
         self.unlock.as_ref()?.outcome
@@ -154,6 +175,18 @@ pub struct Act {
 }
 
 impl Act {
+    /// Returns true for `ticketlock unlock` with the token of a holder.
+    pub fn is_unlock(&self) -> bool {
+        self.name.starts_with("unlock")
+    }
+
+    pub fn takes_effect_from(&self) -> Time {
+        match self.name {
+            "revoke" => self.sent_at + REVOKE_WITHIN,
+            _ => self.sent_at,
+        }
+    }
+
     pub fn is_freeze(&self) -> bool {
         self.name.contains("freeze")
     }
@@ -183,6 +216,13 @@ pub struct Trial {
     pub story: Vec<String>,
 }
 
+/// A request without waiting, for a key that has to stay closed for at least a minute.
+pub struct Closure {
+    pub name: &'static str,
+    pub was_granted: bool,
+    pub story: Vec<String>,
+}
+
 /// What a step of the table has printed about the key of a trial.
 pub struct Claim {
     pub step: &'static str,
@@ -201,6 +241,22 @@ pub struct Fault {
     pub name: &'static str,
     pub from: Time,
     pub until: Time,
+}
+
+/// The server was killed between these two times, and has lost all that it had not synced.
+pub struct PowerLoss {
+    pub from: Time,
+    pub dead_at: Time,
+    pub lost_entries: usize,
+}
+
+/// What the server keeps of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordKind {
+    Run,
+    Skip,
+    /// It has not run, for another reason than a skip.
+    Miss,
 }
 
 /// The end of a hold or of a wait.
@@ -222,8 +278,11 @@ pub struct HistoryEntry {
     pub freeze: Option<Notice>,
     pub correction: Option<Notice>,
     pub winner: Option<Winner>,
-    /// The server keeps this entry as one of the latest skips of the key.
-    pub is_skip: bool,
+    /// The revoke because of which the holder has stopped and unlocked.
+    pub revoke: Option<Notice>,
+    pub record: Option<RecordKind>,
+    pub once: Option<String>,
+    pub sequence: Option<u64>,
     pub is_stopped: bool,
     /// Only recorded runs have them.
     pub members: Vec<String>,
@@ -244,6 +303,20 @@ pub struct Winner {
 }
 
 impl Round {
+    /// Returns `applies`, and counts it as a use of this entry in `allowances.txt`. Only ask for what would otherwise be
+    /// a finding.
+    pub fn allows(&self, name: &'static str, applies: bool) -> bool {
+        let is_listed = allowances::entries().any(|(listed, _)| listed == name);
+        assert!(is_listed, "allowances.txt does not have {name}");
+        *self.excused.lock().entry(name).or_default() += usize::from(applies);
+        applies
+    }
+
+    pub fn count_records(&self, key: &str, kind: RecordKind) -> usize {
+        let of_key = self.history.iter().filter(|entry| entry.key == key);
+        of_key.filter(|entry| entry.record == Some(kind)).count()
+    }
+
     /// Returns the journeys that got their locks.
     pub fn holds(&self) -> impl Iterator<Item = (&Journey, &Hold)> {
         let journeys = self.journeys.iter();
@@ -270,35 +343,32 @@ impl Round {
         self.acts.iter().filter(move |act| act.key == key)
     }
 
-    /// Returns the operator's `ticketlock unlock` with the token of this entry.
-    pub fn foreign_unlock(&self, entry: &HistoryEntry) -> Option<&Act> {
-        let mut acts = self.acts_on(&entry.key);
-        acts.find(|act| act.name == "unlock_holder" && act.token == entry.token)
+    /// Returns the operator's calls of `ticketlock unlock` with this token, the earliest first.
+    pub fn foreign_unlocks(&self, key: &str, token: Option<u64>) -> impl Iterator<Item = &Act> {
+        self.acts_on(key)
+            .filter(move |act| act.is_unlock() && act.token == token)
     }
 
-    /// Returns true if a program can have taken the operator's `ticketlock unlock` for its own. A client does that if it may have repeated
-    /// its call, unless other jobs depend on its success. The Rust client assumes a repetition for each lock that has its own stream.
-    pub fn may_mistake_unlock(&self, journey: &Journey, hold: &Hold) -> bool {
-        let plan = &journey.plan;
-        let is_foreign = |act: &Act| act.name == "unlock_holder" && act.token == Some(hold.token);
-        let has_own_stream =
-            plan.interface == Interface::RustPlain || (plan.interface == Interface::Rust && plan.reenters());
-        let needs_record = plan.depends_on_runs() && hold.outcome() == Some("SUCCESS");
-        self.acts_on(&plan.key).any(is_foreign) && (has_own_stream || self.is_disturbed(journey)) && !needs_record
+    pub fn has_foreign_unlock(&self, entry: &HistoryEntry) -> bool {
+        self.foreign_unlocks(&entry.key, entry.token).next().is_some()
     }
 
     /// Returns the earliest time at which the server can have got a success for a journey, from its program or from the operator.
     pub fn success_sent_at(&self, journey: &Journey) -> Time {
-        let foreign = self.entries(journey).find_map(|entry| self.foreign_unlock(entry));
+        let foreign = self
+            .entries(journey)
+            .flat_map(|entry| self.foreign_unlocks(&entry.key, entry.token));
         let own = journey.hold.as_ref().and_then(|hold| hold.unlock.as_ref());
-        let times = [foreign.map(|act| act.sent_at), own.map(|unlock| unlock.sent_at)];
+        let times = [foreign.map(|act| act.sent_at).min(), own.map(|unlock| unlock.sent_at)];
         times.into_iter().flatten().fold(Time::MAX, Time::min)
     }
 
     /// Returns true if a freeze, a manual hold or a change of a pool has certainly applied between two times.
     pub fn lasts_throughout(&self, act: &Act, from: Time, until: Time) -> bool {
         // The next action can replace a freeze, or let a ticket pass it.
-        let next = self.acts_on(&act.key).find(|next| next.sent_at > act.sent_at);
+        let next = self
+            .acts_on(&act.key)
+            .find(|next| next.sent_at > act.sent_at && next.token.is_none());
         let ends = [act.undone_at, next.map(|next| next.sent_at)];
         let end = ends.into_iter().flatten().fold(act.sent_at + CLOSED_FOR, Time::min);
         act.has_succeeded && act.name != "short_freeze" && act.answered_at < from && until < end
@@ -312,13 +382,22 @@ impl Round {
             interface => other.plan.interface == interface && journey.overlaps(other.requested_at, other.ended_at),
         };
         let mut neighbours = self.journeys.iter().filter(shares_program);
-        let has_fault = self.faults.iter().any(|it| journey.overlaps(it.from, it.until));
-        has_fault || neighbours.any(|other| !other.interruptions.is_empty())
+        self.has_fault(journey.requested_at, journey.ended_at)
+            || neighbours.any(|other| !other.interruptions.is_empty())
     }
 
-    /// Returns the faults of the servers, and the outages of all hosts.
-    pub fn all_faults(&self) -> impl Iterator<Item = &Fault> {
-        let outages = self.journeys.iter().flat_map(|journey| &journey.outages);
-        self.faults.iter().chain(outages)
+    pub fn has_fault(&self, from: Time, until: Time) -> bool {
+        self.faults
+            .iter()
+            .any(|fault| from <= fault.until && fault.from <= until)
+    }
+
+    /// Returns the faults of the servers, and the outages of the hosts with this interface.
+    pub fn faults_of(&self, interface: Interface) -> impl Iterator<Item = &Fault> {
+        let journeys = self
+            .journeys
+            .iter()
+            .filter(move |journey| journey.plan.interface == interface);
+        self.faults.iter().chain(journeys.flat_map(|journey| &journey.outages))
     }
 }

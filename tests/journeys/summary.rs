@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::allowances;
 use crate::journey::is_interruption;
 use crate::plan::KEY_NAMES;
 use crate::record::{HistoryEntry, Journey, Round};
@@ -14,6 +15,8 @@ pub struct Summary {
     requests: usize,
     pub grants: BTreeMap<String, usize>,
     faults: BTreeMap<&'static str, usize>,
+    lost_entries: usize,
+    excused: BTreeMap<&'static str, usize>,
     actions: BTreeMap<&'static str, usize>,
     /// The entries of the history, by the reasons of their ends.
     ends: BTreeMap<String, usize>,
@@ -32,6 +35,12 @@ impl Summary {
         for fault in &round.faults {
             *self.faults.entry(fault.name).or_default() += 1;
         }
+        for loss in &round.power_losses {
+            self.lost_entries += loss.lost_entries;
+        }
+        for (name, _) in allowances::entries() {
+            *self.excused.entry(name).or_default() += round.excused.lock().get(name).unwrap_or(&0);
+        }
         for act in round.acts.iter().filter(|act| act.has_succeeded) {
             *self.actions.entry(act.name).or_default() += 1;
         }
@@ -40,6 +49,9 @@ impl Summary {
         }
         for claim in round.trials.iter().filter_map(|trial| trial.claims.first()) {
             *self.trials.entry(claim.availability.clone()).or_default() += 1;
+        }
+        for closure in &round.closures {
+            *self.trials.entry(format!("closed by {}", closure.name)).or_default() += 1;
         }
         for journey in &round.journeys {
             self.add_journey(round, journey);
@@ -77,6 +89,7 @@ fn name_of_end(entry: &HistoryEntry) -> String {
         ("by a number", has_number && entry.reason == "REPLACED"),
         ("in a freeze", entry.freeze.is_some()),
         ("stopped", entry.is_stopped),
+        ("on a revoke", entry.revoke.is_some()),
         ("corrected", entry.correction.is_some()),
     ];
     for (word, applies) in details {
@@ -116,15 +129,14 @@ impl fmt::Display for Summary {
                 writeln!(f, "{} has not met: {}", option.name, others.join(" "))?;
             }
         }
-        for combination in &TABLE.known_faults {
-            writeln!(f, "left out: {combination}")?;
-        }
         writeln!(f, "requests: {}", self.requests)?;
         writeln!(f, "grants: {}", with_total(&self.grants))?;
         writeln!(f, "faults: {}", with_total(&self.faults))?;
+        writeln!(f, "entries lost with the power: {}", self.lost_entries)?;
         writeln!(f, "actions: {}", with_total(&self.actions))?;
         writeln!(f, "ends: {}", with_total(&self.ends))?;
         writeln!(f, "trials: {}", with_total(&self.trials))?;
+        writeln!(f, "allowances: {}", with_total(&self.excused))?;
         // Each pair was counted from both sides.
         write!(f, "pairs of options: {} of {}", (possible - missed) / 2, possible / 2)
     }

@@ -15,9 +15,8 @@ pub struct Table {
     pub actions: Vec<Action>,
     pub faults: Vec<Action>,
     pub situations: Vec<Action>,
+    pub closures: Vec<Action>,
     pub excluded: Vec<&'static str>,
-    /// Each combination with the reason why it is left out.
-    pub known_faults: Vec<String>,
 }
 
 /// An option of a request, or something that happens to its program.
@@ -31,7 +30,7 @@ pub struct RequestOption {
     pub api: &'static str,
 }
 
-/// A step of a journey, an action of the operator, a fault, or a situation of a trial.
+/// A step of a journey, an action of the operator, a fault, a situation of a trial, or a way to close a key.
 pub struct Action {
     pub name: &'static str,
     /// For a situation, this is its chance in percent.
@@ -69,10 +68,8 @@ impl Table {
                 ("[situations]", [name, chance, command]) => {
                     table.situations.push(Action::new(name, chance, command, ""));
                 }
+                ("[closures]", [name, commands]) => table.closures.push(Action::new(name, "0", commands, "")),
                 ("[excluded]", [names, reason]) if !reason.is_empty() => table.excluded.extend(names.split(", ")),
-                ("[known faults]", [combination, reason]) if !reason.is_empty() => {
-                    table.known_faults.push(format!("{combination}: {reason}"));
-                }
                 _ => panic!("table.txt: this line does not have the columns of {section}: {line}"),
             }
         }
@@ -85,6 +82,11 @@ impl Table {
     pub fn option(&self, name: &str) -> &RequestOption {
         let found = self.options.iter().find(|option| option.name == name);
         found.unwrap_or_else(|| panic!("table.txt has no option {name}"))
+    }
+
+    pub fn action(&self, name: &str) -> &Action {
+        let found = self.actions.iter().find(|action| action.name == name);
+        found.unwrap_or_else(|| panic!("table.txt has no action {name}"))
     }
 
     /// Returns the arguments of the command for a step.
@@ -124,10 +126,8 @@ impl Action {
     }
 
     /// Chooses one of the actions by their weights.
-    pub fn choose(actions: &'static [Self], random: &mut Rng) -> &'static Self {
-        let lots = actions
-            .iter()
-            .flat_map(|action| std::iter::repeat_n(action, action.weight));
+    pub fn choose(actions: impl Iterator<Item = &'static Self>, random: &mut Rng) -> &'static Self {
+        let lots = actions.flat_map(|action| std::iter::repeat_n(action, action.weight));
         random.choice(Vec::from_iter(lots)).expect("an action")
     }
 }

@@ -10,7 +10,7 @@ use test_support::proxy::{Link, Proxy};
 
 use crate::plan::Plan;
 use crate::program::{Line, Program};
-use crate::site::ticketlock;
+use crate::site::credentials::{ClientSettings, Credentials, PROGRAMS};
 use crate::table::RequestOption;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +50,9 @@ impl Interface {
         groups.iter().any(|group| option.interfaces.contains(group))
     }
 
-    pub fn is_portable(self) -> bool {
-        matches!(self, Self::Python | Self::TypeScript | Self::Java | Self::Go)
+    /// Returns true if the program uses the API without a library.
+    pub fn is_api(self) -> bool {
+        matches!(self, Self::Http | Self::Stubs)
     }
 
     pub fn hosts(self) -> usize {
@@ -74,22 +75,28 @@ impl Interface {
 /// A host with one interface, and with its own network to each server.
 pub struct Traveller {
     pub interface: Interface,
+    pub settings: ClientSettings,
     proxies: Vec<Proxy>,
     agent: Mutex<Option<Arc<Program>>>,
 }
 
 impl Traveller {
-    pub fn new(interface: Interface, proxies: Vec<Proxy>) -> Self {
+    pub fn new(interface: Interface, proxies: Vec<Proxy>, credentials: Option<Credentials>) -> Self {
+        let settings = ClientSettings {
+            addresses: proxies.iter().map(|proxy| proxy.address).collect(),
+            credentials,
+            identity: PROGRAMS,
+        };
         Self {
             interface,
+            settings,
             proxies,
             agent: Mutex::new(None),
         }
     }
 
-    pub fn endpoints(&self) -> String {
-        let urls = self.proxies.iter().map(|proxy| format!("http://{}", proxy.address));
-        Vec::from_iter(urls).join(",")
+    pub fn ended_connections(&self) -> usize {
+        self.proxies.iter().map(Proxy::ended_connections).sum()
     }
 
     pub fn set_link(&self, link: Link) {
@@ -106,7 +113,7 @@ impl Traveller {
     pub fn request(&self, plan: &Plan) -> (Arc<Program>, Receiver<Line>, String) {
         if self.interface == Interface::Command {
             let (arguments, text) = plan.command_line();
-            let (program, lines) = Program::start(ticketlock(&self.endpoints(), &arguments), &plan.name);
+            let (program, lines) = Program::start(self.settings.ticketlock(&arguments), &plan.name);
             return (Arc::new(program), lines, text);
         }
         let (agent, lines) = self.running_agent(&plan.name);
@@ -128,7 +135,7 @@ impl Traveller {
     }
 
     fn agent_command(&self) -> Command {
-        let endpoints = self.endpoints();
+        let endpoints = self.settings.urls().join(",");
         let mut command = match self.interface {
             Interface::Rust | Interface::RustPlain => Language::Rust.agent(&endpoints),
             Interface::Python => Language::Python.agent(&endpoints),
@@ -144,6 +151,7 @@ impl Traveller {
             Interface::RustPlain => command.args(["patient", "plain"]),
             _ => &mut command,
         };
+        self.settings.pass_credentials(&mut command);
         command
     }
 }

@@ -7,13 +7,13 @@ use serde_json::Value;
 
 use crate::clock::now;
 use crate::operator::REASON;
-use crate::record::{Claim, Trial};
+use crate::record::{Claim, Closure, Trial};
 use crate::site::{Site, UNAVAILABLE, describe};
-use crate::table::{TABLE, Values};
+use crate::table::{Action, TABLE, Values};
 
 const NOT_ACQUIRED: i32 = 75;
-/// All locks and freezes of the situations last much longer, so none of them ends during a trial.
-const DURATION_MAX: Duration = Duration::from_secs(60);
+/// All locks and freezes of the situations and closures last longer, so none of them ends during a trial.
+const DURATION_MAX: Duration = Duration::from_secs(50);
 
 /// Returns `None` if a server has not answered, because such a command may still take effect.
 pub fn make(site: &Site, key: &str, random: &mut Rng) -> Option<Trial> {
@@ -52,6 +52,34 @@ pub fn make(site: &Site, key: &str, random: &mut Rng) -> Option<Trial> {
         story,
     };
     (is_answered && trial.ended_at < started_at + DURATION_MAX).then_some(trial)
+}
+
+/// Closes a key, and requests it. Returns `None` if a fault has prevented that.
+pub fn close(site: &Site, key: &str, closure: &Action) -> Option<Closure> {
+    let mut values = Values::default().with("key", key).with("reason", REASON);
+    let started_at = now();
+    let mut story = Vec::new();
+    for command in &closure.commands {
+        let arguments = values.fill(command);
+        let output = site.run(&arguments);
+        if !output.status.success() {
+            return None;
+        }
+        if command.starts_with("lock") {
+            values = values.with("token", String::from_utf8_lossy(&output.stdout).trim());
+        }
+        story.push(describe(&arguments, &output));
+    }
+
+    let arguments = TABLE.step("try", &values);
+    let output = site.run(&arguments);
+    story.push(describe(&arguments, &output));
+    let closure = Closure {
+        name: closure.name,
+        was_granted: output.status.success(),
+        story,
+    };
+    (now() < started_at + DURATION_MAX).then_some(closure)
 }
 
 fn ask(site: &Site, step: &'static str, values: &Values) -> Claim {

@@ -7,13 +7,10 @@ pub const RULE: &str = "a key is free exactly if a request is granted";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for trial in &round.trials {
-        // After a fault, the request may have met its own earlier attempt.
-        let mut faults = round.faults.iter();
-        if faults.any(|fault| trial.asked_at <= fault.until && fault.from <= trial.ended_at) {
-            continue;
-        }
+        let has_fault = round.has_fault(trial.asked_at, trial.ended_at);
         for claim in &trial.claims {
-            if (claim.availability == "FREE") != trial.was_granted {
+            let may_be_stale = has_fault || claim.availability == "PAUSED";
+            if (claim.availability == "FREE") != trial.was_granted && !round.allows("stale_answer", may_be_stale) {
                 let (step, availability) = (claim.step, &claim.availability);
                 let story = trial.story.join("\n");
                 let text = format!("{step} has said {availability:?} before the last of these commands:\n{story}");

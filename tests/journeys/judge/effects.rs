@@ -1,8 +1,7 @@
 //! Compares reported successes with what has happened, and the history with what the programs did.
 
-use ticketlock_history::Mode;
-
 use super::Finding;
+use super::holders::is_excused_by_power_loss;
 use crate::operator::REASON;
 use crate::plan::{CONFLICT_CODE, SKIP_CODE};
 use crate::record::{Act, HistoryEntry, Hold, Journey, Round};
@@ -17,20 +16,17 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         let journey = round.journeys.iter().find(|journey| journey.plan.name == entry.label);
         let hold = journey.and_then(|journey| journey.hold.as_ref());
         let is_reported = hold.is_some_and(|hold| Some(hold.token) == entry.token && hold.outcome() == Some("SUCCESS"));
-        let is_unlocked_as_detached = round.foreign_unlock(entry).is_some()
-            && journey.is_some_and(|journey| may_count_as_detached(round, journey));
-        if entry.outcome == "SUCCESS" && !is_reported && !is_unlocked_as_detached {
+        // `unlocks` checks the outcomes that an operator has reported.
+        if entry.outcome == "SUCCESS" && !is_reported && !round.has_foreign_unlock(entry) {
             let text = format!("ticket {} has a success that no program has reported", entry.ticket);
             findings.push(Finding::new(HISTORY, text, journey.as_slice()));
         }
     }
     for (journey, hold) in round.holds() {
-        if let Some(text) = wrong_history(round, journey, hold) {
+        if let Some(text) = wrong_history(round, journey, hold)
+            && !is_excused_by_power_loss(round, journey, hold)
+        {
             findings.push(Finding::new(HISTORY, text, &[journey]));
-        }
-        if let Some(next) = granted_within_min_hold(round, journey, hold) {
-            let text = "the next holder was granted the lock too early";
-            findings.push(Finding::new("min_hold keeps others out", text, &[journey, next]));
         }
     }
     for journey in &round.journeys {
@@ -39,8 +35,11 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         }
     }
     for act in round.acts.iter().filter(|act| act.has_succeeded) {
+        let names_request = act.token.is_some() || act.waiter.is_some();
         for (journey, hold) in round.holds().filter(|(journey, _)| journey.plan.key == act.key) {
-            if contradicts(round, act, journey, hold) {
+            if contradicts(round, act, journey, hold)
+                && !(names_request && is_excused_by_power_loss(round, journey, hold))
+            {
                 let text = format!("token {} contradicts the success of {}", hold.token, act.name);
                 findings.push(Finding::new(ACTIONS, text, &[journey]));
             }
@@ -59,11 +58,16 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
 
 fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'static str> {
     let Some(entry) = round.entry(&journey.plan.key, hold.token) else {
-        // The server keeps other locks only for a short time.
-        return (hold.is_unlocked() && journey.plan.is_recorded()).then_some("a confirmed run is missing");
+        let is_missing = hold.is_unlocked() && !round.allows("plain_history", !journey.plan.is_recorded());
+        return is_missing.then_some("a confirmed run is missing");
     };
-    let has_outcome = Some(entry.outcome.as_str()) == hold.outcome() || round.may_mistake_unlock(journey, hold);
-    if hold.is_unlocked() && (entry.event != "released" || !has_outcome) {
+    let has_no_default =
+        matches!(journey.plan.interface, Interface::Java | Interface::Go) && journey.was_told("> unlock_token");
+    let has_outcome = || {
+        Some(entry.outcome.as_str()) == hold.outcome()
+            || round.allows("token_without_outcome", has_no_default && entry.outcome.is_empty())
+    };
+    if hold.is_unlocked() && (entry.event != "released" || !has_outcome()) {
         return Some("the unlock was confirmed, but the history has another end");
     }
     let is_job = journey.plan.interface == Interface::Command && !journey.plan.has("detach");
@@ -71,26 +75,6 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
         return Some("the job has run, but the history has neither a result nor a loss");
     }
     None
-}
-
-/// Returns true if `ticketlock unlock` can report a success for the lock of a journey. The server cannot tell if a library has detached
-/// a lock that is kept by its lease or has no connection, but it knows a command that runs its job and is connected.
-fn may_count_as_detached(round: &Round, journey: &Journey) -> bool {
-    let plan = &journey.plan;
-    let is_seen_at_work = plan.interface == Interface::Command && !round.is_disturbed(journey);
-    let may_have_gone = plan.interface != Interface::Command && round.is_disturbed(journey);
-    plan.has("detach") || plan.has("manual") || may_have_gone || (plan.has("lease") && !is_seen_at_work)
-}
-
-fn granted_within_min_hold<'a>(round: &'a Round, journey: &Journey, hold: &Hold) -> Option<&'a Journey> {
-    let until = journey.requested_at + journey.plan.time("min_hold")?;
-    let is_forced = |act: &Act| act.name == "force_unlock" && act.token == Some(hold.token);
-    if !hold.is_unlocked() || journey.plan.mode() != Mode::Exclusive || round.acts.iter().any(is_forced) {
-        return None;
-    }
-    let mut later = round.holds().filter(|(_, next)| next.token > hold.token);
-    let early = later.find(|(other, next)| other.plan.key == journey.plan.key && next.granted_at < until);
-    early.map(|(other, _)| other)
 }
 
 /// Checks the statuses that a script takes for good news: 0, and those that it has chosen. `skips` checks why a job was skipped.
@@ -103,6 +87,13 @@ fn wrong_exit_status(round: &Round, journey: &Journey) -> Option<&'static str> {
             let entry = round.entry(&plan.key, hold.token);
             let is_recorded = entry.is_some_and(|entry| entry.outcome == "SUCCESS");
             (!is_recorded).then_some("0, but the success is not recorded")
+        }
+        (0, Some(hold)) if !hold.is_unlocked() => {
+            let is_excused = match journey.was_told("lock was lost") {
+                true => round.allows("chosen_risk", plan.has("on_lost_ignore")),
+                false => round.allows("unconfirmed_unlock", journey.was_told("cannot release")),
+            };
+            (!is_excused).then_some("0, but the lock was not released")
         }
         (code, _) if plan.has("skip_code") && (code == SKIP_CODE) != journey.is_skipped() => {
             Some("the status of --skip-exit-code is not given exactly to skipped jobs")

@@ -17,13 +17,18 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         let mut problems = Vec::new();
         for entry in round.entries(journey) {
             problems.push(lacks_cause(round, journey, entry));
-            problems.push(differs_from_refusal(round, journey, entry));
-            problems.push(omits_freeze(round, journey, entry));
+            let of_refusal = differs_from_refusal(journey, entry).or_else(|| omits_freeze(round, journey, entry));
+            if of_refusal.is_some() && !round.allows("lost_refusal", round.is_disturbed(journey)) {
+                problems.push(of_refusal);
+            }
             if let Some(hold) = &journey.hold
                 && entry.token == Some(hold.token)
             {
                 problems.push(differs_from_loss(round, journey, hold, entry));
-                problems.push(differs_from_stop(round, journey, hold, entry));
+                let of_stop = differs_from_stop(round, journey, hold, entry);
+                if of_stop.is_some() && !round.allows("unlock_by_token", round.has_foreign_unlock(entry)) {
+                    problems.push(of_stop);
+                }
             }
         }
         for text in problems.into_iter().flatten() {
@@ -38,10 +43,14 @@ fn lacks_cause(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option
     if entry.freeze.is_some() && !act_of(&entry.freeze).is_some_and(Act::is_freeze) {
         return Some("it names a freeze that no operator has made");
     }
+    if entry.revoke.is_some() && act_of(&entry.revoke).is_none_or(|act| act.name != "revoke") {
+        return Some("it names a revoke that no operator has made");
+    }
     let has_cause = match (entry.event.as_str(), entry.reason.as_str()) {
         ("revoked", _) => act_of(&entry.notice).is_some_and(|act| takes_lock(act, entry)),
         ("left", "REVOKED") => act_of(&entry.notice).is_some_and(|act| removes_ticket(act, entry)),
         ("left", "WAIT_TIMEOUT") => plan.has("wait"),
+        ("left", "WOULD_WAIT") => plan.has("no_wait") || plan.has("wait"),
         (_, "MAX_HOLD") => plan.has("max_hold"),
         _ => true,
     };
@@ -72,10 +81,9 @@ fn removes_ticket(act: &Act, entry: &HistoryEntry) -> bool {
     }
 }
 
-/// If a response is lost, the next attempt can end for another reason. A client also ends its wait by itself when its time is over.
-fn differs_from_refusal(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
+fn differs_from_refusal(journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
     let is_final = SERVER_REFUSALS.contains(&entry.reason.as_str()) || entry.reason == "WAIT_TIMEOUT";
-    if entry.event != "left" || !is_final || round.is_disturbed(journey) {
+    if entry.event != "left" || !is_final {
         return None;
     }
     if journey.hold.is_some() {
@@ -91,7 +99,7 @@ fn differs_from_refusal(round: &Round, journey: &Journey, entry: &HistoryEntry) 
 }
 
 fn omits_freeze(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {
-    let is_told = journey.refusal.as_deref() == Some("WAIT_TIMEOUT") && !round.is_disturbed(journey);
+    let is_told = journey.refusal.as_deref() == Some("WAIT_TIMEOUT");
     if entry.reason != "WAIT_TIMEOUT" || entry.freeze.is_some() || !is_told {
         return None;
     }
@@ -102,28 +110,34 @@ fn omits_freeze(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Optio
 
 fn differs_from_loss(round: &Round, journey: &Journey, hold: &Hold, entry: &HistoryEntry) -> Option<&'static str> {
     let told = hold.loss.as_deref()?;
-    // Libraries also report a loss if their own clock says so, and a lost entry leaves the lock to the other one.
-    let is_from_server = match journey.plan.interface {
-        Interface::Http | Interface::Stubs => SERVER_LOSSES.contains(&told) && !journey.plan.reenters(),
-        _ => told == "REVOKED",
-    };
-    if is_from_server && told != entry.reason {
-        return Some("the program has lost the lock for another reason");
+    if !SERVER_LOSSES.contains(&told) || told == entry.reason {
+        return None;
     }
-    let is_ended_by_command = journey.plan.interface == Interface::Command && told == "MAX_HOLD";
-    let is_released = entry.event == "released" && round.foreign_unlock(entry).is_none();
-    (is_ended_by_command && is_released).then_some("the command has reached --max-hold, but counts as released")
+    // Programs on the API report what the server has said. With a re-entry, that is about one of their two claims.
+    let is_from_server = match journey.plan.interface.is_api() {
+        true if journey.plan.reenters() => return None,
+        true => true,
+        false => told == "REVOKED",
+    };
+    (!round.allows("own_clock", !is_from_server)).then_some("the program has lost the lock for another reason")
 }
 
 fn differs_from_stop(round: &Round, journey: &Journey, hold: &Hold, entry: &HistoryEntry) -> Option<&'static str> {
-    if entry.event != "released" || round.foreign_unlock(entry).is_some() {
+    let plan = &journey.plan;
+    if entry.event != "released" || plan.interface != Interface::Command {
         return None;
     }
-    if journey.plan.depends_on_runs() {
-        return (hold.was_stopped && entry.outcome != "FAILURE")
-            .then_some("the job was told to stop, but has not failed");
+    if hold.loss.as_deref() == Some("MAX_HOLD") {
+        return Some("the command has reached --max-hold, but counts as released");
     }
+    if journey.was_told("stopping USR1") && entry.revoke.is_none() {
+        return Some("a revoke has stopped the command, but the history does not say so");
+    }
+    if hold.was_stopped && entry.outcome != "FAILURE" && !round.allows("stopped_with_0", !plan.depends_on_runs()) {
+        return Some("the job was told to stop, but has not failed");
+    }
+
     let has_other_end = OTHER_ENDS.iter().any(|words| journey.was_told(words));
-    let is_stopped = journey.interruptions.contains(&"terminate") && !has_other_end;
+    let is_stopped = journey.interruptions.contains(&"terminate") && !has_other_end && !plan.depends_on_runs();
     (is_stopped && !entry.is_stopped).then_some("the command has ended on SIGTERM, but does not count as stopped")
 }

@@ -8,10 +8,38 @@ use ticketlock_history::{Event, EventKind, History, Mode, Property, Time, Unlock
 use super::Finding;
 use crate::plan::STATED_CAPACITY;
 use crate::record::{Answer, Hold, Journey, Round};
+use crate::site::UNSYNCED_LEASE_MAX;
 
 pub const MEMBERS: &str = "a holder has the members that it has asked for";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
+    for (journey, hold) in round.holds() {
+        if let Some(text) = wrong_members(round, journey, hold) {
+            findings.push(Finding::new(MEMBERS, text, &[journey]));
+        }
+    }
+
+    let found = violations(round, certain_until);
+    for violation in violations(round, promised_until) {
+        let remains = found
+            .iter()
+            .any(|other| other.at == violation.at && other.key == violation.key);
+        round.allows("chosen_risk", !remains);
+    }
+    for violation in found {
+        // A power loss never excuses a second holder, or a smaller token.
+        let is_about_memory = matches!(violation.property, Property::LeaseKept | Property::NothingLost);
+        let mut named = round.holds().filter(|(journey, hold)| {
+            violation.key.starts_with(&journey.plan.key) && violation.text.contains(&hold.token.to_string())
+        });
+        if !(is_about_memory && named.any(|(journey, hold)| is_excused_by_power_loss(round, journey, hold))) {
+            findings.push(finding(round, &violation));
+        }
+    }
+}
+
+/// Returns the violations if each lock has to last until the time that `lasts_until` returns.
+fn violations(round: &Round, lasts_until: fn(&Round, &Journey, &Hold) -> Time) -> Vec<Violation> {
     let mut history = History::default();
     let mut request = 0;
     let mut add = |key: &str, events: Vec<(Time, EventKind)>| {
@@ -24,22 +52,21 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     };
     for (journey, hold) in round.holds() {
         let key = &journey.plan.key;
-        add(key, events(round, journey, hold, journey.plan.mode()));
+        let valid_until = lasts_until(round, journey, hold);
+        add(key, events(round, journey, hold, journey.plan.mode(), valid_until));
         // A slot or a member is like a key of its own, with one holder.
-        let mut seats = Vec::from_iter(hold.slot.map(|slot| format!("{key} slot {slot}")));
-        seats.extend(hold.members.iter().flatten().map(|name| format!("{key} member {name}")));
-        for seat in seats {
-            add(&seat, events(round, journey, hold, Mode::Exclusive));
-        }
-        if let Some(text) = wrong_members(round, journey, hold) {
-            findings.push(Finding::new(MEMBERS, text, &[journey]));
+        for seat in hold.seats() {
+            add(
+                &format!("{key} {seat}"),
+                events(round, journey, hold, Mode::Exclusive, valid_until),
+            );
         }
     }
     for read in &round.reads {
         let (sent_at, tokens) = (read.sent_at, read.tokens.clone());
         add(&read.key, vec![(read.answered_at, EventKind::Read { sent_at, tokens })]);
     }
-    findings.extend(history.violations().iter().map(|it| finding(round, it)));
+    history.violations()
 }
 
 fn wrong_members(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'static str> {
@@ -57,8 +84,8 @@ fn wrong_members(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
     (is_run && entry.members != *members).then_some("the history names other members")
 }
 
-fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Time, EventKind)> {
-    let (token, valid_until) = (hold.token, hold.valid_until.min(may_end_from(round, journey, hold)));
+fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode, valid_until: Time) -> Vec<(Time, EventKind)> {
+    let token = hold.token;
     let mut events = vec![
         (journey.requested_at, EventKind::Requested(mode)),
         (hold.granted_at, EventKind::Granted { token, valid_until }),
@@ -70,38 +97,68 @@ fn events(round: &Round, journey: &Journey, hold: &Hold, mode: Mode) -> Vec<(Tim
         .entry(&journey.plan.key, token)
         .is_some_and(|entry| entry.event != "released");
     match unlock.answer {
-        // This answer does not prove that the lock has lasted until the unlock.
-        Some((_, Answer::Unlocked)) if round.may_mistake_unlock(journey, hold) => {}
         Some((at, Answer::Unlocked)) => events.push((at, EventKind::Unlocked(UnlockAnswer::Released))),
         Some((at, Answer::Lost)) => events.push((at, EventKind::Unlocked(UnlockAnswer::AlreadyReleased))),
         Some((at, Answer::NotHeld)) if is_recorded_as_lost => {
             events.push((at, EventKind::Unlocked(UnlockAnswer::AlreadyReleased)));
         }
+        // `unlocks` checks who has released it.
         Some((_, Answer::NotHeld)) | None => {}
     }
     events
 }
 
-/// Returns the time from which the manual allows a lock to end before its lease: an operator takes it away, or it depends on a connection
-/// that breaks.
-fn may_end_from(round: &Round, journey: &Journey, hold: &Hold) -> Time {
-    let mut time = Time::MAX;
+/// Returns the end of the lease, or the time from which an operator can have taken the lock away.
+fn promised_until(round: &Round, journey: &Journey, hold: &Hold) -> Time {
+    let mut time = hold.valid_until;
     for act in round.acts_on(&journey.plan.key) {
         let is_target = match act.name {
-            "force_unlock" | "unlock_holder" => act.token == Some(hold.token),
             "revoke" => journey.requested_at <= act.answered_at,
-            _ => false,
+            _ => act.token == Some(hold.token),
         };
         if is_target {
-            time = time.min(act.sent_at);
-        }
-    }
-    if journey.plan.has("release") {
-        for fault in round.all_faults().filter(|fault| journey.requested_at <= fault.until) {
-            time = time.min(fault.from);
+            time = time.min(act.takes_effect_from());
         }
     }
     time
+}
+
+/// As `promised_until`, without the time for which the options of the request have given up that promise.
+pub fn certain_until(round: &Round, journey: &Journey, hold: &Hold) -> Time {
+    if journey.plan.has("on_lost_ignore") {
+        return Time::ZERO;
+    }
+    let mut time = promised_until(round, journey, hold);
+    if journey.plan.has("release") {
+        for fault in round.faults_of(journey.plan.interface) {
+            if journey.requested_at <= fault.until {
+                time = time.min(fault.from);
+            }
+        }
+    }
+    time
+}
+
+/// Returns true if a power loss can have undone the grant or the release of this lock.
+pub fn is_excused_by_power_loss(round: &Round, journey: &Journey, hold: &Hold) -> bool {
+    let plan = &journey.plan;
+    if plan.is_always_synced() || plan.ttl > UNSYNCED_LEASE_MAX {
+        return false;
+    }
+
+    let may_be_undone = round.power_losses.iter().any(|loss| {
+        // The grant of a job is synced, together with all that has happened before.
+        let jobs = round
+            .holds()
+            .filter(|(job, hold)| job.plan.is_recorded() && hold.granted_at < loss.from);
+        let synced_at = jobs.map(|(job, _)| job.requested_at).max().unwrap_or_default();
+        let is_unsynced = |sent_at, answered_at| sent_at < loss.dead_at && synced_at < answered_at;
+        let unlock_sent_at = hold.unlock.as_ref().map_or(Time::MAX, |unlock| unlock.sent_at);
+        let has_unsynced_step =
+            is_unsynced(journey.requested_at, hold.granted_at) || is_unsynced(unlock_sent_at, journey.ended_at);
+        loss.lost_entries > 0 && has_unsynced_step
+    });
+    round.allows("forgotten_step", may_be_undone)
 }
 
 fn finding<'a>(round: &'a Round, violation: &Violation) -> Finding<'a> {

@@ -18,20 +18,19 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
                 let text = format!("{} ran after {}", later.plan.name, first.plan.name);
                 findings.push(Finding::new(rule, text, &[later, first]));
             };
-            let acts = acts_between(round, first, later_hold);
             if let Some(id) = later.plan.once()
                 && has_succeeded
                 && first.plan.once() == Some(id)
-                && !acts.iter().any(|act| act.forgotten_id.as_deref() == Some(id))
+                && !is_corrected_between(round, first, later_hold, |act| act.forgotten_id.as_deref() == Some(id))
             {
                 report(ONCE);
             }
             if let Some(number) = later.plan.sequence()
                 && has_succeeded
                 && first.plan.sequence() > Some(number)
-                && !acts
-                    .iter()
-                    .any(|act| act.lowered_to.is_some_and(|lowered| lowered <= number))
+                && !is_corrected_between(round, first, later_hold, |act| {
+                    act.lowered_to.is_some_and(|lowered| lowered <= number)
+                })
             {
                 report(SEQUENCE);
             }
@@ -57,12 +56,13 @@ fn has_succeeded(round: &Round, journey: &Journey, hold: &Hold) -> bool {
     is_confirmed || entry.is_some_and(|entry| entry.outcome == "SUCCESS")
 }
 
-/// Returns the actions on the key that can have come between a success and a later grant. One without an answer can take effect later.
-fn acts_between<'a>(round: &'a Round, first: &'a Journey, later_hold: &Hold) -> Vec<&'a Act> {
+/// Returns true if a correction can have come between a success and a later grant.
+fn is_corrected_between(round: &Round, first: &Journey, later: &Hold, corrects: impl Fn(&Act) -> bool) -> bool {
     let success_sent_at = round.success_sent_at(first);
     let mut acts: Vec<&Act> = round.acts_on(&first.plan.key).collect();
-    acts.retain(|act| act.sent_at < later_hold.granted_at && (success_sent_at < act.answered_at || !act.has_succeeded));
-    acts
+    acts.retain(|act| corrects(act) && act.sent_at < later.granted_at);
+    acts.iter().any(|act| success_sent_at < act.answered_at)
+        || round.allows("unanswered_action", acts.iter().any(|act| !act.has_succeeded))
 }
 
 /// Returns true if `older` was in the queue before `newer` was requested, and has no number to compare instead.

@@ -1,19 +1,29 @@
 //! Finds what contradicts the guarantees in the record of a round.
 //!
 //! - [`holders`]: whoever was told that it has a lock keeps it, and nobody else has it.
+//! - [`queue`]: requests are granted in the order of their arrival, and promoted ones first.
+//! - [`times`]: `min_hold`, `lock_delay`, `revoke --within` and the pause after a power loss last as promised.
+//! - [`unlocks`]: an unlock by somebody else is a loss, and only a detached lock succeeds by its token alone.
 //! - [`effects`]: a reported success has had its effect, and the history agrees.
 //! - [`jobs`]: a job does not run after its success, nor an older deployment after a newer one.
 //! - [`skips`]: a job is only skipped for a reason that still counts, and leaves a trace.
+//! - [`records`]: each job leaves one record, whether it has run or not.
 //! - [`ends`]: the history has the reason that has caused an end, and that the program was told.
 //! - [`availability`]: a key is called free exactly if a request is granted.
+//!
+//! Each exception to a rule goes through [`Round::allows`], and has its reason in `allowances.txt`.
 
 mod availability;
 mod effects;
 mod ends;
 mod holders;
 mod jobs;
+mod queue;
+mod records;
 mod skips;
 mod tests;
+mod times;
+mod unlocks;
 
 use ticketlock_history::Time;
 
@@ -94,6 +104,10 @@ pub fn judge(round: &Round) -> Vec<Finding<'_>> {
         }
     }
     holders::check(round, &mut findings);
+    queue::check(round, &mut findings);
+    times::check(round, &mut findings);
+    unlocks::check(round, &mut findings);
+    records::check(round, &mut findings);
     effects::check(round, &mut findings);
     jobs::check(round, &mut findings);
     skips::check(round, &mut findings);

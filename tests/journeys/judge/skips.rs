@@ -2,14 +2,13 @@
 
 use ticketlock_history::Time;
 
+use super::records::KEPT_PER_KEY;
 use super::{Finding, ends};
-use crate::record::{Act, HistoryEntry, Hold, Journey, Round, Winner};
+use crate::record::{Act, HistoryEntry, Hold, Journey, RecordKind, Round, Winner};
 
 pub const DONE: &str = "only a finished job is skipped";
 pub const REPLACED: &str = "only a newer request replaces a deployment";
 pub const TRACE: &str = "skips and corrections leave a trace";
-/// The server keeps this many skips of a key.
-const SKIPS_KEPT: usize = 10;
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for journey in &round.journeys {
@@ -117,22 +116,25 @@ fn is_replaced_by_winner(round: &Round, skipped: &Journey, entry: &HistoryEntry)
 
 /// Returns true if a skip is missing, although later ones cannot have pushed it out.
 fn lacks_skip(round: &Round, journey: &Journey) -> bool {
-    let has_skip = |journey: &Journey| round.entries(journey).any(|entry| entry.is_skip);
+    let has_skip = |journey: &Journey| {
+        round
+            .entries(journey)
+            .any(|entry| entry.record == Some(RecordKind::Skip))
+    };
     if !journey.is_skipped() || !journey.plan.is_recorded() || has_skip(journey) {
         return false;
     }
-    // A request that has missed its grant can be repeated after somebody has unlocked it. Its own run is then its trace.
-    let is_unlocked_by_other = |entry| round.foreign_unlock(entry).is_some();
-    if round.entries(journey).any(is_unlocked_by_other) {
-        return false;
-    }
     let key = &journey.plan.key;
-    let kept = round.history.iter().filter(|entry| entry.key == *key && entry.is_skip);
     let mut older = round.journeys.iter().filter(|other| {
         let is_older = decided_before(other) < journey.requested_at && !round.is_disturbed(other);
         other.plan.key == *key && is_older
     });
-    kept.count() < SKIPS_KEPT || older.any(has_skip)
+    let is_full = round.count_records(key, RecordKind::Skip) >= KEPT_PER_KEY;
+    // A request that has missed its grant is repeated after somebody has unlocked it. That run is its one record.
+    let has_run = round
+        .entries(journey)
+        .any(|entry| entry.record == Some(RecordKind::Run));
+    !has_run && !round.allows("latest_records", is_full && !older.any(has_skip))
 }
 
 fn wrong_correction(round: &Round, journey: &Journey, entry: &HistoryEntry) -> Option<&'static str> {

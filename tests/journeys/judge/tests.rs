@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use ticketlock_history::Time;
 
-use super::{availability, effects, ends, holders, jobs, judge, skips};
+use super::{availability, effects, ends, holders, jobs, judge, queue, records, skips, times, unlocks};
+use crate::operator::READS_AFTER_DEADLINE;
 use crate::plan::Plan;
-use crate::record::{Act, Answer, Claim, HistoryEntry, Hold, Journey, Notice, Round, Trial, Unlock, Waiter, Winner};
+use crate::record::{
+    Act, Answer, Claim, HistoryEntry, Hold, Journey, Notice, PowerLoss, Read, RecordKind, Round, Trial, Unlock, Waiter,
+    Winner,
+};
 use crate::site::OPERATOR;
 use crate::table::TABLE;
 use crate::traveller::Interface;
@@ -43,6 +47,9 @@ impl Round {
             ticket: second,
             label: plan.name.clone(),
             owner: plan.name.clone(),
+            record: Some(RecordKind::Miss),
+            once: plan.once().map(str::to_owned),
+            sequence: plan.sequence(),
             ..HistoryEntry::default()
         });
         let mut journey = Journey::new(plan, time(second, 0));
@@ -65,6 +72,7 @@ impl Round {
             ..Hold::default()
         });
         round.last_entry().token = Some(second);
+        round.last_entry().record = Some(RecordKind::Run);
         round.end_with("released", "");
         round.last_entry().outcome = "SUCCESS".to_owned();
         round
@@ -81,7 +89,7 @@ impl Round {
     fn with_skip(self, second: u64, option: &str, number: Option<u64>) -> Self {
         let reason = if option == "once" { "ALREADY_DONE" } else { "REPLACED" };
         let mut round = self.with_refusal(second, &[option], 5, reason);
-        round.last_entry().is_skip = true;
+        round.last_entry().record = Some(RecordKind::Skip);
         round.last_entry().winner = Some(Winner {
             state: "SUCCEEDED".to_owned(),
             owner: "1".to_owned(),
@@ -112,6 +120,30 @@ impl Round {
             act.lowered_to = lowered_to;
             act.forgotten_id = lowered_to.is_none().then(|| ID.to_owned());
         })
+    }
+
+    /// Lets an action in this second take the latest lock away.
+    fn taken_by(mut self, second: u64, action: &'static str) -> Self {
+        let token = self.last_hold().token;
+        self.last_hold().unlock = None;
+        self.last_entry().outcome.clear();
+        self.last_entry().notice = notice(action);
+        self.end_with("revoked", "REVOKED");
+        self.with_act(second, action, |act| act.token = Some(token))
+    }
+
+    fn with_power_loss(mut self, at: Time) -> Self {
+        self.power_losses.push(PowerLoss {
+            from: at,
+            dead_at: at,
+            lost_entries: 1,
+        });
+        self
+    }
+
+    fn answer_unlock(&mut self, answer: Answer) {
+        let unlock = self.last_hold().unlock.as_mut().expect("an unlock");
+        unlock.answer = unlock.answer.map(|(at, _)| (at, answer));
     }
 
     fn end_with(&mut self, event: &str, reason: &str) {
@@ -306,7 +338,7 @@ fn only_finished_work_is_a_success() {
     let mut unlocked = success("once").with_act(1, "unlock_holder", |act| act.token = Some(1));
     unlocked.last_hold().unlock = None;
     unlocked.last_entry().outcome = "FAILURE".to_owned();
-    check(unlocked, effects::HISTORY, |round| {
+    check(unlocked, unlocks::OUTCOME, |round| {
         round.last_entry().outcome = "SUCCESS".to_owned()
     });
     check(success("once"), ends::RULE, |round| {
@@ -321,19 +353,142 @@ fn only_finished_work_is_a_success() {
 }
 
 #[test]
-fn only_a_repeated_unlock_can_miss_that_of_an_operator() {
-    let repeated = || {
-        let mut round = success("always").with_act(1, "unlock_holder", |act| act.token = Some(1));
+fn an_unlock_by_somebody_else_is_a_loss() {
+    let lost = || {
+        let mut round = success("always").with_act(1, "unlock_as_success", |act| act.token = Some(1));
         round.last_journey().interruptions.push("cut_holding");
-        round.last_entry().outcome = "FAILURE".to_owned();
+        round.last_hold().loss = Some("UNLOCKED".to_owned());
+        round.answer_unlock(Answer::Lost);
         round
     };
-    check(repeated(), effects::HISTORY, |round| round.acts.clear());
-    check(repeated(), effects::HISTORY, |round| {
-        round.last_journey().interruptions.clear()
+    check(lost(), unlocks::LOSS, |round| round.answer_unlock(Answer::Unlocked));
+    check(lost(), unlocks::LOSS, |round| round.acts.clear());
+    check(success("detach"), unlocks::LOSS, |round| {
+        round.answer_unlock(Answer::NotHeld)
     });
-    check(repeated(), effects::HISTORY, |round| {
-        round.last_journey().plan.options.push(TABLE.option("once"))
+}
+
+#[test]
+fn a_crashed_holder_is_not_detached() {
+    let unlocked = |option, interface| {
+        let mut round = success(option).with_act(2, "unlock_holder", |act| act.token = Some(1));
+        round.last_journey().plan.interface = interface;
+        round.last_journey().interruptions.push("kill_holding");
+        round.last_hold().unlock = None;
+        round
+    };
+    check(unlocked("detach", Interface::Go), unlocks::OUTCOME, |round| {
+        round.last_journey().plan.options.clear()
+    });
+    check(unlocked("detach", Interface::Go), unlocks::OUTCOME, |round| {
+        round.last_entry().outcome = "FAILURE".to_owned()
+    });
+    check(unlocked("lease", Interface::Http), unlocks::OUTCOME, |round| {
+        round.last_journey().plan.options.push(TABLE.option("states_facts"))
+    });
+}
+
+#[test]
+fn only_an_absent_waiter_is_passed() {
+    let passed = || {
+        let mut round = Round::default().with_success(2, &[], 0).with_success(3, &[], 0);
+        round.last_entry().ticket = 1;
+        round.last_journey().requested_at = time(1, 0);
+        round.last_journey().has_lost_connection = true;
+        round
+    };
+    check(passed(), queue::ORDER, |round| {
+        round.last_journey().has_lost_connection = false
+    });
+    check(passed(), queue::ORDER, |round| {
+        round.last_journey().requested_at = time(1, 500)
+    });
+
+    let mut promoted = passed().with_act(2, "promote", |act| act.waiter = waiter(2));
+    promoted.last_journey().has_lost_connection = false;
+    check(promoted, queue::ORDER, |round| round.acts.clear());
+}
+
+#[test]
+fn a_promoted_request_comes_first() {
+    let round = success("always").with_success(2, &[], 0).with_act(1, "promote", |act| {
+        act.waiter = waiter(2);
+        act.printed_ticket = Some(2);
+    });
+    check(round, queue::PROMOTION, |round| round.last_act().overtaken.push(1));
+}
+
+#[test]
+fn a_lock_delay_counts_from_the_loss() {
+    let round = success("lock_delay")
+        .taken_by(2, "force_unlock")
+        .with_success(3, &[], 0);
+    check(round, times::LOCK_DELAY, |round| {
+        round.last_act().sent_at = time(2, 200)
+    });
+}
+
+#[test]
+fn a_revoke_ends_a_lock_neither_early_nor_late() {
+    let revoked = || success("always").taken_by(2, "revoke");
+    check(revoked().with_success(3, &[], 0), times::REVOKE, |round| {
+        round.last_act().sent_at = time(2, 200)
+    });
+    check(revoked(), times::REVOKE, |round| {
+        round.reads.resize_with(READS_AFTER_DEADLINE, || Read {
+            key: KEY.to_owned(),
+            sent_at: time(4, 0),
+            answered_at: time(5, 0),
+            tokens: vec![1],
+        });
+    });
+}
+
+#[test]
+fn a_stopped_run_names_its_revoke() {
+    for revoke in [None, notice("another")] {
+        let mut round = success("always").with_act(1, "revoke", |_| {});
+        round
+            .last_journey()
+            .story
+            .push((time(1, 400), "stopping USR1".to_owned()));
+        round.last_entry().revoke = notice("revoke");
+        check(round, ends::RULE, |round| round.last_entry().revoke = revoke);
+    }
+}
+
+#[test]
+fn a_job_that_has_timed_out_has_a_record() {
+    let missed = || {
+        let mut round = Round::default().with_refusal(1, &["wait", "once"], 0, "WAIT_TIMEOUT");
+        round.last_journey().queued_at = Some(time(1, 100));
+        round
+    };
+    check(missed(), records::RULE, |round| round.last_entry().record = None);
+    check(missed(), records::RULE, |round| round.last_entry().once = None);
+}
+
+#[test]
+fn a_power_loss_excuses_no_job_and_no_second_holder() {
+    let forgotten = || {
+        let mut round = success("always").with_power_loss(time(1, 200));
+        round.last_journey().plan.interface = Interface::Go;
+        round.last_entry().outcome.clear();
+        round.last_hold().unlock = None;
+        round.last_hold().valid_until = time(4, 0);
+        round.last_hold().lost_at = Some(time(3, 0));
+        round
+    };
+    check(forgotten(), "a lock lasts for its lease", |round| {
+        round.last_journey().plan.options.push(TABLE.option("record_run"))
+    });
+    check(forgotten().with_success(6, &[], 0), times::PAUSE, |round| {
+        round.last_journey().requested_at = time(4, 0);
+        round.last_hold().granted_at = time(5, 0);
+    });
+    check(forgotten().with_success(6, &[], 0), "a lock has one holder", |round| {
+        round.last_journey().requested_at = time(1, 100);
+        round.last_hold().granted_at = time(2, 0);
     });
 }
 

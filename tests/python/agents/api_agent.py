@@ -1,7 +1,8 @@
 """An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules in CONTRIBUTING.md.
 
 Messages are dictionaries in the JSON form of the API. `http_agent.py` and `stub_agent.py` send them. The further option `reenter_last` is
-like `reenter`, but leaves the inner entry after the outer one, with a success.
+like `reenter`, but leaves the inner entry after the outer one, with a success. With `states_facts`, a request sets `reports_detach`, and
+its unlock by token has an `unlock_id`. Without it, the request is like those of release 0.4.
 """
 
 import base64
@@ -12,6 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Protocol
 
 from support.pauses import pause
@@ -100,6 +102,8 @@ def lock_request(
                 request["metadata"] = {"label": text}
             case ["detach"]:
                 request["on_disconnect"] = "ON_DISCONNECT_LEASE"
+            case ["states_facts"]:
+                request["reports_detach"] = True
             case ["reenter"]:
                 pass
             case ["reenter_last"]:
@@ -176,6 +180,8 @@ class Lock:
             != "LOST_REASON_UNSPECIFIED"
         ):
             report(self.name, f"lost {response['ended_by']}")
+        elif response.get("released_by") == "RELEASED_BY_OTHER":
+            report(self.name, "lost UNLOCKED")
         elif outcome or response["result"] != "UNLOCK_RESULT_ALREADY_RELEASED":
             report(
                 self.name, f"failed {response['result']}: the outcome is not confirmed"
@@ -246,6 +252,8 @@ class Lock:
             "key": self.request["key"],
             "fencing_token": self.grant["fencing_token"],
         }
+        if "detach" in self.options and "states_facts" in self.options:
+            item["detach"] = True
         next_pause = 0.0
         while not self.ended.wait(next_pause):
             sent = time.monotonic()
@@ -286,6 +294,7 @@ class Lock:
             "mode",
             "permits",
             "capacity",
+            "reports_detach",
         }
         request = {field: self.request[field] for field in fields}
         if request.get("mode") == "LOCK_MODE_EXCLUSIVE_JOB":
@@ -338,6 +347,8 @@ def answer(api: Api, locks: dict[str, Lock], command: list[str]) -> None:
                 "fencing_token": token,
                 "outcome": {"status": "OUTCOME_STATUS_SUCCESS"},
             }
+            if name in locks and "states_facts" in locks[name].options:
+                request["unlock_id"] = new_request_id()
             is_released = (
                 call_until_answered(api, "Unlock", request)["result"]
                 == "UNLOCK_RESULT_RELEASED"
@@ -367,3 +378,14 @@ def serve(api: Api) -> None:
 
 def endpoints() -> list[str]:
     return os.environ["TICKETLOCK_ENDPOINT"].split(",")
+
+
+def authority() -> str | None:
+    """Returns the certificate to trust, in PEM, if the servers use TLS."""
+    path = os.environ.get("TICKETLOCK_CA")
+    return Path(path).read_text() if path else None
+
+
+def access_headers() -> dict[str, str]:
+    path = os.environ.get("TICKETLOCK_TOKEN_FILE")
+    return {"authorization": f"Bearer {Path(path).read_text().strip()}"} if path else {}

@@ -3,13 +3,25 @@
 import contextlib
 import http.client
 import json
+import ssl
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 
-from agents.api_agent import CALL_SECONDS, CallError, Message, endpoints, serve
+from agents.api_agent import (
+    CALL_SECONDS,
+    CallError,
+    Message,
+    access_headers,
+    authority,
+    endpoints,
+    serve,
+)
 
-OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+OPENER = urllib.request.build_opener(
+    urllib.request.ProxyHandler({}),
+    urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=authority())),
+)
 PATHS = {
     "Lock": "/v1/lock",
     "TryLock": "/v1/try-lock",
@@ -48,7 +60,7 @@ class HttpApi:
         request = urllib.request.Request(
             self.servers[server] + PATHS[method],
             json.dumps(fields).encode(),
-            {"Accept": accept},
+            {"Accept": accept, **access_headers()},
         )
         try:
             try:

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio};
 
 use rustix::process::{Pid, Signal};
 
@@ -43,6 +43,11 @@ impl ServerProcess {
 
     /// Starts a `serve` command, and waits until the server is ready.
     pub fn spawn(command: &mut Command) -> Self {
+        Self::try_spawn(command).expect("the server gets ready")
+    }
+
+    /// As [`spawn`](Self::spawn), but returns the exit status if the server ends before it is ready.
+    pub fn try_spawn(command: &mut Command) -> Result<Self, ExitStatus> {
         let child = command.stdout(Stdio::piped()).spawn().expect("the server starts");
         let (endpoint, announcement) = Default::default();
         // Order: if reading fails, dropping this value kills the process.
@@ -52,11 +57,14 @@ impl ServerProcess {
             announcement,
         };
         let stdout = server.child.stdout.take().expect("piped");
-        let line = BufReader::new(stdout).lines().next().expect("a line").expect("utf-8");
+        let Some(line) = BufReader::new(stdout).lines().next() else {
+            return Err(server.child.wait().expect("the process ends"));
+        };
+        let line = line.expect("utf-8");
         let grpc = line.split_whitespace().find_map(|it| it.strip_prefix("grpc="));
         server.endpoint = format!("http://{}", grpc.expect("the address"));
         server.announcement = line;
-        server
+        Ok(server)
     }
 
     /// As [`spawn`](Self::spawn), and also returns the lines of the log.

@@ -41,6 +41,7 @@ pub struct Proxy {
 struct Shared {
     cut: Notify,
     request_bytes: AtomicUsize,
+    ended_connections: AtomicUsize,
 }
 
 /// Starts a proxy for the server. Returns its address, and the control of its connections.
@@ -64,6 +65,11 @@ impl Proxy {
         self.shared.cut.notify_waiters();
     }
 
+    /// Returns the number of connections that were closed or broken.
+    pub fn ended_connections(&self) -> usize {
+        self.shared.ended_connections.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of bytes that the clients have sent.
     pub fn request_bytes(&self) -> usize {
         self.shared.request_bytes.load(Ordering::Relaxed)
@@ -78,8 +84,11 @@ async fn accept(listener: TcpListener, server: SocketAddr, link: watch::Receiver
             std::mem::forget(open);
             link = receiver;
         }
-        // An error means that a side has closed the connection.
-        tokio::spawn(async move { connect(near, server, link, &shared).await.unwrap_or_default() });
+        tokio::spawn(async move {
+            // An error means that a side has closed the connection.
+            connect(near, server, link, &shared).await.unwrap_or_default();
+            shared.ended_connections.fetch_add(1, Ordering::Relaxed);
+        });
     }
 }
 
