@@ -42,6 +42,13 @@ impl Service {
         requested.await
     }
 
+    /// Ends a hold whose deadline has passed, unless it has ended meanwhile.
+    pub(crate) async fn end_revoked_hold(&self, due: &PendingRevoke) -> Result<ForceReply, ApiError> {
+        let shard = self.shards.for_key(&due.key);
+        let ended = shard.change_and_wait(|rules, now, steps| rules.enforce_revoke(due, now, steps));
+        ended.await
+    }
+
     /// Returns the revokes of a key whose holders have not released it yet.
     pub(crate) async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, ApiError> {
         self.read(key, Priority::Normal, |rules, _| {

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use ticketlock_core::command::ForceReply;
 use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::types::Token;
 use ticketlock_proto::v1;
@@ -158,6 +159,13 @@ async fn force_unlock(
     } else {
         service.request_revoke(&key, force.target, by, reason, within).await
     };
+    finish_force(operation, reply)
+}
+
+fn finish_force(
+    operation: AuditedOperation<'_>,
+    reply: Result<ForceReply, ApiError>,
+) -> Result<v1::ForceUnlockResponse, ApiError> {
     let result = reply.map(|reply| responses::force_response(&reply));
     operation.finish(result, |response| json!(response.result().as_str_name()))
 }
@@ -165,14 +173,14 @@ async fn force_unlock(
 /// Revokes a lock that its holder has not released in time. Returns false if this has to be repeated.
 async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevoke) -> bool {
     let force = OperatorRequest {
-        key: due.key,
+        key: Arc::clone(&due.key),
         target: due.revoke.token,
-        by: due.revoke.by,
-        reason: due.revoke.message,
+        by: Arc::clone(&due.revoke.by),
+        reason: Arc::clone(&due.revoke.message),
     };
     let details = force_details(&force, Duration::ZERO);
     let result = match audit_log.start_for("server", "ForceUnlock", details) {
-        Ok(operation) => force_unlock(&service, &force, Duration::ZERO, operation).await,
+        Ok(operation) => finish_force(operation, service.end_revoked_hold(&due).await),
         Err(failure) => Err(failure.into()),
     };
     if let Err(error) = &result {

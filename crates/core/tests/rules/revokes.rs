@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::ForceReply;
+use ticketlock_core::command::{Command, ForceReply};
+use ticketlock_core::types::{LockSpec, StreamKind};
 
-use crate::harness::ShardHarness;
+use crate::harness::{ShardHarness, request};
 use crate::manual::{lock, unlock};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -47,4 +48,30 @@ fn the_deadline_ends_with_its_hold() {
     assert_eq!(seconds_left(&harness), []);
     harness.restart();
     assert_eq!(seconds_left(&harness), []);
+}
+
+#[test]
+fn the_deadline_does_not_shorten_min_hold() {
+    for is_released in [false, true] {
+        let mut harness = ShardHarness::new(Config::default());
+        let mut first = request(LockSpec {
+            min_hold: 60 * SECOND,
+            ..LockSpec::exclusive("k", "ann")
+        });
+        first.stream = Some(harness.new_stream(StreamKind::Plain));
+        harness.apply(Command::Lock(Box::new(first)));
+        lock(&mut harness, "k", "bob");
+        let token = harness.grants[0].token;
+        harness.request_revoke("k", token, SECOND);
+
+        // The server writes its audit log between finding a deadline and ending the hold.
+        let due = harness.shard.pending_revokes().next().expect("a revoke").clone();
+        if is_released {
+            unlock(&mut harness);
+        }
+        let (reply, _) = harness.change(|shard, now, step| shard.enforce_revoke(&due, now, step));
+
+        assert_eq!(reply == ForceReply::AlreadyReleased, is_released);
+        assert!(harness.shard.get("k", 0, None, harness.now).holders.is_empty());
+    }
 }

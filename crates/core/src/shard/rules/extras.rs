@@ -16,8 +16,7 @@ use crate::types::{Outcome, TicketId, Time, Token};
 
 impl Shard {
     /// Asks a holder to release its lock, and keeps the deadline unless it has an earlier one. At that time, the caller
-    /// ends the hold with [`Command::ForceUnlock`](crate::Command::ForceUnlock). The step is appended as by
-    /// [`Shard::apply_into`].
+    /// ends the hold with [`Shard::enforce_revoke`]. The step is appended as by [`Shard::apply_into`].
     pub fn request_revoke(&mut self, key: &str, revoke: Revoke, now: Time, steps: &mut Step) -> ForceReply {
         self.add_step(now, steps, |shard, step| {
             let by = revoke.by.clone();
@@ -28,6 +27,20 @@ impl Shard {
                 shard.mark_dirty(index);
             }
             reply
+        })
+    }
+
+    /// Ends a hold at the deadline of its revoke. If it has ended meanwhile, its `min_hold` and its lock delay go on
+    /// (T5). The step is appended as by [`Shard::apply_into`].
+    pub fn enforce_revoke(&mut self, due: &PendingRevoke, now: Time, steps: &mut Step) -> ForceReply {
+        self.add_step(now, steps, |shard, step| {
+            let Revoke { token, by, message, .. } = due.revoke.clone();
+            if let Some(index) = shard.find_hold(&due.key, token)
+                && !shard.end_if_due(index, step)
+            {
+                return shard.force_unlock(&due.key, token, by, message, Duration::ZERO, step);
+            }
+            ForceReply::AlreadyReleased
         })
     }
 
