@@ -117,6 +117,19 @@ fn a_pause_is_shown_and_outlasts_restarts_with_other_settings() {
 }
 
 #[test]
+fn the_history_names_the_pause_that_a_job_has_met() {
+    let store = copy_of_killed(LONG_BOUND);
+    let server = serve(store.path(), &[]);
+    for wait in ["--no-wait", "--wait=1s"] {
+        assert_eq!(exit_code(&server.run(&["lock", "key", wait, "true"])), 75);
+    }
+    end(server, Signal::TERM);
+
+    let history = printed(&serve(store.path(), &[]), &["history", "key"]);
+    assert_eq!(history.matches("cause=paused").count(), 2, "{history}");
+}
+
+#[test]
 fn a_waiter_is_granted_after_the_whole_bound() {
     let store = copy_of_killed(&["--sync", "background", "--unsynced-lease-max", "3s"]);
     let started = Instant::now();

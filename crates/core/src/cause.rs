@@ -24,6 +24,8 @@ pub enum Cause {
     Frozen(Arc<Freeze>),
     /// Only in a [`Skip`](crate::job::Skip): the job has not run, although no other request has won (R6).
     Missed(Miss),
+    /// Only in a [`Miss`]: nothing was granted, because the store may have forgotten locks (S2).
+    Paused,
 }
 
 impl Cause {
@@ -32,7 +34,7 @@ impl Cause {
     pub fn winner(&self) -> Option<&Winner> {
         match self {
             Self::Done(winner) | Self::Replaced(winner) => Some(winner),
-            Self::Cancelled(_) | Self::Frozen(_) | Self::Missed(_) => None,
+            Self::Cancelled(_) | Self::Frozen(_) | Self::Missed(_) | Self::Paused => None,
         }
     }
 }
@@ -42,7 +44,7 @@ impl Cause {
 #[non_exhaustive]
 pub struct Miss {
     pub reason: EndReason,
-    /// The freeze or the operator that has ended the wait.
+    /// The freeze, the pause or the operator that has ended the wait.
     pub cause: Option<Arc<Cause>>,
     /// The token of a grant that the client has not acknowledged (G3).
     pub token: Option<Token>,

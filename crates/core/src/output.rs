@@ -410,7 +410,7 @@ impl Obstacle {
                 by: Arc::clone(&notice.by),
                 message: Arc::clone(&notice.reason),
             }),
-            Cause::Done(_) | Cause::Frozen(_) | Cause::Missed(_) => None,
+            Cause::Done(_) | Cause::Frozen(_) | Cause::Missed(_) | Cause::Paused => None,
         }
     }
 

@@ -57,6 +57,7 @@ function refusalText({ reason, obstacle, freeze, winner }) {
     return `skipped: number ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
     return `replaced by a newer request of ${ownerText(winner.owner)}`;
+  if (operator?.by === "server") return `timed out: ${operator.message}`;
   return reasonText(reason);
 }
 

@@ -293,6 +293,7 @@ fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
         Cause::Cancelled(notice) => write_notice(fields, 3, notice),
         Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
         Cause::Missed(miss) => fields.message(5, |it| write_miss(it, miss)),
+        Cause::Paused => fields.number(6, true),
         _ => unreachable!("{cause:?} has no stored form"),
     }
 }

@@ -269,6 +269,8 @@ pub(super) struct WireCause {
     /// Earlier versions ignore a skip with this cause.
     #[prost(message, optional, boxed, tag = "5")]
     pub(super) missed: Option<Box<WireMiss>>,
+    #[prost(bool, tag = "6")]
+    pub(super) paused: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

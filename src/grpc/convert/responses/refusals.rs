@@ -59,6 +59,14 @@ pub(in crate::grpc) fn refusal(
                 ..v1::Refused::default()
             }
         }
+        Some(Cause::Paused) => v1::Refused {
+            reason,
+            obstacle: Some(operator(
+                "server",
+                "paused, because locks may have been forgotten".to_owned(),
+            )),
+            ..v1::Refused::default()
+        },
         _ => v1::Refused {
             reason,
             obstacle: obstacle.map(|obstacle| visible_obstacle(obstacle, caller)),

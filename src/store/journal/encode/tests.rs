@@ -138,6 +138,7 @@ fn wire_causes() -> [WireCause; 5] {
         cancelled: None,
         frozen: None,
         missed: None,
+        paused: false,
     };
 
     let mut causes = [empty.clone(), empty.clone(), empty.clone(), empty.clone(), empty];

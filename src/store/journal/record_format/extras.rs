@@ -204,6 +204,7 @@ fn cause_from_wire(wire: WireCause) -> Result<Option<Arc<Cause>>, Unreadable> {
         cancelled,
         frozen,
         missed,
+        paused,
     } = wire;
 
     let cause = if let Some(winner) = done {
@@ -216,6 +217,8 @@ fn cause_from_wire(wire: WireCause) -> Result<Option<Arc<Cause>>, Unreadable> {
         Cause::Frozen(freeze_from_wire(freeze))
     } else if let Some(miss) = missed {
         Cause::Missed(miss_from_wire(*miss)?)
+    } else if paused {
+        Cause::Paused
     } else {
         return Ok(None);
     };

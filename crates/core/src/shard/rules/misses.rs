@@ -37,11 +37,12 @@ impl Shard {
             return;
         };
 
+        let has_timed_out = *reason == EndReason::Refused(RefusedReason::WaitTimeout);
         let cause = match cause {
             Some(cause) if cause.winner().is_some() => Arc::clone(cause),
             _ => Arc::new(Cause::Missed(Miss {
                 reason: reason.clone(),
-                cause: cause.cloned(),
+                cause: cause.cloned().or_else(|| self.paused_cause().filter(|_| has_timed_out)),
                 token: ticket.hold.as_ref().map(|hold| hold.token),
             })),
         };
@@ -58,7 +59,7 @@ impl Shard {
         let Some(job) = &request.options.job else { return };
         let spec = &request.spec;
         let cause = Cause::Missed(Miss {
-            cause: self.frozen_cause(&spec.key),
+            cause: self.frozen_cause(&spec.key).or_else(|| self.paused_cause()),
             ..Miss::new(EndReason::Refused(RefusedReason::WouldWait))
         });
 
@@ -67,6 +68,10 @@ impl Shard {
         if !is_retry {
             self.record_skip(Skip::new(Arc::clone(spec), Arc::clone(job), Arc::new(cause)), step);
         }
+    }
+
+    fn paused_cause(&self) -> Option<Arc<Cause>> {
+        self.pause_end.map(|_| Arc::new(Cause::Paused))
     }
 
     /// Deletes the miss of an earlier attempt, because the present one leaves the record of the request.
