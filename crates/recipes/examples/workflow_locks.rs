@@ -6,15 +6,26 @@
 //!
 //! CONFIG is a YAML file, whose fields `LockConfig` describes. Without it, the locks are in the memory of this process.
 
-#![expect(clippy::print_stdout, reason = "an example")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use ticketlock_recipes::format;
 use ticketlock_recipes::provider::{LockConfig, LockManager, LockProviderFactory, ProviderError};
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> ExitCode {
+    match run_workflow().await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("workflow_locks: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run_workflow() -> Result<(), Box<dyn std::error::Error>> {
     let yaml = match std::env::args().nth(1) {
         Some(file) => std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?,
         None => "provider: memory".to_owned(),
