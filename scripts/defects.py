@@ -54,6 +54,8 @@ DEFECTS = [
     ("shared-runtime", "a blocked application keeps its locks", "client-rs/src/client/builder.rs",
      "Background::choose(self.handle)", "Background::choose(self.handle.or(Handle::try_current().ok()))",
      ["--workspace", "--test", "client", "runtimes::blocked"]),
+    ("panic-keeps-lock", "`with_lock` unlocks before it passes on a panic", "client-rs/src/client/mod.rs",
+     ".catch_unwind() => done,", ".map(Ok) => done,", ["--workspace", "--test", "client", "runtimes::a_panic"]),
     ("recipes-shared-runtime", "a blocked application keeps the locks of its recipes", "crates/recipes/src/locks.rs",
      "store.runtime().unwrap_or_else(Handle::current)", "Handle::current()",
      ["--workspace", "--test", "server", "renewal::blocked"]),

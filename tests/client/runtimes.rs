@@ -1,5 +1,6 @@
 //! Goal: the client does not depend on what the application does with its runtime.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use test_support::blocked_runtime::{runtime_with, while_blocked};
@@ -7,7 +8,7 @@ use test_support::server::{connect, serve};
 use test_support::side_by_side;
 use ticketlock::Embedded;
 use ticketlock_client::{Client, OnDisconnect, Outcome, Unlocked};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 
 /// A renewal may be late by two seconds before this lease ends.
@@ -51,6 +52,24 @@ fn blocked_workers_lose_no_lock() {
             assert_eq!(unlocked.expect("a response"), Unlocked::Unlocked);
         }
     });
+}
+
+#[test]
+fn a_panic_leaves_with_lock_only_after_the_unlock() {
+    let server = runtime_with(1);
+    let address = server.block_on(serve());
+    // The client stands still as soon as the panic leaves `block_on`, as if its process had ended.
+    let application = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let builder = Client::builder().runtime(application.handle().clone());
+    let connecting = builder.endpoint(address.to_string()).connect();
+    let client = application.block_on(connecting).expect("connected");
+
+    let work = client.with_lock::<()>(client.lock("k"), async |_| resume_unwind(Box::new("a bug")));
+    let panic = catch_unwind(AssertUnwindSafe(|| application.block_on(work))).expect_err("passed on");
+    assert_eq!(panic.downcast_ref(), Some(&"a bug"));
+
+    let rival = async { connect(address, "rival").await.try_lock("k").await };
+    drop(server.block_on(rival).expect("free"));
 }
 
 #[test]

@@ -9,9 +9,11 @@ pub(crate) mod runtime;
 pub(crate) mod state;
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 
 use crate::Error;
@@ -171,8 +173,8 @@ impl Client {
         Ok(guards)
     }
 
-    /// Runs `work` while it holds `lock`, and then unlocks. If the lock is lost, `work` is cancelled at its next await
-    /// point.
+    /// Runs `work` while it holds `lock`, and then unlocks, even if `work` panics. If the lock is lost, `work` is
+    /// cancelled at its next await point that has to wait. Between steps that block, check [`Guard::is_held`].
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
@@ -194,9 +196,13 @@ impl Client {
         let done = tokio::select! {
             biased;
             reason = guard.lost() => return Err(Error::Lost(reason)),
-            done = work(&guard) => done,
+            done = AssertUnwindSafe(work(&guard)).catch_unwind() => done,
         };
-        match guard.unlock(Outcome::default()).await? {
+
+        // A panic can end the process before a dropped guard is unlocked in the background.
+        let unlocked = guard.unlock(Outcome::default()).await;
+        let done = done.unwrap_or_else(|panic| resume_unwind(panic));
+        match unlocked? {
             Unlocked::Unlocked => Ok(done),
             Unlocked::AlreadyLost(reason) => Err(Error::Lost(reason)),
         }
