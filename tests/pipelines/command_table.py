@@ -161,6 +161,38 @@ ROWS = [
         'list="a b:c"; ./show $list "$#"',
         before="IFS=:",
     ),
+    Row("no word splitting", 'list="a b"; ./show $list', before="IFS="),
+    Row(
+        "arguments of the shell",
+        './show "$@"',
+        before='set -- "" "$CI_COMMIT_TITLE"',
+        places=(BASH, DASH),
+    ),
+    Row(
+        "names that begin like those of bash",
+        './show "$EPOCH" "$BASHRC"',
+        before="EPOCH=2; BASHRC=none",
+        places=(BASH, DASH),
+    ),
+    Row(
+        "a trap for errors",
+        "step=migration; false",
+        before="""trap 'echo "undo $step" >>effect' ERR""",
+        places=(BASH,),
+    ),
+    Row(
+        "an earlier trap for the end",
+        "step=migration",
+        before="""trap 'echo "<$step>"' EXIT""",
+        places=(BASH, DASH),
+        differences=[
+            Difference(
+                (BASH, DASH),
+                "The trap stays in the job's shell, because it also has to run after a skip.",
+                {"output": "<>\n"},
+            )
+        ],
+    ),
     Row("standard input", "cat", is_program=True),
     Row("a here-document", "cat <<END >effect\n$CI_COMMIT_TITLE\nEND"),
     Row(

@@ -6,6 +6,12 @@ from gitlab_runner import Docker, Kubernetes, OlderShell, Shell, Su
 from gitlab_runs import ONE_JOB, SEVERAL_JOBS, GitlabCiLocalRun, GitlabModelRun
 from project import KEY, Run
 
+# Lets the program reject an option, as the release 0.4.0 does.
+WITHOUT_SKIP_FILE = """ticketlock() {
+    case $* in *--skip-file*) return 64 ;; esac
+    command ticketlock "$@"
+}"""
+
 
 class GitlabCiLocalTest(cases.EmulatorCases):
     def start(self, version: str, changes: Changes | None = None) -> Run:
@@ -98,6 +104,19 @@ class BashModelTest(cases.SignalCases):
         changes = Changes({"once": "today"}, variables={"CI_PIPELINE_ID": "7"})
         self.check_green(self.start("v1", changes))
         self.check_skipped(self.start("v1", changes))
+
+    def test_the_program_needs_no_skip_file(self) -> None:
+        changes = Changes(before=WITHOUT_SKIP_FILE, variables={"CI_PIPELINE_ID": "7"})
+        self.operator(f"ticketlock freeze {KEY} --for 1h --reason test")
+        older = self.start_and_queue("v1", Changes(before=WITHOUT_SKIP_FILE))
+        first_of_matrix = self.start("v2", changes)
+        self.check_skipped(older)
+
+        second_of_matrix = self.start("v2", changes)
+        self.check_red(first_of_matrix, "give each job of a matrix its own key")
+        self.operator(f"ticketlock thaw {KEY}")
+        self.check_green(second_of_matrix)
+        self.check_end("v2")
 
     def test_a_cancellation_reaches_another_process_group(self) -> None:
         # A process that has only just started would count as a part of the clean-up.
