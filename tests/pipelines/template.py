@@ -129,6 +129,7 @@ class BashModelTest(cases.SignalCases):
     def test_wrong_variables_are_named(self) -> None:
         wrong = [
             ("key", "", "LOCK_KEY"),
+            ("key", "-h", "LOCK_KEY"),
             ("key", "k" * 600, "LOCK_KEY"),
             ("command", "", "LOCK_COMMAND"),
             ("sequence", "", "LOCK_SEQUENCE"),
