@@ -4,6 +4,7 @@ import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 
 import {
   SESSION,
+  type Method,
   type SessionEvent,
   type SessionRequest,
   type SessionResponse,
@@ -30,8 +31,8 @@ const UNAVAILABLE = 14;
 /** One attempt to run the session. */
 interface Stream {
   transport: Transport;
-  /** The headers with which it was opened, as text. */
-  credentials: string;
+  /** The headers with which it was opened. */
+  headers: Introduction["headers"];
   /** Set if it was opened with the previous token. */
   tokenProblem: string | undefined;
   /** Set as soon as the stream is open. */
@@ -79,6 +80,14 @@ export class Connection {
       this.isFlushPlanned = true;
       process.nextTick(this.flush);
     }
+  }
+
+  /** Sends a call with the credentials of the session before it returns, if a server is connected. It has no result. */
+  sendNow<Request, Response>(
+    method: Method<Request, Response>,
+    request: Request,
+  ): void {
+    this.stream?.transport.sendNow(method, this.stream.headers, request);
   }
 
   /** Waits until the session has neither locks nor unlocks. */
@@ -246,7 +255,7 @@ export class Connection {
     const transport = this.servers.connect();
     const stream: Stream = {
       transport,
-      credentials: JSON.stringify(headers),
+      headers,
       tokenProblem,
       isPinging: false,
       silentSince: this.session.runMs,
@@ -351,7 +360,7 @@ export class Connection {
     if (stream !== this.stream) {
       return;
     }
-    if (JSON.stringify(headers) === stream.credentials) {
+    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
       stream.heldBack -= denials.length;
       this.passDenials(denials, tokenProblem);
     } else {

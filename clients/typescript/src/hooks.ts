@@ -1,7 +1,8 @@
 // Checks what an application supplies in place of files: a function for the token, TLS settings, and headers. Errors never show a value.
 
-import * as tls from "node:tls";
+import type * as tls from "node:tls";
 
+import { createContext } from "./contexts.js";
 import type { Metadata } from "./metadata.js";
 import { USER_AGENT, type Credentials, type TokenSource } from "./settings.js";
 import { TokenFunction } from "./tokens.js";
@@ -63,7 +64,7 @@ export function ownTlsSource(
   }
   const settings = { ...options.tls };
   try {
-    settings.secureContext ??= tls.createSecureContext(settings);
+    settings.secureContext ??= createContext(settings);
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
     throw new TypeError(

@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { setImmediate } from "node:timers";
 import { inspect, isDeepStrictEqual } from "node:util";
 
-import { isJob, type Outcome, type SessionEvent } from "./api.js";
+import { isJob, RENEW, type Outcome, type SessionEvent } from "./api.js";
 import { clock } from "./clock.js";
 import type { Connection } from "./connection.js";
 import {
@@ -214,23 +214,31 @@ export class Lock {
    * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
    */
   async handOver(): Promise<number> {
-    const token = this.detach();
+    this.startDetach();
     this.releasing = new Pending();
     beginWork();
     await this.releasing.promise;
-    return token;
+    return this.fencingToken;
   }
 
   /**
-   * Like `handOver`, but tells the server in the background. Until then, `ticketlock unlock` records a failure. So use
-   * `handOver` before `process.exit` or `execSync`.
+   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
    */
   detach(): number {
+    this.startDetach();
+    // The session needs the event loop, which may never run again.
+    const { key, fencingToken } = this;
+    this.connection.sendNow(RENEW, {
+      items: [{ key, fencingToken, detach: true }],
+    });
+    return fencingToken;
+  }
+
+  private startDetach(): void {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
     this.end();
     this.leaveInBackground();
-    return this.fencingToken;
   }
 
   /**

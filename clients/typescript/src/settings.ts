@@ -6,6 +6,8 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls from "node:tls";
 
+import { createContext } from "./contexts.js";
+
 /** A test compares the version with that in package.json, which a bundle lacks. */
 export const USER_AGENT = "ticketlock-typescript/0.4.0";
 
@@ -182,7 +184,7 @@ export function tlsSource(options: Credentials): () => tls.ConnectionOptions {
         throw error;
       }
       ignoreIfInherited(error, certArgument);
-      return tls.createSecureContext(common);
+      return createContext(common);
     }
   };
   return () => {
@@ -240,7 +242,7 @@ function withCertificate(
     key = read(keyFile, setting);
   }
   try {
-    return tls.createSecureContext({ ...common, cert, key });
+    return createContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`,

@@ -1,13 +1,19 @@
 // Opens the socket of a connection: chooses an address of the name, passes an HTTP proxy, and starts TLS. No socket keeps the process alive.
 
+import { randomUUID } from "node:crypto";
 import { lookup, type LookupAddress } from "node:dns";
 import { once } from "node:events";
-import { request, type OutgoingHttpHeaders } from "node:http";
+import {
+  request,
+  type OutgoingHttpHeaders,
+  type RequestOptions,
+} from "node:http";
 import { connect, isIP, type LookupFunction, type Socket } from "node:net";
 import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
 import { afterRunning, sleep } from "./clock.js";
+import { toPortable, type PortableTls } from "./contexts.js";
 import { proxyFor, type HttpProxy, type Way } from "./proxies.js";
 import { hostAndPort, USER_AGENT } from "./settings.js";
 
@@ -22,6 +28,16 @@ export interface Network {
   /** For each origin with an optional proxy: the way to try first, in place of the `firstWay` of that proxy. */
   firstWays: Map<string, Way>;
   tls: () => tls.ConnectionOptions;
+}
+
+/** How a socket has reached its endpoint, as data with which another thread can open a second one. */
+export interface Route {
+  id: string;
+  origin: string;
+  /** The address of the endpoint, or of the proxy that takes the request `tunnel`. */
+  peer: { host?: string; port?: number };
+  tunnel?: RequestOptions;
+  secure?: PortableTls;
 }
 
 /** The addresses of names, with those first that have not failed for the longest time. */
@@ -68,6 +84,8 @@ export class Addresses {
 export class Dialer {
   /** The IP address of the peer, as soon as it is connected. */
   address: string | undefined;
+  /** Set as soon as the socket is ready. */
+  route: Route | undefined;
   private readonly proxy: HttpProxy | undefined;
   private readonly sockets = new Set<Socket>();
   /** For each way that was tried, why it has not led to the endpoint. */
@@ -101,22 +119,31 @@ export class Dialer {
   /** Returns a socket that is ready for HTTP/2. */
   async open(): Promise<Socket> {
     const socket = await this.reachEndpoint();
+    const proxy = this.way === "proxy" ? this.proxy?.url : undefined;
+    const route = {
+      id: randomUUID(),
+      origin: this.endpoint.origin,
+      peer: { host: socket.remoteAddress, port: socket.remotePort },
+      tunnel: proxy && tunnelRequest(proxy, this.endpoint),
+    };
     if (this.endpoint.protocol !== "https:") {
+      this.route = route;
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
     // TLS allows neither an address nor a final dot as a name.
     const name = isIP(host) ? undefined : host.replace(/\.$/, "");
     const settings = this.network.tls();
-    const secure = tls.connect({
+    const options = {
       ...settings,
-      socket,
       host,
       servername: settings.servername ?? name,
       ALPNProtocols: ["h2"],
-    });
+    };
+    const secure = tls.connect({ ...options, socket });
     this.own(secure);
     await once(secure, "secureConnect");
+    this.route = { ...route, secure: toPortable(options, secure) };
     return secure;
   }
 
@@ -242,22 +269,27 @@ export function authorityOf(endpoint: URL): string {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
 }
 
-/** Asks the HTTP proxy at the other end of the socket to connect it to the endpoint. */
-async function openTunnel(
-  socket: Socket,
+function tunnelRequest(
   { username, password }: URL,
   endpoint: URL,
-): Promise<void> {
+): RequestOptions {
   const path = authorityOf(endpoint);
   const headers: OutgoingHttpHeaders = { host: path, "user-agent": USER_AGENT };
   if (username || password) {
     const login = Buffer.from(unescape(`${username}:${password}`));
     headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
   }
+  return { method: "CONNECT", path, headers };
+}
+
+/** Asks the HTTP proxy at the other end of the socket to connect it to the endpoint. */
+async function openTunnel(
+  socket: Socket,
+  proxy: URL,
+  endpoint: URL,
+): Promise<void> {
   const call = request({
-    method: "CONNECT",
-    path,
-    headers,
+    ...tunnelRequest(proxy, endpoint),
     createConnection: () => socket,
   });
   call.end();

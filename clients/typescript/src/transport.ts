@@ -20,6 +20,7 @@ import {
   type SessionEvent,
 } from "./api.js";
 import { afterRunning } from "./clock.js";
+import { sendByCourier } from "./courier.js";
 import {
   fromStatus,
   noResponse,
@@ -123,16 +124,7 @@ export class Transport {
   ): void {
     const start = (): void => {
       try {
-        call.stream = this.http2!.request({
-          "user-agent": USER_AGENT,
-          ...headers,
-          ":method": "POST",
-          ":path": `/ticketlock.v1.LockService/${method.name}`,
-          // Node.js would leave out the brackets of an IPv6 address.
-          ":authority": authorityOf(this.endpoint),
-          "content-type": "application/grpc",
-          te: "trailers",
-        });
+        call.stream = this.http2!.request(this.headersOf(method.name, headers));
       } catch (error) {
         this.end(
           call,
@@ -194,6 +186,19 @@ export class Transport {
     });
   }
 
+  /** Sends a call to the same peer without the event loop, and ignores its result. */
+  sendNow<Request, Response>(
+    method: Method<Request, Response>,
+    headers: OutgoingHttpHeaders,
+    request: Request,
+  ): void {
+    const { route } = this.dialer;
+    if (route) {
+      const frame = toFrame(new Writer(), method, request);
+      sendByCourier(route, this.headersOf(method.name, headers), frame);
+    }
+  }
+
   /** Returns the error for a server that has not responded in time. */
   silenceError(): Unavailable {
     return noResponse(this.dialer.problems);
@@ -221,6 +226,22 @@ export class Transport {
     for (const call of [...this.running, ...this.waiting]) {
       this.end(call, error);
     }
+  }
+
+  private headersOf(
+    name: string,
+    headers: OutgoingHttpHeaders,
+  ): OutgoingHttpHeaders {
+    return {
+      "user-agent": USER_AGENT,
+      ...headers,
+      ":method": "POST",
+      ":path": `/ticketlock.v1.LockService/${name}`,
+      // Node.js would leave out the brackets of an IPv6 address.
+      ":authority": authorityOf(this.endpoint),
+      "content-type": "application/grpc",
+      te: "trailers",
+    };
   }
 
   private startHttp2(socket: Socket): void {
@@ -414,18 +435,27 @@ function sender<Request, Response>(
 ): (request: Request, isLast?: boolean) => void {
   const writer = new Writer();
   return (request, isLast) => {
-    writer.position = PREFIX_BYTES;
-    method.request.encode(writer, request);
-    const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
-    // The prefix says that the message is not compressed, and how long it is.
-    frame.writeUInt8(0, 0);
-    frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+    const frame = toFrame(writer, method, request);
     if (isLast) {
       stream.end(frame);
     } else {
       stream.write(frame);
     }
   };
+}
+
+function toFrame<Request, Response>(
+  writer: Writer,
+  method: Method<Request, Response>,
+  request: Request,
+): Buffer {
+  writer.position = PREFIX_BYTES;
+  method.request.encode(writer, request);
+  const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
+  // The prefix says that the message is not compressed, and how long it is.
+  frame.writeUInt8(0, 0);
+  frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+  return frame;
 }
 
 function nameOfCode(code: number): string {

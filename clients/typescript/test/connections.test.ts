@@ -8,6 +8,7 @@ import { test } from "node:test";
 
 import {
   BINARY,
+  certify,
   connect,
   folder,
   reserveAddress,
@@ -17,28 +18,6 @@ import {
   start,
   startEtcd,
 } from "./servers.js";
-
-/** Creates a certificate that serves as authority, and for both sides. */
-async function certify(): Promise<{
-  cert: string;
-  certKey: string;
-  flags: string[];
-}> {
-  const path = folder();
-  const [cert, certKey] = [join(path, "cert"), join(path, "key")];
-  const command =
-    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
-  await run("openssl", [
-    ...command.split(" "),
-    "-addext",
-    "basicConstraints=critical,CA:FALSE",
-    "-out",
-    cert,
-    "-keyout",
-    certKey,
-  ]);
-  return { cert, certKey, flags: ["--tls-cert", cert, "--tls-key", certKey] };
-}
 
 test("renewed certificates and authorities are read again", async (t) => {
   const [first, second, store] = [

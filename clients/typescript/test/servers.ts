@@ -53,8 +53,8 @@ export function start(
 }
 
 /** Returns the command for a program in which `client` uses this server. */
-export function script(url: string, body: string): string[] {
-  const head = `import { Client } from "${new URL("../dist/index.js", import.meta.url)}"; const client = new Client("${url}");`;
+export function script(url: string, body: string, options = "{}"): string[] {
+  const head = `import { Client } from "${new URL("../dist/index.js", import.meta.url)}"; const client = new Client("${url}", ${options});`;
   return [process.execPath, "--input-type=module", "--eval", head + body];
 }
 
@@ -118,6 +118,28 @@ export function connect(
   const client = new Client(url, options);
   test.after(() => void client.close());
   return client;
+}
+
+/** Creates a certificate that serves as authority, and for both sides. */
+export async function certify(): Promise<{
+  cert: string;
+  certKey: string;
+  flags: string[];
+}> {
+  const path = folder();
+  const [cert, certKey] = [join(path, "cert"), join(path, "key")];
+  const command =
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+  await run("openssl", [
+    ...command.split(" "),
+    "-addext",
+    "basicConstraints=critical,CA:FALSE",
+    "-out",
+    cert,
+    "-keyout",
+    certKey,
+  ]);
+  return { cert, certKey, flags: ["--tls-cert", cert, "--tls-key", certKey] };
 }
 
 export function folder(): string {

@@ -720,14 +720,31 @@ function noResponse(details = "") {
   );
 }
 
-// ../../clients/typescript/src/hooks.ts
-import * as tls2 from "node:tls";
+// ../../clients/typescript/src/contexts.ts
+import * as tls from "node:tls";
+var sources = /* @__PURE__ */ new WeakMap();
+function createContext(options) {
+  const context = tls.createSecureContext(options);
+  sources.set(context, { ...options });
+  return context;
+}
+function toPortable({ secureContext, ...settings }, socket) {
+  const source = secureContext && sources.get(secureContext);
+  const data = Object.entries({ ...source, ...settings }).filter(
+    ([, value]) => typeof value !== "function"
+  );
+  return {
+    options: { ...Object.fromEntries(data), rejectUnauthorized: false },
+    fingerprint: socket.getPeerCertificate().fingerprint256,
+    canVerify: source !== void 0 && !settings.checkServerIdentity
+  };
+}
 
 // ../../clients/typescript/src/settings.ts
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
-import * as tls from "node:tls";
+import * as tls2 from "node:tls";
 var USER_AGENT = "ticketlock-typescript/0.4.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
@@ -848,7 +865,7 @@ function tlsSource(options) {
         throw error;
       }
       ignoreIfInherited(error, certArgument);
-      return tls.createSecureContext(common);
+      return createContext(common);
     }
   };
   return () => {
@@ -893,7 +910,7 @@ function withCertificate(common, certFile, keyFile) {
     key = read(keyFile, setting);
   }
   try {
-    return tls.createSecureContext({ ...common, cert, key });
+    return createContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
       `${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`
@@ -912,10 +929,10 @@ function readAuthorities(file) {
   return content;
 }
 function defaultAuthorities() {
-  const newerTls = tls;
+  const newerTls = tls2;
   const system = newerTls.getCACertificates?.("system") ?? [];
   return [
-    ...tls.rootCertificates,
+    ...tls2.rootCertificates,
     ...system,
     ...systemFiles().map((file) => readFileSync(file, "utf8"))
   ];
@@ -1072,7 +1089,7 @@ function ownTlsSource(options) {
   }
   const settings = { ...options.tls };
   try {
-    settings.secureContext ??= tls2.createSecureContext(settings);
+    settings.secureContext ??= createContext(settings);
   } catch (error) {
     const { code } = error;
     throw new TypeError(
@@ -1847,22 +1864,28 @@ var Lock = class {
    * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
    */
   async handOver() {
-    const token = this.detach();
+    this.startDetach();
     this.releasing = new Pending();
     beginWork();
     await this.releasing.promise;
-    return token;
+    return this.fencingToken;
   }
   /**
-   * Like `handOver`, but tells the server in the background. Until then, `ticketlock unlock` records a failure. So use
-   * `handOver` before `process.exit` or `execSync`.
+   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
    */
   detach() {
+    this.startDetach();
+    const { key, fencingToken } = this;
+    this.connection.sendNow(RENEW, {
+      items: [{ key, fencingToken, detach: true }]
+    });
+    return fencingToken;
+  }
+  startDetach() {
     this.checkHeld();
     this.connection.session.detach(this.ticket);
     this.end();
     this.leaveInBackground();
-    return this.fencingToken;
   }
   /**
    * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
@@ -2182,9 +2205,12 @@ function checked(name, value) {
 }
 
 // ../../clients/typescript/src/sockets.ts
+import { randomUUID } from "node:crypto";
 import { lookup } from "node:dns";
 import { once } from "node:events";
-import { request } from "node:http";
+import {
+  request
+} from "node:http";
 import { connect, isIP as isIP2 } from "node:net";
 import { unescape } from "node:querystring";
 import * as tls3 from "node:tls";
@@ -2319,6 +2345,8 @@ var Dialer = class {
   network;
   /** The IP address of the peer, as soon as it is connected. */
   address;
+  /** Set as soon as the socket is ready. */
+  route;
   proxy;
   sockets = /* @__PURE__ */ new Set();
   /** For each way that was tried, why it has not led to the endpoint. */
@@ -2343,21 +2371,30 @@ var Dialer = class {
   /** Returns a socket that is ready for HTTP/2. */
   async open() {
     const socket = await this.reachEndpoint();
+    const proxy = this.way === "proxy" ? this.proxy?.url : void 0;
+    const route = {
+      id: randomUUID(),
+      origin: this.endpoint.origin,
+      peer: { host: socket.remoteAddress, port: socket.remotePort },
+      tunnel: proxy && tunnelRequest(proxy, this.endpoint)
+    };
     if (this.endpoint.protocol !== "https:") {
+      this.route = route;
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
     const name = isIP2(host) ? void 0 : host.replace(/\.$/, "");
     const settings = this.network.tls();
-    const secure = tls3.connect({
+    const options = {
       ...settings,
-      socket,
       host,
       servername: settings.servername ?? name,
       ALPNProtocols: ["h2"]
-    });
+    };
+    const secure = tls3.connect({ ...options, socket });
     this.own(secure);
     await once(secure, "secureConnect");
+    this.route = { ...route, secure: toPortable(options, secure) };
     return secure;
   }
   /** Call this if no server has answered on the socket. A proxy can open a tunnel, and then block or intercept it. */
@@ -2461,17 +2498,18 @@ function describe(error) {
 function authorityOf(endpoint) {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
 }
-async function openTunnel(socket, { username, password }, endpoint) {
+function tunnelRequest({ username, password }, endpoint) {
   const path = authorityOf(endpoint);
   const headers = { host: path, "user-agent": USER_AGENT };
   if (username || password) {
     const login = Buffer.from(unescape(`${username}:${password}`));
     headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
   }
+  return { method: "CONNECT", path, headers };
+}
+async function openTunnel(socket, proxy, endpoint) {
   const call = request({
-    method: "CONNECT",
-    path,
-    headers,
+    ...tunnelRequest(proxy, endpoint),
     createConnection: () => socket
   });
   call.end();
@@ -2494,6 +2532,111 @@ import {
 } from "node:http2";
 import { unescape as unescape2 } from "node:querystring";
 import { setImmediate as setImmediate2 } from "node:timers";
+
+// ../../clients/typescript/src/courier.ts
+import { Worker } from "node:worker_threads";
+var WAIT_MS = 5e3;
+var IDLE_MS = 2 * WAIT_MS;
+var PROGRAM = `
+const { once } = require("node:events");
+const { parentPort, workerData: { unsent, unanswered } } = require("node:worker_threads");
+const connections = new Map();
+const ignore = () => undefined;
+
+async function connect({ origin, peer, tunnel, secure }, signal) {
+  let socket = require("node:net").connect({ ...peer, noDelay: true, signal }).on("error", ignore);
+  await once(socket, "connect");
+
+  if (tunnel) {
+    const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
+    const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
+    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy has refused the tunnel");
+    socket.unshift(head);
+  }
+
+  if (secure) {
+    socket = require("node:tls").connect({ ...secure.options, socket }).on("error", ignore);
+    await once(socket, "secureConnect", { signal });
+    const { fingerprint256 } = socket.getPeerCertificate();
+    const isKnown = fingerprint256 && fingerprint256 === secure.fingerprint;
+    if (!isKnown && !(secure.canVerify && socket.authorized)) throw new Error("the certificate is not trusted");
+  }
+  return require("node:http2").connect(origin, { createConnection: () => socket }).on("error", ignore);
+}
+
+function sessionFor(route) {
+  let connection = connections.get(route.id);
+  if (!connection) {
+    const controller = new AbortController();
+    const session = connect(route, controller.signal);
+    const forget = () => connections.get(route.id) === connection && connections.delete(route.id);
+    session.then((open) => open.on("goaway", forget).on("close", forget), forget);
+    connection = { session, idle: setTimeout(() => controller.abort(), ${IDLE_MS}) };
+    connections.set(route.id, connection);
+  }
+  connection.idle.refresh();
+  return connection.session;
+}
+
+function countDown(counter) {
+  Atomics.sub(counter, 0, 1);
+  Atomics.notify(counter, 0);
+}
+
+parentPort.on("message", ({ route, headers, body }) => {
+  const opened = sessionFor(route).then((session) => session.request(headers).on("error", ignore).resume());
+  const closed = opened.then((stream) => once(stream, "close"));
+  const written = opened.then((stream) => once(stream.end(body), "finish"));
+  Promise.race([written, closed]).catch(ignore).then(() => countDown(unsent));
+  closed.catch(ignore).then(() => countDown(unanswered));
+});
+`;
+var Courier = class {
+  unsent = newCounter();
+  unanswered = newCounter();
+  worker = new Worker(PROGRAM, {
+    eval: true,
+    workerData: { unsent: this.unsent, unanswered: this.unanswered },
+    // The modules that the application preloads must not run again.
+    execArgv: [],
+    env: {}
+  });
+  constructor() {
+    this.worker.on("error", () => void 0).unref();
+    process.on("exit", () => waitForZero(this.unanswered));
+  }
+  send(route, headers, body) {
+    const isStuck = Atomics.load(this.unsent, 0) > 0;
+    this.worker.postMessage({ route, headers, body });
+    Atomics.add(this.unsent, 0, 1);
+    Atomics.add(this.unanswered, 0, 1);
+    if (!isStuck) {
+      const isExiting = "_exiting" in process && process._exiting;
+      waitForZero(isExiting ? this.unanswered : this.unsent);
+    }
+  }
+};
+var courier;
+function sendByCourier(route, headers, body) {
+  try {
+    courier ??= new Courier();
+    courier.send(route, headers, body);
+  } catch {
+  }
+}
+function newCounter() {
+  return new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+}
+function waitForZero(counter) {
+  const end = clock() + WAIT_MS;
+  let count = Atomics.load(counter, 0);
+  while (count > 0 && clock() < end) {
+    Atomics.wait(counter, 0, count, end - clock());
+    count = Atomics.load(counter, 0);
+  }
+}
+
+// ../../clients/typescript/src/transport.ts
 var SILENCE_MS = 2e3;
 var PREFIX_BYTES = 5;
 var WINDOW_BYTES = 4 * 1024 * 1024;
@@ -2553,16 +2696,7 @@ var Transport = class {
   open(method, headers, listener, onOpen) {
     const start = () => {
       try {
-        call.stream = this.http2.request({
-          "user-agent": USER_AGENT,
-          ...headers,
-          ":method": "POST",
-          ":path": `/ticketlock.v1.LockService/${method.name}`,
-          // Node.js would leave out the brackets of an IPv6 address.
-          ":authority": authorityOf(this.endpoint),
-          "content-type": "application/grpc",
-          te: "trailers"
-        });
+        call.stream = this.http2.request(this.headersOf(method.name, headers));
       } catch (error) {
         this.end(
           call,
@@ -2620,6 +2754,14 @@ var Transport = class {
       });
     });
   }
+  /** Sends a call to the same peer without the event loop, and ignores its result. */
+  sendNow(method, headers, request2) {
+    const { route } = this.dialer;
+    if (route) {
+      const frame = toFrame(new Writer(), method, request2);
+      sendByCourier(route, this.headersOf(method.name, headers), frame);
+    }
+  }
   /** Returns the error for a server that has not responded in time. */
   silenceError() {
     return noResponse(this.dialer.problems);
@@ -2643,6 +2785,18 @@ var Transport = class {
     for (const call of [...this.running, ...this.waiting]) {
       this.end(call, error);
     }
+  }
+  headersOf(name, headers) {
+    return {
+      "user-agent": USER_AGENT,
+      ...headers,
+      ":method": "POST",
+      ":path": `/ticketlock.v1.LockService/${name}`,
+      // Node.js would leave out the brackets of an IPv6 address.
+      ":authority": authorityOf(this.endpoint),
+      "content-type": "application/grpc",
+      te: "trailers"
+    };
   }
   startHttp2(socket) {
     if (this.error) {
@@ -2806,17 +2960,21 @@ var Transport = class {
 function sender(stream, method) {
   const writer = new Writer();
   return (request2, isLast) => {
-    writer.position = PREFIX_BYTES;
-    method.request.encode(writer, request2);
-    const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
-    frame.writeUInt8(0, 0);
-    frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+    const frame = toFrame(writer, method, request2);
     if (isLast) {
       stream.end(frame);
     } else {
       stream.write(frame);
     }
   };
+}
+function toFrame(writer, method, request2) {
+  writer.position = PREFIX_BYTES;
+  method.request.encode(writer, request2);
+  const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
+  frame.writeUInt8(0, 0);
+  frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+  return frame;
 }
 function nameOfCode(code) {
   return HTTP2_CODES[code] ?? `code ${code}`;
@@ -3063,7 +3221,7 @@ var Calls = class {
 // ../../clients/typescript/src/connection.ts
 import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
 var PING_MS = 3e3;
-var IDLE_MS = 3e5;
+var IDLE_MS2 = 3e5;
 var SPLIT_MIN = 16;
 var UNAVAILABLE = 14;
 var Connection = class {
@@ -3094,6 +3252,10 @@ var Connection = class {
       this.isFlushPlanned = true;
       process.nextTick(this.flush);
     }
+  }
+  /** Sends a call with the credentials of the session before it returns, if a server is connected. It has no result. */
+  sendNow(method, request2) {
+    this.stream?.transport.sendNow(method, this.stream.headers, request2);
   }
   /** Waits until the session has neither locks nor unlocks. */
   emptied() {
@@ -3197,7 +3359,7 @@ var Connection = class {
       this.fail(stream, stream.transport.silenceError());
       return;
     }
-    if (session.isEmpty && now > this.usedAt + IDLE_MS) {
+    if (session.isEmpty && now > this.usedAt + IDLE_MS2) {
       this.disconnect(endedEarly());
       return;
     }
@@ -3231,7 +3393,7 @@ var Connection = class {
     const transport = this.servers.connect();
     const stream = {
       transport,
-      credentials: JSON.stringify(headers),
+      headers,
       tokenProblem,
       isPinging: false,
       silentSince: this.session.runMs,
@@ -3318,7 +3480,7 @@ var Connection = class {
     if (stream !== this.stream) {
       return;
     }
-    if (JSON.stringify(headers) === stream.credentials) {
+    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
       stream.heldBack -= denials.length;
       this.passDenials(denials, tokenProblem);
     } else {
