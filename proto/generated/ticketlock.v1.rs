@@ -786,6 +786,12 @@ pub struct Holder {
     /// See `members` in Granted. Only GetLock, ExplainWait and GetKeyReport set it, as far as it fits into the response.
     #[prost(string, repeated, tag = "15")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See `once` in LockRequest. Only set in KeySummary, and where `freeze` in LockInfo can be.
+    #[prost(string, optional, tag = "16")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// See `sequence` in LockRequest. Only set where `once` can be.
+    #[prost(uint64, optional, tag = "17")]
+    pub sequence: ::core::option::Option<u64>,
 }
 /// Somebody who waits for a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -820,6 +826,12 @@ pub struct Waiter {
     /// The network address of the client, as the server saw it.
     #[prost(string, tag = "9")]
     pub address: ::prost::alloc::string::String,
+    /// See `once` in Holder.
+    #[prost(string, optional, tag = "10")]
+    pub once: ::core::option::Option<::prost::alloc::string::String>,
+    /// See `sequence` in Holder.
+    #[prost(uint64, optional, tag = "11")]
+    pub sequence: ::core::option::Option<u64>,
 }
 /// Lists keys that somebody holds or waits for.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4169,6 +4181,9 @@ pub struct PastSpan {
     /// See `revoked` in LockEvent.
     #[prost(message, optional, tag = "9")]
     pub revoked: ::core::option::Option<Operator>,
+    /// The ticket of the request, as in the history.
+    #[prost(uint64, tag = "10")]
+    pub ticket: u64,
 }
 /// Takes a lock by hand. Its `address` is `by hand`, and its metadata contains `reason` and `until`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -72,7 +72,7 @@ pub(crate) struct KeyStatistics {
 #[derive(Clone)]
 pub(crate) struct PastSpan {
     pub unix_seconds: u64,
-    ticket: TicketId,
+    pub ticket: TicketId,
     pub owner: Arc<str>,
     pub is_manual: bool,
     pub end: TicketEnd,

@@ -284,6 +284,10 @@ pub struct LockDetails {
     pub availability: Availability,
     /// What the key remembers of its jobs.
     pub jobs: JobRecord,
+    /// The [`once`](crate::LockBuilder::once) id of each holder and waiter that has one, by its ticket.
+    pub once_ids: BTreeMap<u64, String>,
+    /// The [`sequence`](crate::LockBuilder::sequence) of each holder and waiter that has one, by its ticket.
+    pub sequences: BTreeMap<u64, u64>,
 }
 
 impl LockDetails {
@@ -295,12 +299,26 @@ impl LockDetails {
             let names = convert::members(holder.member.clone(), holder.members.clone());
             all_members.insert(holder.ticket, names);
         }
+
+        let mut once_ids = BTreeMap::new();
+        let mut sequences = BTreeMap::new();
+        for holder in &wire.holders {
+            once_ids.extend(holder.once.clone().map(|id| (holder.ticket, id)));
+            sequences.extend(holder.sequence.map(|number| (holder.ticket, number)));
+        }
+        for waiter in &wire.waiters {
+            once_ids.extend(waiter.once.clone().map(|id| (waiter.ticket, id)));
+            sequences.extend(waiter.sequence.map(|number| (waiter.ticket, number)));
+        }
+
         Self {
             freeze: wire.freeze.as_deref().cloned().map(Freeze::new),
             has_pool: wire.has_pool,
             members,
             promotions: wire.promotions.iter().cloned().map(Promotion::new).collect(),
             all_members,
+            once_ids,
+            sequences,
             availability: Availability::new(wire.availability()),
             jobs: wire.jobs.as_deref().cloned().map(JobRecord::new).unwrap_or_default(),
         }

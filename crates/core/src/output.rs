@@ -1,6 +1,6 @@
 //! The output of a shard: steps with changes to persist and events to send, and the views that reads return.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -9,7 +9,7 @@ use crate::cause::Cause;
 use crate::command::Reply;
 use crate::control::{ActiveFreeze, Member, Notice, Pool, Promotion};
 use crate::deadlock::DeadlockStep;
-use crate::job::{JobRecord, Run};
+use crate::job::{Job, JobRecord, Run};
 use crate::record::{Change, Extra, Revoke, TicketExtras};
 use crate::types::{LockSpec, LostReason, Outcome, RefusedReason, StreamId, TicketId, Time, Token};
 
@@ -276,6 +276,8 @@ pub struct KeyDetails {
     pub members: Vec<(Token, Vec<Arc<str>>)>,
     pub availability: Availability,
     pub jobs: JobRecord,
+    /// The jobs among the holders and waiters in the view.
+    pub ticket_jobs: BTreeMap<TicketId, Arc<Job>>,
 }
 
 impl EffectDetails {

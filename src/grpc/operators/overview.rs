@@ -223,9 +223,15 @@ impl ReportSources<'_> {
             .map(|holder| u64::from(responses::permits(holder.spec.mode)));
         v1::KeySummary {
             key: view.key.to_string(),
-            holder: view.holders.first().map(responses::holder),
+            holder: view
+                .holders
+                .first()
+                .map(|first| responses::holder_with_job(first, details)),
             holders_total: view.holders_total,
-            waiter: view.waiters.first().map(responses::waiter),
+            waiter: view
+                .waiters
+                .first()
+                .map(|first| responses::waiter_with_job(first, details)),
             waiters_total: view.waiters_total,
             permits_in_use: permits.sum(),
             capacity: view.capacity.unwrap_or_default(),
@@ -371,6 +377,7 @@ fn span(past: PastSpan, kind: SpanKind) -> v1::PastSpan {
         time: Some(responses::timestamp(past.unix_seconds)),
         lasted: responses::duration_field(past.end.lasted),
         owner: past.owner.to_string(),
+        ticket: past.ticket.0,
         is_manual: past.is_manual,
         stopped: past.details.is_stopped,
         revoked: responses::revoked(&past.details),

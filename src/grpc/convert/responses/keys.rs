@@ -1,7 +1,7 @@
 //! Converts the state of a key, with its holders, its waiters and its pool.
 
 use prost::Message as _;
-use ticketlock_core::output::{HolderView, KeyView, MemberView, PoolView, WaiterView};
+use ticketlock_core::output::{HolderView, KeyDetails, KeyView, MemberView, PoolView, WaiterView};
 use ticketlock_proto::v1;
 
 use super::control::{availability, freeze, promotion};
@@ -17,7 +17,8 @@ const MEMBER_BYTES: usize = 80;
 #[must_use]
 pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
     let holders = view.holders.iter().map(holder).collect();
-    shortened(tickets_of_key(&view, holders), bytes_max)
+    let waiters = view.waiters.iter().map(waiter).collect();
+    shortened(tickets_of_key(&view, holders, waiters), bytes_max)
 }
 
 /// As [`lock_info`], for a read of a single key, which tells more. The promotions get at most a quarter of `bytes_max`,
@@ -25,6 +26,7 @@ pub fn lock_info(view: KeyView, bytes_max: usize) -> v1::LockInfo {
 pub(in crate::grpc) fn key_state(state: &KeyState, bytes_max: usize) -> v1::LockInfo {
     let details = state.details();
     let holders = holders_with_members(state, bytes_max / 2);
+    let waiters = state.view.waiters.iter().map(|view| waiter_with_job(view, details));
     let mut promotions = Vec::from_iter(details.promotions.iter().map(|promoted| promotion(promoted)));
     while list_bytes(&promotions) > bytes_max / 4 {
         promotions.truncate(promotions.len() / 2);
@@ -36,7 +38,7 @@ pub(in crate::grpc) fn key_state(state: &KeyState, bytes_max: usize) -> v1::Lock
         has_pool: details.pool.is_some(),
         availability: availability(details.availability).into(),
         jobs: jobs::record(&details.jobs).map(Box::new),
-        ..tickets_of_key(&state.view, holders)
+        ..tickets_of_key(&state.view, holders, waiters.collect())
     };
     shortened(info, bytes_max)
 }
@@ -55,19 +57,19 @@ fn holders_with_members(state: &KeyState, mut bytes_left: usize) -> Vec<v1::Hold
         holders.push(v1::Holder {
             member: names.first().map(ToString::to_string).unwrap_or_default(),
             members,
-            ..holder(view)
+            ..holder_with_job(view, state.details())
         });
     }
     holders
 }
 
 /// Returns the fields that all reads of a key have.
-fn tickets_of_key(view: &KeyView, holders: Vec<v1::Holder>) -> v1::LockInfo {
+fn tickets_of_key(view: &KeyView, holders: Vec<v1::Holder>, waiters: Vec<v1::Waiter>) -> v1::LockInfo {
     v1::LockInfo {
         key: view.key.to_string(),
         holders_total: view.holders_total,
         holders,
-        waiters: view.waiters.iter().map(waiter).collect(),
+        waiters,
         waiters_total: view.waiters_total,
         capacity: view.capacity.unwrap_or_default(),
         lock_delay_left: view.lock_delay_left.and_then(duration_field),
@@ -104,6 +106,8 @@ pub(in crate::grpc) fn holder(view: &HolderView) -> v1::Holder {
         recovered: view.recovered,
         member: String::new(),
         members: Vec::new(),
+        once: None,
+        sequence: None,
     }
 }
 
@@ -118,6 +122,26 @@ pub(in crate::grpc) fn waiter(view: &WaiterView) -> v1::Waiter {
         connected: view.connected,
         metadata: metadata(&view.spec.metadata),
         address: address(&view.spec),
+        once: None,
+        sequence: None,
+    }
+}
+
+pub(in crate::grpc) fn holder_with_job(view: &HolderView, details: &KeyDetails) -> v1::Holder {
+    let job = details.ticket_jobs.get(&view.ticket);
+    v1::Holder {
+        once: job.and_then(|job| job.once.as_deref()).map(str::to_owned),
+        sequence: job.and_then(|job| job.sequence),
+        ..holder(view)
+    }
+}
+
+pub(in crate::grpc) fn waiter_with_job(view: &WaiterView, details: &KeyDetails) -> v1::Waiter {
+    let job = details.ticket_jobs.get(&view.ticket);
+    v1::Waiter {
+        once: job.and_then(|job| job.once.as_deref()).map(str::to_owned),
+        sequence: job.and_then(|job| job.sequence),
+        ..waiter(view)
     }
 }
 

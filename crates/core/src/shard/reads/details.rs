@@ -18,6 +18,11 @@ impl Shard {
     pub fn details_of_view(&self, view: &KeyView) -> KeyDetails {
         let holders = view.holders.iter().map(|holder| holder.ticket);
         let waiters = view.waiters.iter().map(|waiter| waiter.ticket);
+        let tickets = holders.chain(waiters);
+        let job_of = |id| {
+            let index = self.find_ticket(&view.key, id)?;
+            Some((id, self.tickets[index].job.clone()?))
+        };
         let promotion_of = |id| {
             let index = self.find_ticket(&view.key, id)?;
             self.tickets[index].promotion.clone()
@@ -37,7 +42,8 @@ impl Shard {
             jobs: self.job_record(&view.key),
             freeze: self.freeze_of(&view.key).cloned(),
             pool: self.pool(&view.key).cloned(),
-            promotions: holders.chain(waiters).filter_map(promotion_of).collect(),
+            ticket_jobs: tickets.clone().filter_map(job_of).collect(),
+            promotions: tickets.filter_map(promotion_of).collect(),
         }
     }
 
