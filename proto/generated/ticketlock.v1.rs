@@ -731,7 +731,7 @@ pub struct LockInfo {
     /// Tells if a request would be granted now.
     #[prost(enumeration = "Availability", tag = "13")]
     pub availability: i32,
-    /// Missing if the key has neither a successful nor a skipped job.
+    /// Missing if the key has neither a successful nor a skipped job, and is not monitored.
     #[prost(message, optional, boxed, tag = "14")]
     pub jobs: ::core::option::Option<::prost::alloc::boxed::Box<JobRecord>>,
 }
@@ -1135,6 +1135,28 @@ pub struct JobRecord {
     /// The number of skipped requests that the history has, at most 10.
     #[prost(uint32, tag = "5")]
     pub skips_total: u32,
+    /// Only in LockInfo, and only for a key in the setting `monitored-jobs`.
+    #[prost(message, optional, tag = "6")]
+    pub monitoring: ::core::option::Option<MonitoredJob>,
+}
+/// A job that has to succeed regularly, because the setting `monitored-jobs` names it. Times are on the clock of the server.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MonitoredJob {
+    /// The name of the key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The longest time that may pass without a success.
+    #[prost(message, optional, tag = "2")]
+    pub success_within: ::core::option::Option<::prost_types::Duration>,
+    /// The latest success that was neither stopped nor removed by an operator. Missing if the server remembers none.
+    #[prost(message, optional, tag = "3")]
+    pub last_success: ::core::option::Option<::prost_types::Timestamp>,
+    /// The time by which the job has to succeed next.
+    #[prost(message, optional, tag = "4")]
+    pub due: ::core::option::Option<::prost_types::Timestamp>,
+    /// True if `due` has passed.
+    #[prost(bool, tag = "5")]
+    pub is_overdue: bool,
 }
 /// A request for a job, or its run.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1228,6 +1250,20 @@ pub struct GetServerInfoResponse {
     /// The time for which the server still grants nothing, because a crash may have made it forget locks. Usually absent.
     #[prost(message, optional, tag = "14")]
     pub paused_for: ::core::option::Option<::prost_types::Duration>,
+    /// What an operator should look at now. Usually empty.
+    #[prost(message, repeated, tag = "15")]
+    pub warnings: ::prost::alloc::vec::Vec<ServerWarning>,
+}
+/// A state of a server that delays its clients, or can lead to an outage.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerWarning {
+    /// `hanging_commit`, `slow_commits`, `cannot_take_over`, `certificate_expired`, `certificate_expiring` or `grants_paused`. Later
+    /// releases can add kinds.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Whole sentences for people.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
 }
 /// Determines what happens to a waiting ticket or a lock when its stream ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4025,6 +4061,12 @@ pub struct GetOverviewResponse {
     /// For each key, the latest job that has given way to a higher number or a newer request within the last 24 hours. The latest is first.
     #[prost(message, repeated, tag = "18")]
     pub skipped_jobs: ::prost::alloc::vec::Vec<PastEvent>,
+    /// The monitored jobs that are overdue, in the order of `due`.
+    #[prost(message, repeated, tag = "19")]
+    pub overdue_jobs: ::prost::alloc::vec::Vec<MonitoredJob>,
+    /// As `failed_jobs`, for runs that were stopped, for example by the command `timeout`.
+    #[prost(message, repeated, tag = "20")]
+    pub stopped_jobs: ::prost::alloc::vec::Vec<PastEvent>,
 }
 /// A deadlock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4687,6 +4729,12 @@ pub struct GetServerSummaryResponse {
     /// As in GetServerInfoResponse.
     #[prost(message, optional, tag = "10")]
     pub paused_for: ::core::option::Option<::prost_types::Duration>,
+    /// As in GetServerInfoResponse.
+    #[prost(message, repeated, tag = "11")]
+    pub warnings: ::prost::alloc::vec::Vec<ServerWarning>,
+    /// The time since this server has taken over. Missing unless it is active, and has followed a server with another address.
+    #[prost(message, optional, tag = "12")]
+    pub since_take_over: ::core::option::Option<::prost_types::Duration>,
 }
 /// A permission for the keys with a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4811,6 +4859,9 @@ pub struct ListJobsResponse {
     /// Only on the first page: up to 50 keys that have `skips` but no runs, the latest first.
     #[prost(message, repeated, tag = "5")]
     pub without_runs: ::prost::alloc::vec::Vec<JobRuns>,
+    /// Only on the first page: up to 50 overdue jobs in the order of `due`, with or without runs. They can also be in the other lists.
+    #[prost(message, repeated, tag = "6")]
+    pub overdue: ::prost::alloc::vec::Vec<JobRuns>,
 }
 /// A key that has recorded runs, or whose first run has not ended yet.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4827,6 +4878,9 @@ pub struct JobRuns {
     /// The latest 10 requests that were skipped or missed, the latest first.
     #[prost(message, repeated, tag = "4")]
     pub skips: ::prost::alloc::vec::Vec<PastEvent>,
+    /// Only for a key in the setting `monitored-jobs`.
+    #[prost(message, optional, tag = "5")]
+    pub monitoring: ::core::option::Option<MonitoredJob>,
 }
 /// The order of a list of keys. Keys that are equal in it are sorted by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

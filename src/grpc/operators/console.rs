@@ -53,6 +53,8 @@ impl OperatorApi {
                 .map(|partition| partition.name().to_owned())
                 .unwrap_or_default(),
             paused_for: service.paused_for().map(responses::proto_duration),
+            warnings: Vec::new(),
+            since_take_over: None,
             metrics_address,
             identity: caller.identity().unwrap_or_default().to_owned(),
             has_access_file: !caller.is_unrestricted(),
@@ -161,6 +163,7 @@ impl OperatorApi {
 
         let mut response = v1::ListJobsResponse {
             jobs: self.shortened(jobs),
+            overdue: Vec::new(),
             current: Vec::new(),
             without_runs: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
@@ -223,6 +226,7 @@ fn job_runs(history: History) -> v1::JobRuns {
         runs: responses::full_history(history, usize::MAX).events,
         skips: Vec::new(),
         now: None,
+        monitoring: None,
     }
 }
 

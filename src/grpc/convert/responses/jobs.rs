@@ -19,6 +19,7 @@ pub(in crate::grpc) fn record(record: &JobRecord) -> Option<v1::JobRecord> {
         ids_total: count(record.ids),
         latest_skip: record.latest_skip.as_deref().map(skip),
         skips_total: count(record.skips),
+        monitoring: None,
     })
 }
 
