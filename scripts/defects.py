@@ -51,6 +51,10 @@ SESSION = "client-rs/src/session/"
 DEFECTS = [
     ("token-reuse", "tokens grow over a restart", RULES + "rules/recover.rs",
      "counter: records.mark,", "counter: records.base,", CORE),
+    ("socket-cannot-list", "the socket for operators allows all queries", "src/grpc/server.rs",
+     '"ListLocks",', '"ListNothing",', [*COMMAND, "permissions::the_socket"]),
+    ("one-allowed-prefix", "a refusal names all allowed prefixes", "src/access/mod.rs",
+     "const MESSAGE_BYTES: usize = 400;", "const MESSAGE_BYTES: usize = 4;", [*COMMAND, "permissions::a_refused"]),
     ("shared-runtime", "a blocked application keeps its locks", "client-rs/src/client/builder.rs",
      "Background::choose(self.handle)", "Background::choose(self.handle.or(Handle::try_current().ok()))",
      ["--workspace", "--test", "client", "runtimes::blocked"]),

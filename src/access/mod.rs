@@ -294,6 +294,43 @@ struct Identified {
     identity: Arc<str>,
 }
 
+impl Identified {
+    /// Returns the error for a `prefix` that begins with none of the `allowed` ones.
+    fn refusal(&self, permission: Allowed, prefix: &str, allowed: &BTreeSet<&str>) -> Failure {
+        /// Bound: no further prefix is added to a message of this size, because it travels in a header.
+        const MESSAGE_BYTES: usize = 400;
+
+        let name = match permission {
+            Allowed::Pool => "change the pool".to_owned(),
+            other => format!("{other:?}").to_lowercase(),
+        };
+        let mut text = match prefix {
+            "" => format!("{:?} may not {name} all keys", self.identity),
+            _ => format!("{:?} may not {name} {prefix:?}", self.identity),
+        };
+
+        for (index, start) in allowed.iter().enumerate() {
+            if index == 0 {
+                text += &format!("; it is allowed for keys that start with {start:?}");
+            } else if text.len() + start.len() < MESSAGE_BYTES {
+                text += &format!(" or {start:?}");
+            } else {
+                text += &format!(" or {} more", allowed.len() - index);
+                break;
+            }
+        }
+        if self.token.is_none() {
+            text += "; clients without a token are anonymous";
+        }
+
+        let failure = Failure::new(ErrorReason::PermissionDenied, text);
+        match allowed.iter().find(|start| start.starts_with(prefix)) {
+            Some(narrower) => failure.with("allowed_prefix", narrower),
+            None => failure,
+        }
+    }
+}
+
 impl Caller {
     /// True if the client may do everything, because there is no access file.
     #[must_use]
@@ -342,7 +379,7 @@ impl Caller {
             };
             let name = action.name();
             let text = format!(
-                "this needs a token with the permission {name}, but {way_out}. On the machine of the server, its user needs no token for the command"
+                "this needs a token with the permission {name}, but {way_out}. The command only works without one on the machine of the active server, as root or its user"
             );
             return Err(Failure::new(ErrorReason::PermissionDenied, text));
         };
@@ -392,35 +429,18 @@ impl Caller {
         }
     }
 
-    /// Checks that a rule gives the client the permission for all keys with the prefix. If possible, the error names a
-    /// prefix that is allowed.
+    /// Checks that a rule gives the client the permission for all keys with the prefix. The error names the prefixes
+    /// that are allowed.
     fn check_rules(&self, permission: Allowed, prefix: &str) -> Result<(), Failure> {
         let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
             return Ok(());
         };
-        let mut allowed = rules.prefixes(caller, permission);
+        let allowed = rules.prefixes(caller, permission);
         if allowed.clone().any(|allowed| prefix.starts_with(allowed)) {
             return Ok(());
         }
 
-        let name = match permission {
-            Allowed::Pool => "change the pool".to_owned(),
-            other => format!("{other:?}").to_lowercase(),
-        };
-        let example = allowed
-            .next()
-            .map(|prefix| format!("; it is allowed for keys that start with {prefix:?}"));
-        let hint = if caller.token.is_some() {
-            ""
-        } else {
-            "; clients without a token are anonymous"
-        };
-        let text = format!(
-            "{:?} may not {name} {prefix:?}{}{hint}",
-            caller.identity,
-            example.unwrap_or_default()
-        );
-        Err(Failure::new(ErrorReason::PermissionDenied, text))
+        Err(caller.refusal(permission, prefix, &allowed.collect()))
     }
 
     /// Returns the full name of an owner that this client has stated. It begins with the identity, so nobody else can

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ticketlock_client::{Client, ClientBuilder, Error};
 
-use super::args::connection::{ConnectionArgs, ServerArgs, builder_for};
+use super::args::connection::{ConnectionArgs, ServerArgs, builder_for, is_forbidden};
 
 /// Pause before the next attempt to reconnect to a server.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -24,7 +24,11 @@ pub fn client_builder(connection: &ConnectionArgs) -> Result<ClientBuilder, Erro
 pub fn operator_builder(connection: &ConnectionArgs) -> ClientBuilder {
     let owner = connection.owner.clone().unwrap_or_else(default_owner);
     let builder = builder_for(&connection.server.endpoint);
-    connection.server.credentials.apply_tls(builder).owner(owner)
+    connection
+        .server
+        .credentials
+        .apply_tls(builder.read_as_operator(true))
+        .owner(owner)
 }
 
 pub fn builder_without_owner(server: &ServerArgs) -> Result<ClientBuilder, Error> {
@@ -34,11 +38,36 @@ pub fn builder_without_owner(server: &ServerArgs) -> Result<ClientBuilder, Error
 
 /// Connects for calls that do not need an owner.
 pub async fn connect_without_owner(server: &ServerArgs) -> anyhow::Result<Client> {
-    Ok(builder_without_owner(server)?.connect().await?)
+    connect_to_read(server, || builder_for(&server.endpoint)).await
 }
 
 pub async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
-    Ok(client_builder(connection)?.connect().await?)
+    let owner = connection.owner.clone().unwrap_or_else(default_owner);
+    let server = &connection.server;
+    connect_to_read(server, || builder_for(&server.endpoint).owner(owner.clone())).await
+}
+
+/// Connects for calls that depend on the identity, so an unreadable access token is always an error.
+pub async fn connect_as_identity(connection: &ConnectionArgs) -> anyhow::Result<Client> {
+    Ok(client_builder(connection)?.read_as_operator(true).connect().await?)
+}
+
+/// After root has joined on the server's machine, the server's user cannot read the access token that the settings
+/// name. That user needs none, because the socket for operators allows all queries.
+async fn connect_to_read(server: &ServerArgs, builder: impl Fn() -> ClientBuilder) -> anyhow::Result<Client> {
+    let credentials = &server.credentials;
+    if credentials.token_file.as_deref().is_some_and(is_forbidden)
+        && let Ok(client) = credentials.apply_tls(builder()).read_as_operator(true).connect().await
+        && client.is_server_local()
+        && may_read_all(&client).await
+    {
+        return Ok(client);
+    }
+    Ok(credentials.apply(builder())?.read_as_operator(true).connect().await?)
+}
+
+async fn may_read_all(client: &Client) -> bool {
+    client.freezes("").await.is_ok()
 }
 
 /// Returns `USER@HOST` for the current user.

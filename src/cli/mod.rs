@@ -10,10 +10,12 @@ mod completions;
 mod exit;
 mod lock;
 mod output;
+mod permissions;
 mod read;
 mod server;
 mod settings;
 mod signals;
+mod standby;
 mod supervisor;
 
 use std::io::Write as _;
@@ -91,6 +93,16 @@ async fn run_in_partition(command: Command, settings: Settings) -> anyhow::Resul
         server.endpoint = redirect.endpoints;
         tokio::time::sleep(redirect.pause).await;
         result = run(args.command, settings).await;
+    }
+
+    if let Err(error) = &mut result
+        && let Some(refusal) = error.downcast_mut::<Error>()
+        && permissions::is_refusal(refusal)
+        && let Ok((args, _)) = Settings::read(std::env::args_os().collect())
+        && let Some(way_out) = permissions::way_out(args.command, refusal).await
+        && let Error::Failed(failure) = refusal
+    {
+        failure.message = format!("{}. {way_out}", failure.message);
     }
     result
 }

@@ -273,7 +273,7 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
     };
     let message = match (reason, status.message()) {
         (ErrorReason::Unimplemented, "") if rpc.is_for_operators() => {
-            "operators can only use the unix socket of the server: run this command on its machine, as its user. Elsewhere, force-unlock, revoke and cancel need a token with a permission for that"
+            "operators can only use the unix socket of the active server: run this command on its machine, as its user. Elsewhere, force-unlock, revoke and cancel need a token with a permission for that"
         }
         (ErrorReason::Unimplemented, "") => "this server does not support this call",
         (_, message) => message,

@@ -41,9 +41,17 @@ use crate::telemetry::Telemetry;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// The shutdown time divided by this number is reserved for closing connections.
 const CLOSING_DIVISOR: u32 = 5;
-/// The only call of `LockService` on the socket for operators. With it, they check that the socket belongs to the
-/// server they mean.
-const SERVER_INFO_CALL: &str = "/ticketlock.v1.LockService/GetServerInfo";
+/// The calls of `LockService` on the socket for operators: all that only read. With the first one, operators check that
+/// the socket belongs to the server they mean.
+const SOCKET_QUERIES: [&str; 7] = [
+    "GetServerInfo",
+    "GetLock",
+    "ListLocks",
+    "WatchLocks",
+    "ExplainWait",
+    "GetHistory",
+    "CheckToken",
+];
 /// Bound: the size of a request that lists the members of a pool.
 const POOL_REQUEST_BYTES_MAX: usize = POOL_TEXT_BYTES_MAX + 64 * 1024;
 
@@ -245,17 +253,14 @@ impl Server {
         if config.admin == AdminAccess::AllClients {
             routes = routes.add_service(admin.clone());
         }
-        let socket_routes = self
-            .operator_routes(local_operators)
-            .add_service(admin)
-            .into_axum_router()
-            .route_service(SERVER_INFO_CALL, locks.clone());
+        let admin_routes = self.operator_routes(local_operators).add_service(admin);
+        let socket_routes = with_queries(admin_routes, &locks);
 
         let (stop, stopped) = watch::channel(false);
         let serving_admins = async {
             let Some(socket) = admin_socket else { return };
             let setup = ListenerSetup {
-                routes: Routes::from(socket_routes),
+                routes: socket_routes,
                 locks: None,
                 tls: None,
                 access: None,
@@ -513,6 +518,14 @@ impl Server {
             () = clock.sleep_until(end) => tracing::warn!("not all connections closed in time"),
         }
     }
+}
+
+fn with_queries(routes: Routes, locks: &LockServiceServer<LockApi>) -> Routes {
+    let mut router = routes.into_axum_router();
+    for call in SOCKET_QUERIES {
+        router = router.route_service(&format!("/ticketlock.v1.LockService/{call}"), locks.clone());
+    }
+    Routes::from(router)
 }
 
 /// Sets the health status of the server, and that of the service for locks.

@@ -146,7 +146,7 @@ fn refusals_are_logged_through_every_interface() {
     let user = format!("user {}", rustix::process::geteuid().as_raw());
     for (command, call, client) in [
         ("lock k --no-wait true", "Session", "127.0.0.1:"),
-        ("watch", "WatchLocks", "127.0.0.1:"),
+        ("watch \u{1}", "WatchLocks", &user),
         (
             "hold k --for=99d --reason=r",
             "/ticketlock.v1.OperatorService/Hold",

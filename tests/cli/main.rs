@@ -18,6 +18,7 @@ mod logs;
 mod members;
 mod mistakes;
 mod options;
+mod permissions;
 mod pools;
 mod proxies;
 mod record;

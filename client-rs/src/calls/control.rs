@@ -100,7 +100,7 @@ impl Client {
                 offset,
             };
             let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListFreezes", request);
-            let page: v1::ListFreezesResponse = self.unary(prefix, request, call).await?;
+            let page: v1::ListFreezesResponse = self.query(prefix, request, call).await?;
             all.extend(page.freezes.into_iter().map(Freeze::new));
             if is_complete(&all, offset, page.total) {
                 return Ok((all, page.scope.map(convert::scope)));
@@ -179,7 +179,7 @@ impl Client {
                 offset,
             };
             let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/GetPool", request);
-            let answer: v1::GetPoolResponse = self.unary(key, request, call).await?;
+            let answer: v1::GetPoolResponse = self.query(key, request, call).await?;
             let Some(mut page) = answer.pool else { return Ok(None) };
             members.append(&mut page.members);
             if is_complete(&members, offset, page.members_total) {
@@ -201,7 +201,7 @@ impl Client {
                 offset,
             };
             let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListPools", request);
-            let page: v1::ListPoolsResponse = self.unary(prefix, request, call).await?;
+            let page: v1::ListPoolsResponse = self.query(prefix, request, call).await?;
             all.extend(page.pools.into_iter().map(Pool::new));
             if is_complete(&all, offset, page.total) {
                 return Ok((all, page.scope.map(convert::scope)));

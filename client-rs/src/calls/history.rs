@@ -110,7 +110,7 @@ impl Client {
         let key_or_prefix = format!("{}{}", request.key, request.prefix);
         let has_filter = request.only_failures || request.only_runs;
         let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
-        let answer: v1::GetHistoryResponse = self.unary(&key_or_prefix, request, call).await?;
+        let answer: v1::GetHistoryResponse = self.query(&key_or_prefix, request, call).await?;
         if has_filter && !answer.knows_runs {
             return Err(Error::too_old_for("a history of only failures or runs"));
         }

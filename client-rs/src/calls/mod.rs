@@ -8,6 +8,7 @@ mod admin_socket;
 mod control;
 pub(crate) mod history;
 pub(crate) mod operator;
+mod reads;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -290,7 +291,7 @@ impl Client {
             waiters_limit,
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).get_lock(request).await };
-        let answer: v1::GetLockResponse = self.unary(key, request, call).await?;
+        let answer: v1::GetLockResponse = self.query(key, request, call).await?;
         Ok(answer.lock.unwrap_or_default())
     }
 
@@ -301,7 +302,7 @@ impl Client {
     pub async fn explain_wait(&self, key: &str) -> Result<Explanation, Error> {
         let request = v1::ExplainWaitRequest { key: key.to_owned() };
         let call = |channel, request| async move { LockServiceClient::new(channel).explain_wait(request).await };
-        Ok(Explanation::new(self.unary(key, request, call).await?))
+        Ok(Explanation::new(self.query(key, request, call).await?))
     }
 
     /// Returns all keys under `prefix` that have holders or waiters, in byte order. The server reads the keys in pages,
@@ -332,7 +333,7 @@ impl Client {
         let mut found = Vec::new();
         loop {
             let call = |channel, request| async move { LockServiceClient::new(channel).list_locks(request).await };
-            let page: v1::ListLocksResponse = self.unary(prefix, request.clone(), call).await?;
+            let page: v1::ListLocksResponse = self.query(prefix, request.clone(), call).await?;
             found.extend(page.locks.into_iter().map(convert::lock_info));
             if page.next_page_token.is_empty() {
                 return Ok((found, page.scope.map(convert::scope)));
@@ -355,6 +356,9 @@ impl Client {
                 let request = request.clone();
                 async move { LockServiceClient::new(channel).watch_locks(request).await }
             };
+            if let Some((events, socket)) = inner.read_through_socket(&request.prefix, call).await? {
+                return Ok((events, CountedChannel::new(socket)));
+            }
             inner.open_stream(inner.call_timeout, call).await
         });
         let (events, _channel) = opening.await?;
@@ -370,6 +374,12 @@ impl Client {
     #[must_use]
     pub fn server_url(&self) -> String {
         self.inner.connections.url()
+    }
+
+    /// Returns true if that server considers this client to be on its machine, and has named its socket for operators.
+    #[must_use]
+    pub fn is_server_local(&self) -> bool {
+        self.inner.connections.is_local()
     }
 
     /// Returns the version of the server, its limits and other information.

@@ -205,7 +205,7 @@ impl Client {
     pub async fn pending_revokes(&self, key: &str) -> Result<Vec<PendingRevoke>, Error> {
         let request = v1::GetKeyReportRequest { key: key.to_owned() };
         let call = |channel: Channel, request| channel.unary("/ticketlock.v1.OperatorService/GetKeyReport", request);
-        let report: v1::GetKeyReportResponse = self.unary(key, request, call).await?;
+        let report: v1::GetKeyReportResponse = self.query(key, request, call).await?;
         let pending = report.revokes.into_iter().map(|revoke| PendingRevoke {
             fencing_token: revoke.fencing_token,
             by: revoke.by,

@@ -77,6 +77,7 @@ impl Default for ClientBuilder {
                 keepalive_timeout: Duration::from_secs(5),
                 connect_timeout: Duration::from_secs(5),
                 accepts_standby: false,
+                reads_as_operator: false,
                 tls: Arc::default(),
                 token: None,
                 headers: Arc::default(),
@@ -239,6 +240,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn accept_standby(mut self, accept: bool) -> Self {
         self.transport.accepts_standby = accept;
+        self
+    }
+
+    /// On the machine of the server, lets root and the server's user read keys without the permission `inspect`. Such
+    /// queries use the socket for operators. Each query on that machine then costs a further call. Default: false.
+    #[must_use]
+    pub fn read_as_operator(mut self, is_enabled: bool) -> Self {
+        self.transport.reads_as_operator = is_enabled;
         self
     }
 

@@ -158,7 +158,7 @@ impl Drop for ClientState {
     }
 }
 
-async fn answer_within<A>(
+pub(crate) async fn answer_within<A>(
     limit: Duration,
     call: impl Future<Output = Result<Response<A>, Status>>,
 ) -> Result<A, Error> {

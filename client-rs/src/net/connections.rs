@@ -63,6 +63,8 @@ struct ConnectionsState {
     store: Option<KnownStore>,
     /// The current server has version 0.1.
     is_first_release: bool,
+    /// The current server has named its socket for operators, which it only does to clients on its machine.
+    is_local: bool,
 }
 
 /// The store that the client's servers use.
@@ -78,6 +80,15 @@ pub(crate) struct CountedChannel {
     pub channel: Channel,
     /// The reference count shows the number of clones.
     usage: Arc<()>,
+}
+
+impl CountedChannel {
+    pub(crate) fn new(channel: Channel) -> Self {
+        Self {
+            channel,
+            usage: Arc::new(()),
+        }
+    }
 }
 
 /// One round of questions to all endpoints.
@@ -153,6 +164,7 @@ impl ConnectionsState {
 
         self.store = Some(KnownStore { id: info.store_id, url });
         self.is_first_release = info.version.starts_with("0.1.");
+        self.is_local = !info.admin_socket.is_empty();
 
         if self.index != index
             && let Some(before) = self.servers.get(self.index)
@@ -166,10 +178,7 @@ impl ConnectionsState {
         self.index = index;
         self.generation += 1;
         self.finish_search(None);
-        self.channels = vec![CountedChannel {
-            channel,
-            usage: Arc::new(()),
-        }];
+        self.channels = vec![CountedChannel::new(channel)];
         Ok(())
     }
 
@@ -289,10 +298,7 @@ impl Connections {
 
     /// Returns a channel that only connects when it is first used.
     fn lazy_channel(&self, server: &KnownServer) -> CountedChannel {
-        CountedChannel {
-            channel: Channel::new(server.connect_lazily(), &self.transport),
-            usage: Arc::new(()),
-        }
+        CountedChannel::new(Channel::new(server.connect_lazily(), &self.transport))
     }
 
     /// Searches for a server, starting with the endpoint after the current one. If another caller has just finished a
@@ -525,6 +531,10 @@ impl Connections {
 
     pub(crate) fn is_first_release(&self) -> bool {
         self.state().is_first_release
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.state().is_local
     }
 
     /// Records why a stream could not be opened, or that this has succeeded.

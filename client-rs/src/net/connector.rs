@@ -39,6 +39,8 @@ pub(crate) struct TransportOptions {
     pub connect_timeout: Duration,
     /// True to use a server even if it is a standby.
     pub accepts_standby: bool,
+    /// True to use the socket for operators for queries that the port would refuse.
+    pub reads_as_operator: bool,
     /// Used for endpoints that start with `https`.
     pub tls: Arc<Encryption>,
     pub token: Option<TokenSource>,

@@ -7,8 +7,9 @@ use std::process::ExitCode;
 use ticketlock_client::{Client, Error, LockInfo};
 
 use crate::cli::args::connection::ConnectionArgs;
-use crate::cli::client::{connect, operator_builder};
+use crate::cli::client::{connect, connect_as_identity, operator_builder};
 use crate::cli::output::{Format, print_json, printable};
+use crate::cli::standby;
 
 /// Runs `act` with the access token, if there is one. The socket for operators needs no token, so an unusable token
 /// only is an error if that socket cannot be reached either.
@@ -27,7 +28,8 @@ pub async fn as_operator<T>(
         return Ok(act(&without_token).await?);
     }
 
-    let token_error = match connect(connection).await {
+    standby::mention(&connection.server, &without_token).await;
+    let token_error = match connect_as_identity(connection).await {
         Ok(with_token) => match act(&with_token).await {
             // The key can belong to a partition that does not know the token.
             Err(error) if matches!(error, Error::Connect(_)) || error.reason() == "UNAUTHENTICATED" => error.into(),

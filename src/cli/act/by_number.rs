@@ -10,9 +10,10 @@ use ticketlock_client::{Client, ForceUnlockResult, Holder, Outcome, RenewResult,
 use super::action::{as_operator, confirm, print_result, read_state};
 use crate::cli::args::mix_ups::counterpart;
 use crate::cli::args::{ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
-use crate::cli::client::connect;
+use crate::cli::client::{connect, connect_as_identity};
 use crate::cli::exit;
 use crate::cli::output::short_duration;
+use crate::cli::standby;
 
 /// The response of the server, in the forms that the command prints.
 struct Verdict {
@@ -53,7 +54,7 @@ impl Verdict {
 }
 
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
-    let client = connect(&args.connection).await?;
+    let client = connect_as_identity(&args.connection).await?;
     let mut ttl_ms = 0;
     let verdict = match client.renew(&args.key, args.token, args.ttl).await? {
         RenewResult::Renewed { ttl } => {
@@ -76,7 +77,7 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
-    let client = connect(&args.connection).await?;
+    let client = connect_as_identity(&args.connection).await?;
     let reported = if args.failed.is_some() {
         "a failure"
     } else {
@@ -175,6 +176,7 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
 /// Asks all holders of a key to release it.
 pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
+    standby::mention(&args.connection.server, &client).await;
     let by = client.owner().to_owned();
     let mut asked = Vec::new();
     for holder in client.get(&args.key).await?.holders {

@@ -14,6 +14,7 @@ use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 
 use super::show_store_warnings;
+use super::store_owner::create_for_service;
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
 use crate::cli::output::{Format, print_json, print_line, print_message, printable_json, shell_word, short_duration};
@@ -61,9 +62,11 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
     backup.tokens_above = backup.tokens_above.max(args.tokens_above.unwrap_or(0));
 
+    let mut owner = None;
     let store = match &args.store {
         StoreUrl::File(dir) => {
-            file::create(dir, &backup.first_entry(&IdSource::system()))?;
+            let first_entry = backup.first_entry(&IdSource::system());
+            owner = create_for_service(dir, || Ok(file::create(dir, &first_entry)?))?;
             if let Some(name) = &backup.partition
                 && backup.is_partial()
             {
@@ -104,6 +107,13 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             print_line(&format!(
                 "restored the backup. Start your service if it uses this store, or run: ticketlock serve --store {store}"
             ))?;
+            match owner {
+                Some(0) => print_line("the store belongs to root; for a server of another user, run `chown -R` on it")?,
+                Some(user) => print_line(&format!(
+                    "the store belongs to user {user}, as whom its server has to run"
+                ))?,
+                None => {}
+            }
             print_line(&format!("fencing tokens start above {tokens_above}"))?;
         }
         Format::Json => print_json(&json!({ "store": store, "shards": shards, "tokens_above": tokens_above }))?,

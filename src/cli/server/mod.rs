@@ -4,6 +4,7 @@ pub mod backups;
 pub mod new_token;
 pub mod partitions;
 pub mod serve;
+mod store_owner;
 pub mod verify;
 
 use ticketlock::telemetry::logging::{self, Log, LogFormat};

@@ -209,7 +209,8 @@ class ServersTest(unittest.TestCase):
         self.assertIn(
             "ttl", self.command("lock", "long", "--detach", "--ttl=2h", status=64)
         )
-        self.assertIn("token", pod.execute("ls", status=77))
+        self.assertIn("token", pod.execute("lock", "other", "--detach", status=77))
+        self.assertIn("demo", pod.execute("ls"))
         pod.execute("hold", "frozen", "--for=1h", "--reason=test")
         self.assertEqual(pod.child.stop(), 0)
         self.start(pod)

@@ -170,15 +170,18 @@ class ProductionTest(ManualTest):
             "TICKETLOCK_ENDPOINT": "https://localhost:8476",
             "TICKETLOCK_CA": "server.pem",
         }
-        for command in ["lock jobs/nightly -- true", "ls"]:
-            status, output = self.start(f"ticketlock {command}").finish()
-            self.assertEqual(status, NO_PERMISSION, output)
         self.output_of(
             "curl -fsS localhost:8477/healthz && curl -fsS localhost:8477/readyz && curl -fsS localhost:8477/metrics"
         )
         self.output_of(
             "ticketlock hold jobs/nightly --for 1h --reason test && ticketlock backup locks.backup"
         )
+        self.assertIn("jobs/nightly", self.output_of("ticketlock ls"))
+
+        self.leave_the_servers_machine()
+        for command in ["lock jobs/nightly -- true", "ls"]:
+            status, output = self.start(f"ticketlock {command}").finish()
+            self.assertEqual(status, NO_PERMISSION, output)
 
 
 class SettingsTest(ManualTest):

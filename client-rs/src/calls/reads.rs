@@ -1,0 +1,82 @@
+//! Chooses the way of a query: the port for clients, or the unix socket if only that allows the query.
+
+use ticketlock_proto::v1;
+use tonic::{Request, Response, Status};
+
+use crate::Error;
+use crate::client::Client;
+use crate::client::state::{ClientState, answer_within};
+use crate::net::channel::Channel;
+
+const SERVER_SUMMARY: &str = "/ticketlock.v1.ConsoleService/GetServerSummary";
+
+impl ClientState {
+    /// Sends a query about the keys with `prefix` through the socket for operators. Returns `None` if it has to use the
+    /// port instead.
+    pub(super) async fn read_through_socket<A, F>(
+        &self,
+        prefix: &str,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<Option<(A, Channel)>, Error>
+    where
+        F: Future<Output = Result<Response<A>, Status>>,
+    {
+        let may_have_socket = self.transport.reads_as_operator && self.connections.is_local();
+        if !may_have_socket || !self.lacks_inspect(prefix).await? {
+            return Ok(None);
+        }
+
+        let info = self.get_server_info().await?;
+        let Ok(socket) = self.admin_channel(&info).await else {
+            return Ok(None);
+        };
+        match answer_within(self.call_timeout, call(socket.clone())).await {
+            Ok(answer) => Ok(Some((answer, socket))),
+            // Servers up to 0.4 offer only some queries there.
+            Err(error) if error.reason() == "UNIMPLEMENTED" => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns true if the port would refuse a query. Trying it would leave a refusal in the server's log and metrics.
+    async fn lacks_inspect(&self, prefix: &str) -> Result<bool, Error> {
+        let call = |channel: Channel, request| channel.unary(SERVER_SUMMARY, request);
+        let summary: v1::GetServerSummaryResponse = match self.unary(v1::GetServerSummaryRequest {}, call).await {
+            Ok(summary) => summary,
+            Err(error) if error.is_retryable() => return Err(error),
+            // Servers up to 0.2 do not have this call.
+            Err(_) => return Ok(false),
+        };
+        let allows = |rule: &v1::PrefixPermission| rule.permission == "inspect" && prefix.starts_with(&rule.prefix);
+        Ok(!summary.permissions.iter().any(allows))
+    }
+}
+
+impl Client {
+    /// As [`unary`](Self::unary), for a query that needs the permission `inspect`.
+    pub(super) async fn query<Q, A, F>(
+        &self,
+        key: &str,
+        request: Q,
+        call: fn(Channel, Request<Q>) -> F,
+    ) -> Result<A, Error>
+    where
+        Q: Clone + Send + 'static,
+        A: Send + 'static,
+        F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
+    {
+        self.run_for(
+            key,
+            (key.to_owned(), request),
+            move |inner, (key, request)| async move {
+                let message = inner.with_timeout(request.clone());
+                let on_socket = inner.read_through_socket(&key, move |socket| call(socket, message));
+                if let Some((answer, _)) = on_socket.await? {
+                    return Ok(answer);
+                }
+                inner.unary(request, call).await
+            },
+        )
+        .await
+    }
+}

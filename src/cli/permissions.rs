@@ -1,0 +1,47 @@
+//! Adds the way out to the error of a command that was not permitted.
+
+use ticketlock_client::Error;
+
+use super::args::Command;
+use super::args::connection::{ServerArgs, builder_for};
+use super::output::shell_word;
+use super::standby::{self, IS_STANDBY};
+
+/// Returns true for an error that [`way_out`] may explain. The port calls the services of the socket unimplemented.
+pub fn is_refusal(error: &Error) -> bool {
+    ["PERMISSION_DENIED", "UNIMPLEMENTED"].contains(&error.reason())
+}
+
+/// Returns what the server cannot tell: a command that helps, or that this machine has a standby.
+pub async fn way_out(mut command: Command, refusal: &Error) -> Option<String> {
+    match (&command, refusal.metadata("allowed_prefix").map(shell_word)) {
+        (Command::Ls(_), Some(prefix)) => return Some(format!("Try: ticketlock ls {prefix}")),
+        (Command::History(_), Some(prefix)) => return Some(format!("Try: ticketlock history --prefix {prefix}")),
+        (Command::Backup(backup), _) => return leave_standby(&backup.connection.server).await,
+        (Command::Lock(lock), _)
+            if refusal.reason() == "PERMISSION_DENIED" && !lock.connection.server.credentials.has_token() =>
+        {
+            return Some("Get an access token with `ticketlock invite` and `ticketlock join`".to_owned());
+        }
+        _ => {}
+    }
+
+    let server = command.server_mut()?;
+    if server.credentials.has_token() {
+        return None;
+    }
+    let advice = leave_standby(server).await?;
+    Some(format!("{advice}, or get an access token with `ticketlock join`"))
+}
+
+async fn leave_standby(server: &ServerArgs) -> Option<String> {
+    let builder = server.credentials.apply_tls(builder_for(&server.endpoint));
+    let active = builder.connect().await.ok()?;
+    if !standby::runs_here(server, &active).await {
+        return None;
+    }
+    let url = active.server_url();
+    Some(format!(
+        "Because {IS_STANDBY}, run this command on the machine of {url}"
+    ))
+}

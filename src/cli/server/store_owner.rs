@@ -1,0 +1,110 @@
+//! Gives a file store that root creates to the user of the service, which could not open it otherwise.
+//!
+//! That user can replace parts of the path at any time, so owners are only read and changed through open directories.
+
+use std::ffi::CString;
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
+use std::path::Path;
+
+use anyhow::Context as _;
+use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Uid, chownat, open, openat};
+
+/// The user ids that Linux distributions give to people. Root may keep a store of its own below their directories.
+const PEOPLE: RangeInclusive<u32> = 1_000..=60_000;
+const WRITABLE_FOR_ALL: u32 = 0o002;
+const AS_DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+#[derive(Clone, Copy)]
+struct DirectoryOwner {
+    user: u32,
+    group: u32,
+}
+
+/// Calls `create`, which writes a store into `path`. If this process is root, returns the user who owns that store.
+pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Option<u32>> {
+    if !rustix::process::geteuid().is_root() {
+        create()?;
+        return Ok(None);
+    }
+
+    let name = || path.display().to_string();
+    let directory = open_or_create(path).with_context(name)?;
+    let Some(owner) = intended_owner(&directory).with_context(name)? else {
+        create()?;
+        return Ok(Some(0));
+    };
+    anyhow::ensure!(
+        file_names(&directory).with_context(name)?.is_empty(),
+        "{}: it already contains a store or other files; nothing was changed. Stop its server, and move them away",
+        name()
+    );
+
+    // A store refuses the directory of another user.
+    fchown(&directory, Some(0), None).with_context(name)?;
+    let created = create();
+    give_to(owner, &directory).with_context(|| format!("cannot give {} to user {}", name(), owner.user))?;
+    created?;
+    Ok(Some(owner.user))
+}
+
+/// Opens a directory. If it or its parents are missing, they are created for their intended owner.
+fn open_or_create(path: &Path) -> io::Result<File> {
+    let path = std::path::absolute(path)?;
+    let missing = Vec::from_iter(path.ancestors().take_while(|ancestor| !ancestor.exists()));
+    for new in missing.into_iter().rev() {
+        DirBuilder::new().recursive(true).mode(0o700).create(new)?;
+        let directory = File::from(open(new, AS_DIRECTORY, Mode::empty())?);
+        if let Some(owner) = intended_owner(&directory)? {
+            fchown(&directory, Some(owner.user), Some(owner.group))?;
+        }
+        parent_of(&directory)?.sync_all()?;
+    }
+    Ok(open(&path, AS_DIRECTORY, Mode::empty())?.into())
+}
+
+/// Returns the owner of the directory unless that is root, or else the system user who owns its parent.
+fn intended_owner(directory: &File) -> io::Result<Option<DirectoryOwner>> {
+    let mut found = directory.metadata()?;
+    if found.uid() == 0 {
+        found = parent_of(directory)?.metadata()?;
+        let is_shared = found.mode() & WRITABLE_FOR_ALL != 0;
+        if found.uid() == 0 || PEOPLE.contains(&found.uid()) || is_shared {
+            return Ok(None);
+        }
+    }
+    Ok(Some(DirectoryOwner {
+        user: found.uid(),
+        group: found.gid(),
+    }))
+}
+
+fn parent_of(directory: &File) -> io::Result<File> {
+    Ok(openat(directory, "..", AS_DIRECTORY, Mode::empty())?.into())
+}
+
+fn give_to(owner: DirectoryOwner, directory: &File) -> io::Result<()> {
+    let user = Some(Uid::from_raw(owner.user));
+    let group = Some(Gid::from_raw(owner.group));
+    for name in file_names(directory)? {
+        chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+
+    // Order: from here on, the new owner can add files.
+    fchown(directory, Some(owner.user), Some(owner.group))?;
+    directory.sync_all()
+}
+
+/// Lists a directory, without the entries that an empty volume has.
+fn file_names(directory: &File) -> io::Result<Vec<CString>> {
+    let mut names = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let name = entry?.file_name().to_owned();
+        if ![c".", c"..", c"lost+found"].contains(&name.as_c_str()) {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}

@@ -1,0 +1,54 @@
+//! Tells operators that the server on their machine is a standby, whose socket gives them no rights over locks.
+
+use std::time::Duration;
+
+use ticketlock_client::{Client, Error};
+use tokio::net::UdpSocket;
+
+use super::args::connection::{ServerArgs, builder_for};
+use super::output::print_message;
+
+pub const IS_STANDBY: &str = "the server on this machine is a standby";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// On the machine of a standby, says that an action goes to another machine, where the access token decides.
+pub async fn mention(server: &ServerArgs, active: &Client) {
+    if server.credentials.has_token() && runs_here(server, active).await {
+        let url = active.server_url();
+        print_message(&format!(
+            "{IS_STANDBY}; using the access token for the active server {url}"
+        ));
+    }
+}
+
+/// Returns true if one of the named servers is a standby on this machine, and `active` leads to another machine.
+pub async fn runs_here(server: &ServerArgs, active: &Client) -> bool {
+    if active.is_server_local() {
+        return false;
+    }
+    for endpoint in &server.endpoint {
+        // Other machines are not asked, because one that is down would delay each command.
+        if has_own_address(endpoint).await && is_local_standby(server, endpoint).await.unwrap_or(false) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns true if the host of a URL has an address of this machine.
+async fn has_own_address(endpoint: &str) -> bool {
+    let Ok(url) = endpoint.trim().parse::<http::Uri>() else {
+        return false;
+    };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    UdpSocket::bind((host, 0)).await.is_ok()
+}
+
+async fn is_local_standby(server: &ServerArgs, endpoint: &str) -> Result<bool, Error> {
+    let builder = builder_for(&[endpoint.to_owned()])
+        .accept_standby(true)
+        .connect_timeout(ANSWER_TIMEOUT)
+        .call_timeout(ANSWER_TIMEOUT);
+    let client = server.credentials.apply_tls(builder).connect().await?;
+    Ok(client.is_server_local() && client.server_info().await?.active_for.is_none())
+}

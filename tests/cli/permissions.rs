@@ -1,0 +1,103 @@
+//! Tests what the commands may read on a server with an access file, with and without the socket for operators.
+
+#![expect(clippy::expect_used, reason = "tests")]
+
+use std::fs;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
+
+const TOKEN: &str = "secret";
+
+/// A server on which the identity of [`TOKEN`] may use `jobs/` and `night shift/`.
+struct GuardedServer {
+    process: ServerProcess,
+    folder: TempDir,
+}
+
+impl GuardedServer {
+    fn start(socket: &str) -> Self {
+        let folder = TempDir::new().expect("a folder");
+        let hash = ticketlock::access::hash(TOKEN);
+        let mut access = format!("[[token]]\nidentity = 'team'\nsha256 = '{hash}'\n");
+        for prefix in ["night shift/", "jobs/"] {
+            access += &format!("[[rule]]\nidentity = 'team'\nprefix = '{prefix}'\nallow = ['acquire', 'inspect']\n");
+        }
+        fs::write(folder.path().join("access.toml"), access).expect("written");
+
+        let mut serve = Command::new(binary());
+        serve.args(["serve", "--store=file:store", "--listen=127.0.0.1:0", "--http=off"]);
+        serve.args(["--access=access.toml", "--admin-socket", socket]);
+        serve.stderr(fs::File::create(folder.path().join("log")).expect("created"));
+        let process = ServerProcess::spawn(serve.current_dir(&folder));
+        Self { process, folder }
+    }
+
+    /// Runs a command, and returns all that it has printed.
+    #[track_caller]
+    fn check(&self, token: Option<&str>, line: &str, status: i32) -> String {
+        let mut command = self.process.command(&Vec::from_iter(line.split(' ')));
+        if let Some(token) = token {
+            command.env("TICKETLOCK_TOKEN", token);
+        }
+        let output = command.output().expect("it runs");
+        assert_eq!(exit_code(&output), status, "{line}: {output:?}");
+        let Output { stdout, stderr, .. } = output;
+        String::from_utf8([stdout, stderr].concat()).expect("text")
+    }
+}
+
+/// Goal: the server's user reads all keys, without an access token or with one for other keys, but takes no lock.
+#[test]
+fn the_socket_allows_all_queries() {
+    let server = GuardedServer::start("admin.sock");
+    for action in [
+        "hold web --for=1h --reason=repair",
+        "hold db --for=1h --reason=repair",
+        "release db --reason=done",
+        "freeze deploy/ --for=1h --reason=holiday",
+        "pool set staging --members=blue",
+    ] {
+        server.check(None, action, 0);
+    }
+
+    for token in [None, Some(TOKEN)] {
+        for (query, expected) in [
+            ("ls", "web"),
+            ("show web", "repair"),
+            ("why web", "held"),
+            ("history", "db"),
+            ("freezes", "holiday"),
+            ("pool ls", "staging"),
+            ("pool show staging", "blue"),
+            ("wait db -o json", "true"),
+        ] {
+            let output = server.check(token, query, 0);
+            assert!(output.contains(expected), "{query}: {output}");
+        }
+    }
+    server.check(None, "revoke web --within=1m --reason=urgent", 0);
+    let log = fs::read_to_string(server.folder.path().join("log")).expect("a log");
+    assert!(!log.contains("request refused"), "{log}");
+
+    let refusal = server.check(None, "lock db -- true", 77);
+    assert!(refusal.contains("`ticketlock join`"), "{refusal}");
+}
+
+/// Goal: without the socket, a list of too many keys names the allowed prefixes, and a command for one of them.
+#[test]
+fn a_refused_list_names_the_allowed_prefixes() {
+    let server = GuardedServer::start("missing/admin.sock");
+    for (query, advice) in [
+        ("ls", "ticketlock ls jobs/"),
+        ("ls night", "ticketlock ls 'night shift/'"),
+        ("history", "ticketlock history --prefix jobs/"),
+    ] {
+        let output = server.check(Some(TOKEN), query, 77);
+        assert!(output.contains(r#""jobs/" or "night shift/""#), "{output}");
+        assert!(output.contains(advice), "{output}");
+        assert!(!server.check(None, query, 77).contains("jobs/"));
+    }
+}
