@@ -66,8 +66,8 @@ pub use lock::guard::{Guard, GuardEvent, GuardEvents};
 pub use lock::{LockBuilder, LockFuture, TryLockBuilder};
 pub use net::tls::ClientTls;
 pub use types::control::{
-    Availability, Freeze, FreezeScope, Frozen, FrozenKeys, LockDetails, NestedWait, Pool, PoolMember, PoolSize,
-    Promoted, Promotion, Thawed, WaitDetails,
+    Availability, Freeze, FreezeScope, Frozen, FrozenKeys, KeyQueue, LockDetails, NestedWait, Pool, PoolMember,
+    PoolSize, Promoted, Promotion, Thawed, WaitDetails,
 };
 pub use types::explanation::{Explanation, WaitStep};
 pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary};

@@ -1253,6 +1253,9 @@ pub struct GetServerInfoResponse {
     /// What an operator should look at now. Usually empty.
     #[prost(message, repeated, tag = "15")]
     pub warnings: ::prost::alloc::vec::Vec<ServerWarning>,
+    /// Always true. An older server leaves it out, and ignores `permits` in HoldRequest.
+    #[prost(bool, tag = "16")]
+    pub knows_reservations: bool,
 }
 /// A state of a server that delays its clients, or can lead to an outage.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4242,6 +4245,10 @@ pub struct HoldRequest {
     /// The name of the operator, up to 256 bytes. The server puts the identity of the token in front of it.
     #[prost(string, tag = "4")]
     pub by: ::prost::alloc::string::String,
+    /// Reserves this many members of the key's pool, which GetPool then shows with the ticket. Default 0: the whole key. Check
+    /// `knows_reservations` in GetServerInfoResponse first.
+    #[prost(uint32, tag = "5")]
+    pub permits: u32,
 }
 /// The response to a Hold call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4255,6 +4262,9 @@ pub struct HoldResponse {
     /// The end of the lock or the wait.
     #[prost(message, optional, tag = "3")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// True if the key has a pool.
+    #[prost(bool, tag = "4")]
+    pub has_pool: bool,
 }
 /// Sets a new end, which may also be earlier.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4314,7 +4324,8 @@ pub struct FreezeRequest {
     /// Only freezes the key `prefix` itself. Default false.
     #[prost(bool, tag = "2")]
     pub is_exact: bool,
-    /// The time from now until the end, from 1 s to 30 days. Required. The end is a time of the server's wall clock, so a restart keeps it.
+    /// The time from now until the end, from 1 s to 30 days. Required without `at_least`. The end is a time of the server's wall clock, so a
+    /// restart keeps it.
     #[prost(message, optional, tag = "3")]
     pub duration: ::core::option::Option<::prost_types::Duration>,
     /// The reason for waiting clients and the log, 1 to 256 bytes. Required.
@@ -4326,11 +4337,15 @@ pub struct FreezeRequest {
     /// Fails with ALREADY_FROZEN instead of replacing a freeze that has another operator or reason. Default false.
     #[prost(bool, tag = "6")]
     pub no_replace: bool,
+    /// Use this instead of `duration` to shorten no freeze: if one of the same keys ends later, it stays as it is. A server that does not
+    /// know this field refuses the request, because `duration` is missing.
+    #[prost(message, optional, tag = "7")]
+    pub at_least: ::core::option::Option<::prost_types::Duration>,
 }
 /// The response to a Freeze call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FreezeResponse {
-    /// The new freeze.
+    /// The freeze that applies now.
     #[prost(message, optional, tag = "1")]
     pub freeze: ::core::option::Option<Freeze>,
     /// Missing if the store has no partitions. The keys of its `other_partitions` are not frozen: repeat the call on their servers.
@@ -4342,6 +4357,9 @@ pub struct FreezeResponse {
     /// The keys that the freeze applies to.
     #[prost(message, optional, tag = "4")]
     pub covered: ::core::option::Option<FrozenKeys>,
+    /// True if `freeze` is an earlier one, which lasts longer than `at_least`; then nothing was changed.
+    #[prost(bool, tag = "5")]
+    pub is_kept: bool,
 }
 /// The known keys of a freeze: those that are held or awaited, or have recorded runs or a pool. The lists have at most 20 entries, and
 /// are empty unless the client may inspect the keys.
@@ -4416,6 +4434,10 @@ pub struct ThawResponse {
     /// The number of keys for which they wait.
     #[prost(uint64, tag = "5")]
     pub keys_total: u64,
+    /// Up to 20 of those keys just before the thaw, each with its first 20 waiters, as far as the client may inspect them. With `is_exact`,
+    /// a key with waiters is also listed if it stays frozen.
+    #[prost(message, repeated, tag = "6")]
+    pub queues: ::prost::alloc::vec::Vec<LockInfo>,
 }
 /// Selects the freezes of a list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4601,6 +4623,9 @@ pub struct Pool {
     /// Tells if a request for one member would be granted now.
     #[prost(enumeration = "Availability", tag = "15")]
     pub availability: i32,
+    /// The first holder of an exclusive or shared lock, which keeps all members from other requests. Missing if there is none.
+    #[prost(message, optional, tag = "16")]
+    pub whole_holder: ::core::option::Option<Holder>,
 }
 /// One member of a pool.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4662,6 +4687,12 @@ pub struct PromoteResponse {
     /// The number of those that `skip_overtaken` has removed.
     #[prost(uint64, tag = "5")]
     pub skipped_total: u64,
+    /// The key after the promotion, with the first of the tickets that follow. Missing unless the client may inspect the key.
+    #[prost(message, optional, tag = "6")]
+    pub lock: ::core::option::Option<LockInfo>,
+    /// The freeze of exactly this key, if it has one. It stops the other tickets even after the thaw of a prefix.
+    #[prost(message, optional, tag = "7")]
+    pub key_freeze: ::core::option::Option<Freeze>,
 }
 /// Corrects what a key remembers. Exactly one of `once` and `lower_to` is required.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5108,7 +5139,7 @@ pub mod operator_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Takes a lock by hand: exclusively, without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
+        /// Takes a lock by hand: without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
         /// repeated call adds a second request. Needs the permission `hold`.
         pub async fn hold(
             &mut self,
@@ -5230,7 +5261,7 @@ pub mod operator_service_server {
             tonic::Response<super::CancelTicketResponse>,
             tonic::Status,
         >;
-        /// Takes a lock by hand: exclusively, without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
+        /// Takes a lock by hand: without a client, and until a fixed end. If the key is in use, the request waits in its queue. A
         /// repeated call adds a second request. Needs the permission `hold`.
         async fn hold(
             &self,
@@ -5772,7 +5803,8 @@ pub mod control_service_client {
             self
         }
         /// Stops all grants for the keys with a prefix, or for one key, from the response on. Holders keep their locks, and waiters their
-        /// places. It replaces an earlier freeze of exactly the same keys. Needs the permission `freeze`.
+        /// places. It replaces an earlier freeze of exactly the same keys, but with `at_least` only a shorter one. Needs the
+        /// permission `freeze`.
         pub async fn freeze(
             &mut self,
             request: impl tonic::IntoRequest<super::FreezeRequest>,
@@ -6031,7 +6063,8 @@ pub mod control_service_server {
     #[async_trait]
     pub trait ControlService: std::marker::Send + std::marker::Sync + 'static {
         /// Stops all grants for the keys with a prefix, or for one key, from the response on. Holders keep their locks, and waiters their
-        /// places. It replaces an earlier freeze of exactly the same keys. Needs the permission `freeze`.
+        /// places. It replaces an earlier freeze of exactly the same keys, but with `at_least` only a shorter one. Needs the
+        /// permission `freeze`.
         async fn freeze(
             &self,
             request: tonic::Request<super::FreezeRequest>,

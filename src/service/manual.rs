@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ticketlock_core::command::{Command, LockRequest, Reply};
 use ticketlock_core::options::RequestOptions;
 use ticketlock_core::shard::ManualChange;
-use ticketlock_core::types::{LockSpec, OnDisconnect, TicketId};
+use ticketlock_core::types::{LockSpec, Mode, OnDisconnect, TicketId};
 
 use super::Service;
 use crate::status::ApiError;
@@ -18,12 +18,14 @@ impl Service {
     pub(crate) async fn hold(
         &self,
         key: Arc<str>,
+        mode: Mode,
         by: &str,
         reason: &str,
         end: ManualEnd,
         options: RequestOptions,
     ) -> Result<TicketId, ApiError> {
         let spec = LockSpec {
+            mode,
             wait_timeout: Some(end.left),
             on_disconnect: OnDisconnect::Lease,
             metadata: metadata(reason, end),

@@ -133,6 +133,7 @@ async fn an_option_that_the_store_cannot_keep_is_refused() {
     let (server, faults) = start_server_with_faults(|config| config.admin = AdminAccess::AllClients).await;
     let mut operator = OperatorServiceClient::new(server.channel().await);
     let by_hand = |key: &str| v1::HoldRequest {
+        permits: 0,
         key: key.into(),
         duration: calls::proto_duration(60, 0),
         reason: "maintenance".into(),

@@ -12,7 +12,7 @@ use crate::client::state::ClientState;
 use crate::net::channel::Channel;
 use crate::types::PartitionScope;
 use crate::types::control::{
-    Freeze, FreezeScope, Frozen, FrozenKeys, Pool, PoolMember, PoolSize, Promoted, Promotion, Thawed,
+    Freeze, FreezeScope, Frozen, FrozenKeys, KeyQueue, Pool, PoolMember, PoolSize, Promoted, Promotion, Thawed,
 };
 use crate::types::job_record::{Forget, Forgotten, JobRecord, JobSummary};
 use crate::{Error, convert};
@@ -49,16 +49,42 @@ impl Client {
 
         let request = v1::FreezeRequest {
             no_replace,
-            prefix: Some(scope.text().to_owned()),
-            is_exact: matches!(scope, FreezeScope::Key(_)),
             duration: Some(convert::duration_to_wire(duration)),
-            reason: reason.to_owned(),
-            by: by.to_owned(),
+            ..freeze_request(scope, reason, by)
         };
-        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
+        self.send_freeze(scope, request).await
+    }
 
+    /// As [`freeze_and_report`](Self::freeze_and_report), but an earlier freeze of the same keys stays as it is if it
+    /// ends later.
+    ///
+    /// # Errors
+    /// The same errors as [`thaw`](Self::thaw), and `UNIMPLEMENTED` if the server is too old for this.
+    pub async fn freeze_at_least(
+        &self,
+        scope: &FreezeScope,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<Frozen, Error> {
+        let request = v1::FreezeRequest {
+            at_least: Some(convert::duration_to_wire(duration)),
+            ..freeze_request(scope, reason, by)
+        };
+        match self.send_freeze(scope, request).await {
+            // Only a server that does not know `at_least` asks for that field.
+            Err(error) if error.metadata("field") == Some("duration") => {
+                Err(Error::too_old_for("a freeze that must not shorten another one"))
+            }
+            result => result,
+        }
+    }
+
+    async fn send_freeze(&self, scope: &FreezeScope, request: v1::FreezeRequest) -> Result<Frozen, Error> {
+        let answer: v1::FreezeResponse = self.operate(FREEZE, scope.text(), request).await?;
         Ok(Frozen {
             freeze: Freeze::new(answer.freeze.unwrap_or_default()),
+            is_kept: answer.is_kept,
             replaced: answer.replaced.map(Freeze::new),
             covered: answer.covered.map(FrozenKeys::new),
             scope: answer.scope.map(convert::scope),
@@ -84,6 +110,7 @@ impl Client {
             scope: answer.scope.map(convert::scope),
             waiters_total: answer.waiters_total,
             keys_total: answer.keys_total,
+            queues: answer.queues.into_iter().map(KeyQueue::new).collect(),
         })
     }
 
@@ -246,6 +273,8 @@ impl Client {
             overtaken: answer.overtaken.into_iter().map(waiter).collect(),
             overtaken_total: answer.overtaken_total,
             skipped_total: answer.skipped_total,
+            queue: answer.lock.map(KeyQueue::new),
+            key_freeze: answer.key_freeze.map(Freeze::new),
         }))
     }
 
@@ -289,6 +318,17 @@ impl Client {
             Err(error) if error.reason() != "INVALID_KEY" => Err(error),
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns a request that only lacks its end.
+fn freeze_request(scope: &FreezeScope, reason: &str, by: &str) -> v1::FreezeRequest {
+    v1::FreezeRequest {
+        prefix: Some(scope.text().to_owned()),
+        is_exact: matches!(scope, FreezeScope::Key(_)),
+        reason: reason.to_owned(),
+        by: by.to_owned(),
+        ..v1::FreezeRequest::default()
     }
 }
 

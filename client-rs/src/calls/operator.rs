@@ -1,5 +1,6 @@
 //! The actions of operators on locks. They use the unix socket of the server, or else the token of the client.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prost::Message;
@@ -22,6 +23,8 @@ pub struct ManualHold {
     pub is_held: bool,
     /// The end of the lock or the wait, according to the clock of the server.
     pub until: SystemTime,
+    /// True if the key has a pool. An older server reports false.
+    pub has_pool: bool,
 }
 
 /// A lock that will be taken away unless its holder releases it first.
@@ -220,7 +223,44 @@ impl Client {
     /// # Errors
     /// An error if an argument is malformed, the client may not do this, or the server does not respond.
     pub async fn hold(&self, key: &str, duration: Duration, reason: &str, by: &str) -> Result<ManualHold, Error> {
+        self.send_hold(key, 0, duration, reason, by).await
+    }
+
+    /// As [`hold`](Self::hold), but only takes `permits` members of the key's pool. [`pool`](Self::pool) shows which
+    /// members the ticket has.
+    ///
+    /// # Errors
+    /// The same errors as `hold`, an error if the key has no pool of this size, and `UNIMPLEMENTED` if the server is
+    /// too old for this.
+    pub async fn reserve(
+        &self,
+        key: &str,
+        permits: u32,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<ManualHold, Error> {
+        if permits == 0 {
+            return Err(Error::Argument("permits: 0, must be at least 1".to_owned()));
+        }
+        // An older server would take the whole pool.
+        let get_info = |inner: Arc<ClientState>, ()| async move { inner.get_server_info().await };
+        if !self.run_for(key, (), get_info).await?.knows_reservations {
+            return Err(Error::too_old_for("reserving members of a pool"));
+        }
+        self.send_hold(key, permits, duration, reason, by).await
+    }
+
+    async fn send_hold(
+        &self,
+        key: &str,
+        permits: u32,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<ManualHold, Error> {
         let request = v1::HoldRequest {
+            permits,
             key: key.to_owned(),
             duration: Some(convert::duration_to_wire(duration)),
             reason: reason.to_owned(),
@@ -230,6 +270,7 @@ impl Client {
         Ok(ManualHold {
             ticket: answer.ticket,
             is_held: answer.is_held,
+            has_pool: answer.has_pool,
             until: convert::time(answer.until),
         })
     }

@@ -7,7 +7,7 @@ use ticketlock_proto::v1;
 
 use crate::convert;
 use crate::types::job_record::JobRecord;
-use crate::types::{Holder, PartitionScope, Waiter};
+use crate::types::{Holder, LockInfo, PartitionScope, Waiter};
 
 /// The keys of a freeze.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,8 +62,10 @@ impl Freeze {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Frozen {
-    /// The new freeze.
+    /// The freeze that applies now.
     pub freeze: Freeze,
+    /// True if [`freeze_at_least`](crate::Client::freeze_at_least) has kept an earlier freeze, which lasts longer.
+    pub is_kept: bool,
     /// The earlier freeze of the same keys, which has ended now.
     pub replaced: Option<Freeze>,
     /// The keys that the freeze applies to. `None` if the server is too old to tell them, or a replaced freeze.
@@ -144,6 +146,30 @@ pub struct Thawed {
     pub waiters_total: u64,
     /// The number of keys for which they wait.
     pub keys_total: u64,
+    /// Up to 20 of these keys just before the thaw, as far as the client may inspect them. The thaw of a single key
+    /// also lists its queue if it stays frozen. An older server reports none.
+    pub queues: Vec<KeyQueue>,
+}
+
+/// A key with its first 20 waiters, as a thaw or a promotion has found it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct KeyQueue {
+    /// The holders and waiters.
+    pub info: LockInfo,
+    /// Further facts, such as the sequences of the waiters.
+    pub details: LockDetails,
+}
+
+impl Eq for KeyQueue {}
+
+impl KeyQueue {
+    pub(crate) fn new(wire: v1::LockInfo) -> Self {
+        Self {
+            details: LockDetails::new(&wire),
+            info: convert::lock_info(wire),
+        }
+    }
 }
 
 /// An operator has moved a ticket to the front of its queue, and past all freezes.
@@ -186,6 +212,10 @@ pub struct Promoted {
     pub overtaken_total: u64,
     /// The number of those that were removed from the queue.
     pub skipped_total: u64,
+    /// The key after the promotion. `None` if the client may not inspect it, or the server is too old to tell.
+    pub queue: Option<KeyQueue>,
+    /// The freeze of exactly this key, which outlasts the thaw of a prefix. An older server reports none.
+    pub key_freeze: Option<Freeze>,
 }
 
 /// What operators have done that affects a waiting request.
@@ -360,6 +390,8 @@ pub struct Pool {
     /// The number of members that a request would be granted now. It is 0 unless `availability` is
     /// [`Availability::Free`].
     pub available_total: u32,
+    /// The first holder of an exclusive or shared lock, which keeps all members from other requests.
+    pub whole_holder: Option<Holder>,
 }
 
 impl Pool {
@@ -367,6 +399,9 @@ impl Pool {
         Self {
             availability: Availability::new(wire.availability()),
             available_total: wire.available_total,
+            whole_holder: wire
+                .whole_holder
+                .map(|holder| convert::holder(holder, convert::UNKNOWN_CAPACITY)),
             key: wire.key,
             capacity: wire.capacity,
             free_total: wire.free_total,

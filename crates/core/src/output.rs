@@ -218,6 +218,8 @@ pub struct PoolView {
     pub availability: Availability,
     /// The number of members that a request would be granted now.
     pub available: usize,
+    /// The first holder of an exclusive or shared lock, which keeps all members from other requests.
+    pub whole_holder: Option<HolderView>,
 }
 
 /// Tells if a request would be granted now: one for a single permit if the key has a pool, and otherwise an exclusive

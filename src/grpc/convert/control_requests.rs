@@ -3,8 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ticketlock_core::control::{MEMBERS_MAX, Notice, PoolChange, Scope};
+use ticketlock_core::control::{MEMBERS_MAX, Notice, POOL_CAPACITY, PoolChange, Scope};
 use ticketlock_core::job::Forget;
+use ticketlock_core::types::Mode;
 use ticketlock_proto::v1;
 
 use super::requests::{check_text, once_id, prefix, sequence_number};
@@ -25,6 +26,21 @@ pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limit
         }
         Some(value) => Ok(Scope::new(prefix(value, limits)?, is_exact)),
     }
+}
+
+/// Validates the `permits` of a manual hold. With 0, it takes the whole key.
+pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode, Failure> {
+    if permits == 0 {
+        return Ok(Mode::Exclusive);
+    }
+    if permits > limits.permits_max {
+        let problem = format!("{permits}, must be at most {}", limits.permits_max);
+        return Err(Failure::field(ErrorReason::InvalidPermits, "permits", problem).with("limit", limits.permits_max));
+    }
+    Ok(Mode::Permits {
+        permits,
+        capacity: POOL_CAPACITY,
+    })
 }
 
 /// Validates the new definition of a pool, which has either named members or a capacity.

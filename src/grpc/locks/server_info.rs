@@ -35,6 +35,7 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
         paused_for: service.paused_for().map(responses::proto_duration),
         warnings: Vec::new(),
+        knows_reservations: true,
         boot_id: service.boot_id().to_vec(),
         partition: store
             .partition()

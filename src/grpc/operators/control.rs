@@ -115,7 +115,16 @@ impl OperatorApi {
                 waiter.metadata.clear();
             }
         }
+
+        // If these reads fail, the response is sent anyway, because the operator must learn of the promotion.
+        let service = &self.admin.service;
+        let freezes = service.freezes(&scope).await.unwrap_or_default();
+        let key_freeze = freezes.iter().find(|active| active.freeze.scope == scope);
+        let state = service.read_key(&scope.prefix, FEW_MAX, None).await.ok();
+        let state = state.filter(|_| self.may_inspect(request, &scope.prefix));
         Ok(v1::PromoteResponse {
+            lock: state.map(|state| responses::key_state(&state, service.limits().reply_bytes_max / 2)),
+            key_freeze: key_freeze.map(responses::freeze),
             promotion: Some(responses::promotion(&promoted.promotion)),
             is_held: promoted.is_held,
             overtaken,

@@ -15,7 +15,7 @@ use super::admin::AdminApi;
 use super::overview::ReportSources;
 use crate::access::{Action, Permission};
 use crate::grpc::convert::admin_requests::operator_text;
-use crate::grpc::convert::{requests, responses};
+use crate::grpc::convert::{control_requests, requests, responses};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{check_options, check_own_key};
 use crate::http_api::FromHttpApi;
@@ -113,18 +113,23 @@ impl OperatorApi {
         let service = &self.admin.service;
         let ManualRequest { key, by, reason } =
             self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
-        let end = manual_end(fields.duration.as_ref())?;
+        let end = manual_end("duration", fields.duration.as_ref())?;
+        let mode = control_requests::manual_mode(fields.permits, &service.limits())?;
         let mut options = RequestOptions::default();
         options.is_manual = true;
         check_options(service, &options)?;
-        let details = json!({ "key": *key, "by": *by, "reason": *reason, "until": end.to_string() });
+
+        let until = end.to_string();
+        let details = json!({ "key": *key, "permits": fields.permits, "by": *by, "reason": *reason, "until": until });
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
-        let ticket = service.hold(Arc::clone(&key), &by, &reason, end, options).await;
+        let ticket = service.hold(Arc::clone(&key), mode, &by, &reason, end, options).await;
         let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
+
         // If this read fails, the response is sent anyway, because the operator must learn that the request exists.
         let state = service.read_key(&key, 0, None).await;
         Ok(v1::HoldResponse {
             ticket: ticket.0,
+            has_pool: state.as_ref().is_ok_and(|state| state.details().pool.is_some()),
             is_held: state.is_ok_and(|state| state.view.holders.iter().any(|holder| holder.ticket == ticket)),
             until: Some(responses::timestamp(end.unix_seconds)),
         })
@@ -133,7 +138,7 @@ impl OperatorApi {
     async fn extend(&self, request: &Request<v1::ExtendHoldRequest>) -> Result<v1::ExtendHoldResponse, ApiError> {
         let fields = request.get_ref();
         let manual = self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
-        let end = manual_end(fields.duration.as_ref())?;
+        let end = manual_end("duration", fields.duration.as_ref())?;
         let is_found = self.change(request, manual, fields.ticket, Some(end)).await?;
         let until = is_found.then(|| responses::timestamp(end.unix_seconds));
         Ok(v1::ExtendHoldResponse { until })
@@ -174,9 +179,9 @@ impl OperatorApi {
 }
 
 /// Validates the duration of a manual hold or a freeze, and returns when it ends if it begins now.
-pub(super) fn manual_end(duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
+pub(super) fn manual_end(field: &'static str, duration: Option<&prost_types::Duration>) -> Result<ManualEnd, Failure> {
     let range = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 60 * 60);
-    requests::required_duration("duration", duration, &range).map(ManualEnd::after)
+    requests::required_duration(field, duration, &range).map(ManualEnd::after)
 }
 
 /// The result of a call with this response.

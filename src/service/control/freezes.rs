@@ -3,15 +3,16 @@
 //! Order: the first shard commits each change before the others copy it, and the operator gets the response after all
 //! of them have. If the server fails in between, the copies are made later.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use ticketlock_core::control::{ActiveFreeze, Freeze, Notice, Scope};
 
 use super::DEFINITIONS_ASSURED;
-use crate::service::Service;
 use crate::service::shard::Priority;
+use crate::service::{KeyState, Service};
 use crate::status::{ApiError, Reason};
 use crate::system::clock::{rfc3339, unix_time};
 
@@ -19,6 +20,8 @@ use crate::system::clock::{rfc3339, unix_time};
 const FREEZES_MAX: usize = 1_000;
 /// Bound: contended keys of a shard whose waiters a thaw counts.
 const COUNTED_KEYS_MAX: usize = 1_024;
+/// Bound: keys that a thaw lists, and waiters of each.
+const LISTED_MAX: usize = 20;
 /// The pause before the copies are made again, if a shard was not available.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -31,23 +34,36 @@ pub(crate) struct Thawed {
     /// The tickets that no other freeze stops, and the keys for which they wait.
     pub waiters: u64,
     pub keys: u64,
+    /// The first of these keys before the thaw. A single key is also listed if it stays frozen.
+    pub queues: Vec<KeyState>,
+}
+
+/// Says which earlier freezes of its scope a new one may replace.
+#[derive(Clone, Copy)]
+pub(crate) struct Replacement {
+    /// Those with another operator or reason. Otherwise, the new one is refused.
+    pub of_foreign: bool,
+    /// Those that end later. Otherwise, they stay.
+    pub of_longer: bool,
 }
 
 /// The result of [`Service::freeze`].
 pub(crate) struct Frozen {
-    pub added: ActiveFreeze,
+    /// The freeze that the scope has now.
+    pub active: ActiveFreeze,
+    /// True if that is an earlier one, which lasts longer than the requested one.
+    pub is_kept: bool,
     pub replaced: Option<ActiveFreeze>,
 }
 
 impl Service {
-    /// Freezes a scope from now on, instead of an earlier freeze of the same one. Unless `may_replace` is set, that
-    /// must have the same notice.
+    /// Freezes a scope from now on, instead of an earlier freeze of the same one.
     pub(crate) async fn freeze(
         &self,
         scope: &Scope,
         notice: Notice,
         duration: Duration,
-        may_replace: bool,
+        replacement: Replacement,
     ) -> Result<Frozen, ApiError> {
         let work = async {
             let mut freeze = Freeze::default();
@@ -58,30 +74,50 @@ impl Service {
             freeze.unix_time = start;
             let added = ActiveFreeze::new(Arc::new(freeze), start, self.clock().now());
 
-            let edited = self.edit_freezes(|all| {
-                // After a move, the scope can have several parts. That of another operator is named first, and then the
-                // longest.
-                let is_foreign = |active: &ActiveFreeze| active.freeze.notice != added.freeze.notice;
-                let earlier = all.iter().filter(|active| active.freeze.belongs_to(scope));
-                let replaced = earlier.max_by_key(|active| (is_foreign(active), active.end)).cloned();
-                match &replaced {
-                    Some(earlier) if !may_replace && is_foreign(earlier) => {
-                        return Err(already_frozen(&earlier.freeze));
-                    }
-                    None if !self.has_room_for_freeze(all, &added.freeze.notice) => {
-                        return Err(too_many_freezes());
-                    }
-                    _ => {}
-                }
-
-                all.retain(|active| !active.freeze.belongs_to(scope));
-                all.push(added.clone());
-                Ok(Frozen { added, replaced })
-            });
-            edited.await?
+            self.edit_freezes(|all| self.add_freeze(all, added, replacement))
+                .await?
         };
 
         self.change_definitions(scope, work).await
+    }
+
+    fn add_freeze(
+        &self,
+        all: &mut Vec<ActiveFreeze>,
+        added: ActiveFreeze,
+        replacement: Replacement,
+    ) -> Result<Frozen, ApiError> {
+        let scope = &added.freeze.scope;
+        let stays = |active: &ActiveFreeze| !replacement.of_longer && active.end >= added.end;
+        if let Some(longer) = all.iter().find(|active| active.freeze.scope == *scope && stays(active)) {
+            return Ok(Frozen {
+                active: longer.clone(),
+                is_kept: true,
+                replaced: None,
+            });
+        }
+
+        // After a move, the scope can have several parts. That of another operator is named first, and then the
+        // longest.
+        let is_replaced = |active: &ActiveFreeze| active.freeze.belongs_to(scope) && !stays(active);
+        let is_foreign = |active: &ActiveFreeze| active.freeze.notice != added.freeze.notice;
+        let earlier = all.iter().filter(|active| is_replaced(active));
+        let replaced = earlier.max_by_key(|active| (is_foreign(active), active.end)).cloned();
+        match &replaced {
+            Some(earlier) if !replacement.of_foreign && is_foreign(earlier) => {
+                return Err(already_frozen(&earlier.freeze));
+            }
+            None if !self.has_room_for_freeze(all, &added.freeze.notice) => return Err(too_many_freezes()),
+            _ => {}
+        }
+
+        all.retain(|active| !is_replaced(active));
+        all.push(added.clone());
+        Ok(Frozen {
+            active: added,
+            is_kept: false,
+            replaced,
+        })
     }
 
     fn has_room_for_freeze(&self, all: &[ActiveFreeze], notice: &Notice) -> bool {
@@ -95,15 +131,26 @@ impl Service {
     pub(crate) async fn thaw(&self, scope: &Scope) -> Result<Thawed, ApiError> {
         let work = async {
             // Order: the waiters are counted first, because they are granted as soon as the freeze has ended.
-            let queues = self.queues_stopped_by(scope).await?;
+            let stopped = self.queues_stopped_by(scope).await?;
+            let listed = match scope.is_exact {
+                true => vec![Arc::clone(&scope.prefix)],
+                false => Vec::from_iter(stopped.keys().take(LISTED_MAX).cloned()),
+            };
+            let reads = Vec::from_iter(listed.iter().map(|key| self.read_key(key, LISTED_MAX, None)));
+            // A key that cannot be read must not prevent the thaw.
+            let states = join_all(reads).await;
+            let mut queues = Vec::from_iter(states.into_iter().flatten());
+            queues.retain(|state| state.view.waiters_total > 0);
+
             let thawed = self.edit_freezes(|all| {
                 let count_before = all.len();
                 all.retain(|active| !active.freeze.belongs_to(scope));
                 Thawed {
                     is_found: all.len() < count_before,
                     remaining: self.relevant_freezes(all.clone(), scope),
-                    waiters: queues.iter().sum(),
-                    keys: queues.len() as u64,
+                    waiters: stopped.values().sum(),
+                    keys: stopped.len() as u64,
+                    queues,
                 }
             });
             thawed.await
@@ -112,7 +159,7 @@ impl Service {
     }
 
     /// Returns the number of frozen waiters of each key to which no other freeze applies than that of this scope.
-    async fn queues_stopped_by(&self, scope: &Scope) -> Result<Vec<u64>, ApiError> {
+    async fn queues_stopped_by(&self, scope: &Scope) -> Result<BTreeMap<Arc<str>, u64>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
             let others = rules.freezes().map(|active| &active.freeze);
             let others = Vec::from_iter(others.filter(|other| other.scope.overlaps(scope) && !other.belongs_to(scope)));
@@ -121,12 +168,12 @@ impl Service {
             for key in in_scope.take(COUNTED_KEYS_MAX) {
                 let stays_frozen = others.iter().any(|other| other.scope.contains(key.name()));
                 if rules.freeze_of(key.name()).is_some() && !stays_frozen && key.unpromoted_waiters() > 0 {
-                    queues.push(key.unpromoted_waiters());
+                    queues.push((Arc::clone(key.name()), key.unpromoted_waiters()));
                 }
             }
             queues
         });
-        Ok(found.await?.concat())
+        Ok(BTreeMap::from_iter(found.await?.concat()))
     }
 
     /// Returns the number of freezes, and of the tickets that wait for them. Both can include changes that are not
@@ -213,8 +260,8 @@ impl Service {
 
 fn already_frozen(freeze: &Freeze) -> ApiError {
     let message = format!(
-        "{} has already frozen these keys until {}: {}. Nothing was changed; to replace that freeze, leave out \
-         no_replace (--no-replace)",
+        "{} has already frozen these keys until {}: {}. Nothing was changed; to let the later end win, use \
+         at_least (--at-least) instead of no_replace (--no-replace)",
         freeze.notice.by,
         rfc3339((freeze.unix_time + freeze.duration).as_secs()),
         freeze.notice.reason

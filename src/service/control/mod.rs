@@ -18,6 +18,7 @@ use super::shard::Priority;
 use crate::status::{ApiError, Reason};
 use crate::system::clock::unix_seconds;
 
+pub(crate) use freezes::Replacement;
 pub(crate) use frozen_keys::FrozenKeys;
 
 /// Bound: pools of a server.

@@ -167,6 +167,7 @@ pub(in crate::grpc) fn pool(view: PoolView) -> v1::Pool {
             .map(|waiter| waiter.spec.owner.to_string())
             .collect(),
         freeze: view.freeze.as_ref().map(freeze),
+        whole_holder: view.whole_holder.as_ref().map(holder),
         available_total: count(view.available),
         availability: availability(view.availability).into(),
     }

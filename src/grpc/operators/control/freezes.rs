@@ -15,9 +15,9 @@ use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::check_prefix;
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::{OperatorApi, manual_end};
-use crate::service::control::FrozenKeys;
-use crate::status::ApiError;
-use crate::system::clock::rfc3339;
+use crate::service::control::{FrozenKeys, Replacement};
+use crate::status::{ApiError, ErrorReason, Failure};
+use crate::system::clock::{ManualEnd, rfc3339};
 
 impl OperatorApi {
     pub(super) async fn start_freeze(
@@ -34,20 +34,26 @@ impl OperatorApi {
             needs_reason: true,
         };
         let notice = self.admit(request, &scope, stated)?;
-        let end = manual_end(fields.duration.as_ref())?;
+        let end = requested_end(fields)?;
+        let replacement = Replacement {
+            of_foreign: !fields.no_replace,
+            of_longer: fields.at_least.is_none(),
+        };
 
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact, "until": end.to_string() });
         let operation = self.record(request, "Freeze", &notice, described)?;
-        let frozen = service.freeze(&scope, notice, end.left, !fields.no_replace).await;
+        let frozen = service.freeze(&scope, notice, end.left, replacement).await;
         let frozen = operation.finish(frozen, |frozen| match &frozen.replaced {
             Some(replaced) => json!({ "frozen": true, "replaced": describe_freeze(&replaced.freeze) }),
+            None if frozen.is_kept => json!({ "frozen": true, "kept": describe_freeze(&frozen.active.freeze) }),
             None => json!({ "frozen": true }),
         })?;
 
         // If this read fails, the response is sent anyway, because the operator must learn that the freeze applies.
         let keys = service.frozen_keys(&scope).await.ok();
         Ok(v1::FreezeResponse {
-            freeze: Some(responses::freeze(&frozen.added)),
+            freeze: Some(responses::freeze(&frozen.active)),
+            is_kept: frozen.is_kept,
             scope: self.partitions_of(&scope),
             replaced: frozen.replaced.as_ref().map(responses::freeze),
             covered: keys.map(|keys| self.covered_keys(request, &scope, &keys)),
@@ -108,12 +114,21 @@ impl OperatorApi {
         let operation = self.record(request, "Thaw", &notice, described)?;
         let thawed = service.thaw(&scope).await;
         let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
+
+        let mut queues = Vec::new();
+        for state in &thawed.queues {
+            if thawed.is_found && self.may_inspect(request, &state.view.key) {
+                let bytes_max = service.limits().reply_bytes_max / 2 / thawed.queues.len();
+                queues.push(responses::key_state(state, bytes_max));
+            }
+        }
         Ok(v1::ThawResponse {
             thawed: thawed.is_found,
             remaining: thawed.remaining.iter().take(FEW_MAX).map(responses::freeze).collect(),
             scope: self.partitions_of(&scope),
             waiters_total: thawed.waiters,
             keys_total: thawed.keys,
+            queues,
         })
     }
 
@@ -142,6 +157,17 @@ impl OperatorApi {
         } else {
             scope::of_prefix(&self.admin.service, &scope.prefix)
         }
+    }
+}
+
+fn requested_end(request: &v1::FreezeRequest) -> Result<ManualEnd, Failure> {
+    match (&request.duration, &request.at_least) {
+        (Some(_), Some(_)) => {
+            let problem = "cannot be combined with duration; leave that out";
+            Err(Failure::field(ErrorReason::InvalidTtl, "at_least", problem))
+        }
+        (None, Some(at_least)) => manual_end("at_least", Some(at_least)),
+        (duration, None) => manual_end("duration", duration.as_ref()),
     }
 }
 

@@ -120,9 +120,13 @@ impl Shard {
         }
 
         let mut key_view = KeyView::default();
+        let mut whole_holder = None;
         if let Some(key) = key {
             for (index, ticket) in key.holders.iter(&self.tickets) {
                 let hold = ticket.hold();
+                if whole_holder.is_none() && !matches!(ticket.spec.mode, Mode::Permits { .. }) {
+                    whole_holder = Some(self.holder_view(index, now));
+                }
                 for slot in hold.permit_slot.iter().chain(self.further_slots(hold.token)) {
                     if let Ok(position) = members.binary_search_by_key(slot, |view| view.member.slot) {
                         members[position].holder = Some(self.holder_view(index, now));
@@ -146,6 +150,7 @@ impl Shard {
             free: state.free.len(),
             members_total: listed.count(),
             members,
+            whole_holder,
             key: key_view,
             freeze: self.freeze_of(name).cloned(),
         })
