@@ -46,6 +46,17 @@ fn a_lock_without_permits_gets_a_warning() {
 }
 
 #[test]
+fn show_does_not_count_members_that_are_out() {
+    let server = ServerProcess::start();
+    check(&server, "pool set lab --members a,b,c", 0);
+    check(&server, "pool take-out lab b --reason broken", 0);
+    let _job = Running::holding(&server, "lab --permits 1", "echo ready; read line");
+
+    let text = check(&server, "show lab", 0);
+    assert_has(&text, &["1 free, 1 out, 1 in use", "permits 1 "]);
+}
+
+#[test]
 fn a_pool_that_would_grant_nothing_is_not_free() {
     let server = ServerProcess::start();
     let expect_obstacle = || {

@@ -101,6 +101,7 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
             &text,
             &[
                 "highest number: sequence 9999 by ann",
+                "If it is wrong: ticketlock forget",
                 "skipped or replaced: 1 request, the latest: sequence 43 by bob",
             ],
         );
@@ -127,6 +128,50 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
     );
     check(&server, "lock it's --newest --sequence 42 true", 75);
     assert_eq!(check(&server, "lock it's --newest --sequence 43 echo ran", 0), "ran\n");
+}
+
+#[test]
+fn holders_waiters_and_runs_have_their_versions() {
+    let server = ServerProcess::start();
+    check(&server, "lock web --newest --sequence 7 --metadata commit=c7 true", 0);
+    let rollback = "--metadata commit=c6 --metadata ref=v6 --metadata url=https://ci.example/6";
+    check(&server, &format!("lock web {rollback} true"), 0);
+    check(&server, "lock web --newest --sequence 8 --metadata commit=c8 false", 1);
+    let _holder = Running::holding(&server, "web --once fix --metadata commit=f1", "echo ready; read line");
+    let _waiter = Running::waiting(&server, "web --newest --sequence 9 --metadata commit=c9", "true");
+
+    for (view, start, version) in [
+        ("show", "latest success", "commit=c6 ref=v6 url=https://ci.example/6"),
+        ("show", "latest run: failed", "sequence=8 commit=c8"),
+        ("show", "holding", "once=fix commit=f1"),
+        ("show", "waiting 1", "sequence=9 commit=c9"),
+        ("why", "latest success", "commit=c6 ref=v6"),
+        ("history", "failed", "sequence=8 commit=c8"),
+        ("history", "succeeded", "commit=c6 ref=v6 url=https://ci.example/6"),
+    ] {
+        let text = check(&server, &format!("{view} web"), 0);
+        let line = text.lines().find(|line| line.starts_with(start));
+        assert!(line.is_some_and(|line| line.contains(version)), "{start}: {text}");
+        assert!(!text.contains("forget"), "{text}");
+    }
+    let state = show(&server, "web");
+    assert_eq!(state["holders"][0]["once"], "fix");
+    assert_eq!(state["waiters"][0]["sequence"], 9);
+}
+
+#[test]
+fn show_tells_an_unknown_key_from_an_idle_one() {
+    let server = ServerProcess::start();
+    check(&server, "lock job false", 1);
+    check(&server, "pool set lab --members a", 0);
+
+    assert_has(
+        &check(&server, "show jbo", 0),
+        &["jbo: free\n", "does not know this key"],
+    );
+    for line in ["show job", "show lab"] {
+        assert!(!check(&server, line, 0).contains("does not know"), "{line}");
+    }
 }
 
 #[test]

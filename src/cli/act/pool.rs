@@ -265,7 +265,7 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-fn summary(pool: &Pool) -> String {
+pub fn summary(pool: &Pool) -> String {
     let mut text = format!(
         "{}, {} free, {} out, {} in use, {} waiting",
         counted(pool.capacity.into(), "member"),

@@ -1,25 +1,68 @@
 //! Describes jobs for people: what a key remembers of them, and those that keep a lock while they wait for a frozen
 //! key.
 
-use ticketlock_client::{Correction, Explanation, JobRecord, JobSummary};
+use std::collections::BTreeMap;
 
-use super::{commands, counted, or_another_client, or_operator, printable, shown_key, time_text};
+use ticketlock_client::{
+    Correction, EventEnd, Explanation, JobRecord, JobSummary, LockDetails, OutcomeStatus, PastEvent,
+};
 
+use super::{commands, counted, or_another_client, or_operator, pair, printable, shown_key, time_text, words};
+
+/// The metadata that tells which version a job deploys, and where its log is.
+pub const VERSION_METADATA: [&str; 3] = ["commit", "ref", "url"];
 /// The server keeps this many skips of a key.
 const SKIPS_MAX: u32 = 10;
 
-/// Returns one line for each thing that a key remembers.
-pub fn describe_record(key: &str, record: &JobRecord) -> Vec<String> {
+/// Formats the id, the number, the commit, the branch or tag, and the link of a job, as far as it has them.
+pub fn version_pairs(once: Option<&str>, sequence: Option<u64>, metadata: &BTreeMap<String, String>) -> Vec<String> {
+    let mut pairs = Vec::new();
+    if let Some(id) = once {
+        pairs.push(pair("once", id));
+    }
+    if let Some(number) = sequence {
+        pairs.push(format!("sequence={number}"));
+    }
+    for name in VERSION_METADATA {
+        if let Some(value) = metadata.get(name) {
+            pairs.push(pair(name, value));
+        }
+    }
+    pairs
+}
+
+/// As [`version_pairs`], for a holder or waiter of the key with these `details`.
+pub fn ticket_version_pairs(ticket: u64, metadata: &BTreeMap<String, String>, details: &LockDetails) -> Vec<String> {
+    let once = details.once_ids.get(&ticket).map(String::as_str);
+    version_pairs(once, details.sequences.get(&ticket).copied(), metadata)
+}
+
+/// As [`version_pairs`], for an entry of the history.
+pub fn past_version_pairs(past: &PastEvent) -> Vec<String> {
+    let metadata = &past.event.metadata;
+    match (&past.run, past.skipped.as_ref().or(past.missed.as_ref())) {
+        (Some(run), _) => version_pairs(run.once.as_deref(), run.sequence, metadata),
+        (None, Some(job)) => version_pairs(job.once.as_deref(), job.sequence, metadata),
+        (None, None) => version_pairs(None, None, metadata),
+    }
+}
+
+/// Returns one line for each thing that a key remembers. Only its `history` has the commit of the latest success.
+pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(success) = &record.latest_success {
-        lines.push(format!("latest success: {}", describe_job(success)));
+        lines.push(describe_success(success, history));
     }
     if let Some(highest) = &record.highest {
-        lines.push(format!(
-            "highest number: {}. Lower numbers are skipped. If it is wrong: {}",
-            describe_job(highest),
-            commands::forget_lower_to(key, "NUMBER")
-        ));
+        let mut line = format!("highest number: {}. Lower numbers are skipped", describe_job(highest));
+        if record
+            .latest_skip
+            .as_ref()
+            .is_some_and(|skip| is_skipped_by(skip, highest))
+        {
+            line += &format!(". If it is wrong: {}", commands::forget_lower_to(key, "NUMBER"));
+        }
+        lines.push(line);
     }
     if record.ids_total > 0 {
         let ids = counted(record.ids_total.into(), "id");
@@ -39,6 +82,47 @@ pub fn describe_record(key: &str, record: &JobRecord) -> Vec<String> {
         ));
     }
     lines
+}
+
+fn describe_success(success: &JobSummary, history: &[PastEvent]) -> String {
+    let mut parts = vec![format!("latest success: {}", describe_job(success))];
+    // The record and the history are separate reads, so another run can have ended between them.
+    let is_same = |past: &PastEvent| Some(past.time) == success.time && past.event.owner == success.owner;
+    let has_same_id = |past: &PastEvent| past.run.as_ref().is_some_and(|run| run.once == success.once);
+    if let Some(past) = history
+        .iter()
+        .find(|past| is_successful_run(past) && is_same(past) && has_same_id(past))
+    {
+        parts.extend(version_pairs(None, None, &past.event.metadata));
+    }
+    parts.join(" ")
+}
+
+/// Describes the latest run of a key unless it has succeeded. It may have replaced a part of the latest success.
+pub fn describe_unsuccessful_run(latest: &PastEvent) -> Option<String> {
+    if is_successful_run(latest) {
+        return None;
+    }
+    let mut parts = vec![format!(
+        "latest run: {}, run by {} until {}",
+        words::of_event(&latest.event, &latest.details),
+        printable(&latest.event.owner),
+        time_text(latest.time)
+    )];
+    parts.extend(past_version_pairs(latest));
+    Some(parts.join(" "))
+}
+
+fn is_successful_run(past: &PastEvent) -> bool {
+    let Some(EventEnd::Released(outcome)) = &past.event.end else {
+        return false;
+    };
+    past.run.is_some() && outcome.status == OutcomeStatus::Success && !past.details.is_stopped
+}
+
+/// Returns true if a lower number was skipped after the highest one had succeeded, as happens after a mistyped number.
+fn is_skipped_by(skip: &JobSummary, highest: &JobSummary) -> bool {
+    skip.sequence.is_some() && skip.sequence < highest.sequence && skip.time >= highest.time
 }
 
 /// Describes a run or a skip, for example "sequence 7 by ann@ci at 2026-03-01T12:00:00Z".

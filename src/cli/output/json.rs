@@ -78,14 +78,27 @@ pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
         let member = details.members.get(&holder.ticket).cloned();
         let members = details.all_members.get(&holder.ticket).cloned();
         let object = with_field(holder_json(holder), "member", member);
-        holders.push(with_field(object, "members", members));
+        let object = with_field(object, "members", members);
+        holders.push(with_job(object, holder.ticket, details));
     }
+    let mut waiters = Vec::new();
+    for waiter in &info.waiters {
+        waiters.push(with_job(waiter_json(waiter), waiter.ticket, details));
+    }
+
     let promotions: Vec<Value> = details.promotions.iter().map(promotion_json).collect();
     let object = with_field(info_json(info), "holders", Some(holders));
+    let object = with_field(object, "waiters", Some(waiters));
     let object = with_field(object, "promotions", Some(promotions));
     let object = with_field(object, "availability", Some(details.availability.as_str()));
     let object = with_field(object, "jobs", Some(job_record_json(&details.jobs)));
     with_field(object, "freeze", details.freeze.as_ref().map(freeze_json))
+}
+
+/// Adds the id and the number of a holder or waiter, as far as it has them.
+fn with_job(object: Value, ticket: u64, details: &LockDetails) -> Value {
+    let object = with_field(object, "once", details.once_ids.get(&ticket).cloned());
+    with_field(object, "sequence", details.sequences.get(&ticket).copied())
 }
 
 fn promotion_json(promotion: &Promotion) -> Value {

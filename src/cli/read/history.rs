@@ -10,7 +10,7 @@ use ticketlock_client::{Client, Error, EventEnd, History, HistoryQuery, LostReas
 use super::events::{changed_json, end_fields};
 use crate::cli::args::HistoryArgs;
 use crate::cli::client::connect_without_owner;
-use crate::cli::output::jobs::{describe_correction, describe_record};
+use crate::cli::output::jobs::{describe_correction, describe_record, past_version_pairs};
 use crate::cli::output::json::{correction_json, job_json, outcome_json};
 use crate::cli::output::{
     DetailedRow, Format, members_pair, pair, print_json, print_line, print_message, print_scope, printable,
@@ -55,7 +55,7 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
             && !args.runs
             && !args.failed
         {
-            print_record(&client, key).await?;
+            print_record(&client, key, &history).await?;
         }
     }
 
@@ -72,14 +72,14 @@ fn remove_older(history: &mut History, since: SystemTime) {
 }
 
 /// Prints what a key remembers, if that makes it skip requests. These lines are no records, so they stay out of a pipe.
-async fn print_record(client: &Client, key: &str) -> std::io::Result<()> {
+async fn print_record(client: &Client, key: &str, history: &History) -> std::io::Result<()> {
     let Ok((_, details)) = client.holders_with_details(key).await else {
         return Ok(());
     };
     if details.jobs.highest.is_none() && details.jobs.ids_total == 0 {
         return Ok(());
     }
-    let lines = describe_record(key, &details.jobs);
+    let lines = describe_record(key, &details.jobs, &history.events);
     if terminal_width().is_some() {
         return print_line(&format!("\n{}", lines.join("\n")));
     }
@@ -195,13 +195,9 @@ fn run_json(run: &RecordedRun) -> Value {
 
 fn row(past: &PastEvent) -> DetailedRow {
     let event = &past.event;
-    let mut details = Vec::new();
-    if let Some(job) = past.skipped.as_ref().or(past.missed.as_ref()) {
-        details.extend(job_fields(job.once.as_deref(), job.sequence));
-    }
+    let mut details = past_version_pairs(past);
     details.extend(end_fields(event, &past.details));
     if let Some(run) = &past.run {
-        details.extend(job_fields(run.once.as_deref(), run.sequence));
         if !run.members.is_empty() {
             details.push(members_pair(&run.members));
         }
@@ -221,15 +217,4 @@ fn row(past: &PastEvent) -> DetailedRow {
         short_duration(past.lasted),
     ];
     DetailedRow { cells, details }
-}
-
-fn job_fields(once: Option<&str>, sequence: Option<u64>) -> Vec<String> {
-    let mut fields = Vec::new();
-    if let Some(id) = once {
-        fields.push(pair("once", id));
-    }
-    if let Some(number) = sequence {
-        fields.push(format!("sequence={number}"));
-    }
-    fields
 }

@@ -1,17 +1,21 @@
 //! The subcommands `ls` and `show`, which only read.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
-use ticketlock_client::{Availability, Client, Error, FailureKind, Holder, LockDetails, LockInfo, PendingRevoke};
+use ticketlock_client::{
+    Availability, Client, Error, FailureKind, HistoryQuery, Holder, LockDetails, LockInfo, Mode, PastEvent,
+    PendingRevoke,
+};
 use unicode_normalization::UnicodeNormalization as _;
 
+use crate::cli::act::pool;
 use crate::cli::args::{LsArgs, ShowArgs, Sort};
 use crate::cli::client::{connect, connect_without_owner};
-use crate::cli::output::jobs::describe_record;
+use crate::cli::output::jobs::{VERSION_METADATA, describe_record, describe_unsuccessful_run, ticket_version_pairs};
 use crate::cli::output::json::{detailed_info_json, info_json, ms};
 use crate::cli::output::{
     DetailedRow, Format, client_pairs, commands, describe_freeze, describe_obstacle, describe_promotion, header,
@@ -127,7 +131,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     } else if shown_key(&args.key) != args.key {
         writeln!(stdout, "key: {}", shown_key(&args.key))?;
     }
-    for line in describe_record(&args.key, &details.jobs) {
+    for line in describe_pool_and_jobs(&client, &args.key, &details).await? {
         writeln!(stdout, "{line}")?;
     }
     if let Some(outcome) = &info.pending_outcome {
@@ -163,6 +167,9 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "and {unlisted_waiters} more wait")?;
     }
 
+    if is_unknown(&client, &args.key, &info, &details).await {
+        print_message("the server does not know this key: it is not in use, and has no pool and no recent history");
+    }
     for other in similar_keys(&args.key) {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
             writeln!(
@@ -175,14 +182,47 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the lines about the pool of a key, and about what it remembers of its jobs.
+async fn describe_pool_and_jobs(client: &Client, key: &str, details: &LockDetails) -> Result<Vec<String>, Error> {
+    let mut lines = Vec::new();
+    if details.has_pool
+        && let Some(found) = client.pool(key).await?
+    {
+        lines.push(format!("pool: {}", pool::summary(&found)));
+    }
+
+    let runs = recorded_runs(client, key).await;
+    lines.extend(runs.first().and_then(describe_unsuccessful_run));
+    lines.extend(describe_record(key, &details.jobs, &runs));
+    Ok(lines)
+}
+
+/// Returns the runs of a key, the latest first. An older server has none.
+pub(super) async fn recorded_runs(client: &Client, key: &str) -> Vec<PastEvent> {
+    let history = client.search_history(HistoryQuery::key(key).only_runs()).await;
+    history.map(|history| history.events).unwrap_or_default()
+}
+
+fn is_unused(info: &LockInfo) -> bool {
+    info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none()
+}
+
+/// Returns true if the server has no trace of a key, so that it may be mistyped.
+async fn is_unknown(client: &Client, key: &str, info: &LockInfo, details: &LockDetails) -> bool {
+    if !is_unused(info) || details.has_pool {
+        return false;
+    }
+    let history = client.search_history(HistoryQuery::key(key).limit(1)).await;
+    history.is_ok_and(|history| history.events.is_empty())
+}
+
 /// Returns the state of a key, unless its holders, waiters and lock delay show it.
 fn headline(info: &LockInfo, details: &LockDetails) -> Option<String> {
     if let Some(freeze) = &details.freeze {
         return Some(describe_freeze(freeze));
     }
-    let is_unused = info.holders.is_empty() && info.waiters_total == 0 && info.lock_delay_left.is_none();
     let text = match details.availability {
-        Availability::Free | Availability::Unknown if is_unused => "free",
+        Availability::Free | Availability::Unknown if is_unused(info) => "free",
         Availability::TooFewMembers | Availability::Moving | Availability::Paused => {
             describe_obstacle(details.availability)?
         }
@@ -261,12 +301,12 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         let cells = vec![
             words::HOLDING.to_owned(),
             printable(&holder.owner),
-            mode_text(holder.mode),
+            mode_cell(holder.mode, lock_details),
             short_duration(holder.held),
             short_duration(holder.lease_left),
             yes_or_no(holder.connected),
         ];
-        let mut details = Vec::new();
+        let mut details = ticket_version_pairs(holder.ticket, &holder.metadata, lock_details);
         if let Some(members) = lock_details.all_members.get(&holder.ticket) {
             details.push(members_pair(members));
         } else if let Some(slot) = holder.slot {
@@ -274,7 +314,7 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         }
         details.push(format!("token={}", holder.fencing_token));
         details.push(format!("ticket={}", holder.ticket));
-        details.extend(client_pairs(&holder.address, &holder.metadata));
+        details.extend(other_pairs(&holder.address, &holder.metadata));
         rows.push(DetailedRow { cells, details });
     }
 
@@ -282,16 +322,32 @@ fn show_rows(info: &LockInfo, lock_details: &LockDetails) -> Vec<DetailedRow> {
         let cells = vec![
             format!("{} {}", words::WAITING, waiter.position + 1),
             printable(&waiter.owner),
-            mode_text(waiter.mode),
+            mode_cell(waiter.mode, lock_details),
             short_duration(waiter.waited),
             "-".to_owned(),
             yes_or_no(waiter.connected),
         ];
-        let mut details = vec![format!("ticket={}", waiter.ticket)];
-        details.extend(client_pairs(&waiter.address, &waiter.metadata));
+        let mut details = ticket_version_pairs(waiter.ticket, &waiter.metadata, lock_details);
+        details.push(format!("ticket={}", waiter.ticket));
+        details.extend(other_pairs(&waiter.address, &waiter.metadata));
         rows.push(DetailedRow { cells, details });
     }
     rows
+}
+
+/// Leaves out the capacity of a pool, because that includes the members that are out.
+fn mode_cell(mode: Mode, details: &LockDetails) -> String {
+    match mode {
+        Mode::Permits { permits, .. } if details.has_pool => format!("permits {permits}"),
+        _ => mode_text(mode),
+    }
+}
+
+/// As [`client_pairs`], without the version, with which the details of a row begin.
+fn other_pairs(address: &str, metadata: &BTreeMap<String, String>) -> Vec<String> {
+    let mut others = metadata.clone();
+    others.retain(|name, _| !VERSION_METADATA.contains(&name.as_str()));
+    client_pairs(address, &others)
 }
 
 fn yes_or_no(is_true: bool) -> String {

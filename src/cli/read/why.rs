@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use serde_json::json;
 use ticketlock_client::{Availability, Explanation, Mode, WaitStep};
 
+use super::state::recorded_runs;
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
@@ -44,6 +45,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
+    let runs = recorded_runs(&client, &args.key).await;
     let mut stdout = std::io::stdout().lock();
     for step in &explanation.steps {
         writeln!(stdout, "{:indent$}{}", "", describe(step), indent = 2 * step.depth)?;
@@ -56,7 +58,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
         writeln!(stdout, "{}", job.describe())?;
     }
     if let Some(first) = explanation.steps.first() {
-        for line in describe_record(&args.key, &first.details.jobs) {
+        for line in describe_record(&args.key, &first.details.jobs, &runs) {
             writeln!(stdout, "{line}")?;
         }
     }
