@@ -19,6 +19,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 UNSYNCED = [*CORE, "unsynced::"]
+STORED_LEASES = [*CORE, "stored_leases::"]
 TOKEN_UNLOCKS = [*CORE, "token_unlocks::"]
 SERVICE = ["-p", "ticketlock", "-p", "ticketlock-features", "--lib", "--test", "service_faults"]
 SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
@@ -67,6 +68,14 @@ DEFECTS = [
      "self.insert_after(tickets, self.tail.get(), index);", "self.insert_after(tickets, None, index);", CORE),
     ("renewal-forgotten", "an answered renewal is kept", RULES + "rules/lease.rs",
      "hold.promised_end = hold.promised_end.max(hold.lease_end);", "", CORE),
+    ("recovery-withdraws", "a recovery keeps a grant whose acknowledgement had no commit", RULES + "state/mod.rs",
+     "unacked: self.is_stored_as_unacked(),", "unacked: self.ack_deadline.is_some(),", STORED_LEASES),
+    ("dead-waiter-blocks", "a dead waiter gets no long lease from a recovery", RULES + "rules/stored_lease.rs",
+     "blocked_for <= PRESUMED_ACK_MAX", "blocked_for <= PRESUMED_ACK_MAX * 100", STORED_LEASES),
+    ("renewal-before-commit", "a renewal waits for the commit of its own lease", RULES + "rules/stored_lease.rs",
+     "position >= pending.lengths.len()", "position + 1 >= pending.lengths.len()", STORED_LEASES),
+    ("renewal-without-entry", "a server that may be replaced confirms no lease by itself", SHARD + "renewals.rs",
+     "self.context.is_shared || renew.options.detaches", "renew.options.detaches", [*JOURNAL[:-1], "a_renewal_only"]),
     ("expiry-early", "a lease lasts until its end", RULES + "rules/hold_end.rs",
      "self.kept_until.max(hold.promised_end)", "self.kept_until", CORE),
     ("lease-needs-stream", "a lock with LEASE outlives its stream", RULES + "rules/disconnect.rs",

@@ -195,7 +195,7 @@ impl Service {
                 drop(sender.send(not_held));
             } else {
                 let shard = self.shards.for_key(&renew.key);
-                shard.call(renew.map(Command::Renew), |result| drop(sender.send(result)));
+                shard.renew(renew, |result| drop(sender.send(result)));
             }
             replies.push(reply);
         }

@@ -17,7 +17,13 @@ async fn a_busy_shard_only_refuses_new_locks() {
     faults.hold_commits(server.service.shards().shard_of("k"));
     let calls = [
         lock_call("k"),
-        renew_call("k", token),
+        // Only a renewal that changes the lease has to wait for the store.
+        Call::Renew(v1::RenewItem {
+            key: "k".into(),
+            fencing_token: token,
+            ttl: proto_duration(60, 0),
+            detach: false,
+        }),
         unlock_call("k", token),
         lock_call("k"),
     ];
@@ -57,5 +63,33 @@ async fn a_heartbeat_overtakes_requests_that_wait_for_the_store() {
     session.send_calls((3..900).map(|id| (id, lock_call("stuck"))));
     session.send_heartbeat();
     assert!(session.next_heartbeat_done().await.not_renewed.is_empty());
+    faults.release_all_commits();
+}
+
+/// Neither a request of another lock nor the session's own unlock delays a renewal, and the unlock stays unknown (G1).
+#[tokio::test]
+async fn a_hanging_store_delays_no_renewal_of_other_locks() {
+    let (server, faults) = start_server_with_faults(|_| {}).await;
+    let mut session = TestSession::open(&mut server.locks().await, "a", 0).await;
+    session.send_calls([(1, lock_call("kept"))]);
+    let kept = session.next_grant(1).await.1.fencing_token;
+    session.send_calls([(2, lock_call("ended"))]);
+    let ended = session.next_grant(2).await.1.fencing_token;
+
+    faults.hold_all_commits();
+    session.send_calls([
+        (3, lock_call("kept")),
+        (4, unlock_call("ended", ended)),
+        (5, renew_call("ended", ended)),
+        (6, renew_call("kept", kept)),
+    ]);
+    let (6, _, Event::Renew(renewal)) = session.next_event().await else {
+        panic!("only the last call is answered");
+    };
+    assert_eq!(renewal.status(), v1::RenewStatus::Renewed);
+
+    session.send_heartbeat();
+    assert_eq!(session.next_heartbeat_done().await.not_renewed, [2]);
+    assert!(session.events.is_empty(), "{:?}", session.events);
     faults.release_all_commits();
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, clippy::panic, reason = "tests")]
 
 mod agent;
+mod commits;
 mod endings;
 mod environment;
 mod examples;
@@ -19,6 +20,7 @@ mod overload;
 use std::time::{Duration, Instant};
 
 use agent::{Agent, Language};
+use commits::*;
 use endings::*;
 use environment::*;
 use hand_overs::*;
@@ -260,6 +262,7 @@ macro_rules! test_clients {
 
 test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go: Go; [
     a_request_waits_in_the_queue,
+    a_hand_over_takes_one_commit,
     a_request_does_not_wait_too_long,
     an_error_has_a_reason,
     a_cancelled_request_leaves_the_queue,

@@ -11,6 +11,7 @@ import client_programs
 import databases
 import interface
 import stored_extras
+import stored_hand_over
 import stored_jobs
 import stored_locks
 import stored_sync_mark
@@ -50,6 +51,9 @@ class MixedVersionsTest(unittest.TestCase):
                 interface.missing(released, interface.describe(command, server, ROOT)),
                 [],
             )
+
+    def test_the_release_keeps_a_lease_that_had_no_commit(self) -> None:
+        stored_hand_over.check(self.folder, self.old)
 
     def test_rust_clients_work_with_the_other_server(self) -> None:
         cargo_test_in_release(self.version, "programs", TICKETLOCK_BIN=PRESENT)

@@ -137,6 +137,38 @@ async fn heartbeats_are_processed_in_parts() {
     assert_eq!((result.as_of, result.not_renewed.len()), (2, 0));
 }
 
+/// Goal: with a store that works, a heartbeat also renews a lock whose own change is not committed yet.
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_waits_briefly_for_a_commit() {
+    let server = start_service().await;
+    let mut session = server.service.session(closed_by_client());
+    session.lock(1, request("k", "a", 1));
+    let token = server.get("k").await.holders.first().expect("it is granted").token;
+    available_items(&mut session);
+
+    server.faults.hold_all_commits();
+    let longer = Renew {
+        key: "k".into(),
+        owner: "a".into(),
+        token,
+        ttl: Some(Duration::from_secs(90)),
+    };
+    let mut renewal = pin!(server.service.renew(vec![longer]));
+    assert!(poll_once(renewal.as_mut()).is_pending());
+    session.heartbeat();
+    session.renew_next(1);
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert!(available_items(&mut session).is_empty());
+
+    server.faults.release_all_commits();
+    renewal.await.expect("it is committed");
+    let items = available_items(&mut session);
+    let [SessionItem::Reply(CallReply::Heartbeat(result))] = items.as_slice() else {
+        panic!("one heartbeat was expected, not {items:?}");
+    };
+    assert!(result.not_renewed.is_empty());
+}
+
 /// Goal: the replies that are prepared for a client have a limited size, whatever it reads.
 #[tokio::test(start_paused = true)]
 async fn a_session_prepares_a_limited_amount_of_replies() {

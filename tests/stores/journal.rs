@@ -194,6 +194,33 @@ async fn a_reply_without_changes_waits_for_an_entry() {
     assert!(reply.is_err(), "the database has not confirmed anything");
 }
 
+/// Rule 1 also applies to a renewal that changes nothing.
+#[tokio::test(start_paused = true)]
+async fn a_renewal_only_waits_for_a_shared_journal() {
+    for is_shared in [false, true] {
+        let journal = TestJournal::new(is_shared);
+        let service = journal.start_service(1).await;
+        wait_until_async("the service is ready", async || service.ready().is_ok()).await;
+        let request = |key: &str| LockRequest::new(LockSpec::exclusive(key, "owner"), Duration::from_secs(30));
+        let Ok(TryReply::Granted(grant)) = service.try_lock(request("held")).await else {
+            panic!("the lock is free");
+        };
+
+        journal.fail_next(AppendFault::Hanging);
+        let moment = Duration::from_millis(300);
+        assert!(timeout(moment, service.try_lock(request("other"))).await.is_err());
+        let renew = Renew {
+            key: "held".into(),
+            owner: "owner".into(),
+            token: grant.token,
+            ttl: None,
+        };
+        let answer = timeout(moment, service.renew(vec![renew])).await.ok();
+        let renewed = Ok(vec![Some(grant.ttl)]);
+        assert_eq!(answer, (!is_shared).then_some(renewed));
+    }
+}
+
 /// Rule 2: if the result of an append is unknown, the same entry is repeated, and another one must confirm it.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_result_is_repeated_and_confirmed() {

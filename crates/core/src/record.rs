@@ -225,7 +225,7 @@ pub struct ClaimRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HoldRecord {
     pub token: Token,
-    /// True if the client has not acknowledged the grant yet (G3).
+    /// True if the client has not acknowledged the grant yet (G3), unless the server presumes that it will (G8).
     pub unacked: bool,
     /// The longest lease that the client was ever granted, if the TTL is shorter now; otherwise zero.
     pub longest_lease: Duration,

@@ -6,6 +6,7 @@
 //!
 //! Order: the events and replies of a step are released after its changes and those of all earlier steps are committed.
 //! Reads are steps without changes, so they also wait until everything that they have read is committed.
+//! Only `renewals` can be answered earlier, if they depend on none of these steps.
 //!
 //! Start with [`Shard::call`]. `admission` refuses calls. Steps wait in `commit_queue`, `commit` passes them to the
 //! store, and `release` sends their events and replies. `recover` acquires the shard from the store and handles
@@ -24,6 +25,7 @@ mod list;
 mod reads;
 mod recover;
 mod release;
+mod renewals;
 mod state;
 mod subscriber;
 mod timer;
@@ -36,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
-use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply};
+use ticketlock_core::command::{Command, LockRequest, Reply, TryReply};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{EffectDetails, PendingRevoke, Step, UnlockDetails};
 use ticketlock_core::shard::Totals;
@@ -276,43 +278,6 @@ impl Shard {
             }
             tokio::task::yield_now().await;
         }
-    }
-
-    /// Renews the locks of a session that it holds.
-    pub(super) fn heartbeat(self: &Arc<Self>, locks: &[LockAddress], heartbeat: Arc<PendingHeartbeat>) {
-        let mut state = self.state.lock();
-        let mut calls = Vec::new();
-        let mut renewals = Vec::new();
-        for lock in locks {
-            if let Some(subscriber) = state.subscribers.get(&lock.stream)
-                && let Some((hold, spec)) = subscriber.renewable()
-            {
-                calls.push((subscriber.call, hold.ttl));
-                renewals.push(Renew {
-                    key: Arc::clone(&spec.key),
-                    owner: Arc::clone(&spec.owner),
-                    token: hold.token,
-                    ttl: None,
-                });
-            }
-        }
-        if renewals.is_empty() {
-            return;
-        }
-
-        let reply = move |result: CommittedReply<Reply>| {
-            let mut leases = match result {
-                Ok((Reply::Heartbeat(leases), _)) => leases.into_iter(),
-                // After an error, all locks count as not renewed.
-                _ => Vec::new().into_iter(),
-            };
-            for (call, known_ttl) in calls {
-                heartbeat.add_result(call, known_ttl, leases.next().flatten());
-            }
-        };
-        let command = Command::Heartbeat(renewals).into();
-        self.apply(&mut state, command, AfterCommit::reply(reply));
-        self.advance(state);
     }
 
     /// As [`read`](Self::read), but refuses the call of a client if too many steps wait for their commit.

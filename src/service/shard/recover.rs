@@ -120,6 +120,10 @@ impl Shard {
         rules.restore_manual_ends(time_left_by_wall_clock);
 
         self.prepare_for_lost_steps(&mut rules);
+        // With a shared store, an acknowledgement waits for a commit anyway (J1).
+        if !self.context.is_shared {
+            rules.presume_acks();
+        }
 
         for run in rules.runs_below("").flatten() {
             self.context.note_run(run);

@@ -64,13 +64,18 @@ impl Shard {
         if !has_paused && now.since(deadline) > self.context.config.core.stall_threshold {
             return TimerAction::PauseAfterStall;
         }
+        self.add_timer_step(&mut state);
+        self.advance(state);
+        TimerAction::Continue
+    }
+
+    /// Queues a step that only handles the timers that are due.
+    pub(super) fn add_timer_step(self: &Arc<Self>, state: &mut ShardState) {
         self.add_step(
-            &mut state,
+            state,
             |rules, now, steps| rules.apply_into(None, now, steps),
             AfterCommit::Nothing,
         );
-        self.advance(state);
-        TimerAction::Continue
     }
 
     /// Wakes the timer if there is now a deadline before the one for which it waits.

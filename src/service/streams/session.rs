@@ -164,7 +164,7 @@ impl Session {
         let queue = Arc::clone(&self.queue);
         let as_of = self.queue.as_of();
         let shard = self.sessions.shards.for_key(&renew.key);
-        shard.call(renew.map(Command::Renew), move |reply| {
+        shard.renew(renew, move |reply| {
             let lease = reply.and_then(|reply| match reply {
                 Reply::Renew(left) => Ok(left),
                 _ => Err(ApiError::Bug),
@@ -194,7 +194,7 @@ impl Session {
         for of_shard in next.chunk_by(|one, other| one.shard == other.shard) {
             let Some(first) = of_shard.first() else { continue };
             let shard = self.sessions.shards.get(first.shard);
-            shard.heartbeat(of_shard, Arc::clone(result));
+            shard.heartbeat(of_shard.iter().map(|lock| lock.stream), result);
         }
         if remaining.is_empty() {
             self.heartbeat = None;

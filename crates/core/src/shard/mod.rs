@@ -33,6 +33,8 @@
 //! - **G6** Each holder of permits has a number (`permit_slot`) below the capacity that no other holder of the key has.
 //! - **G7** A holder can state that it is at work until it detaches its lock. Until then, an unlock with
 //!   `outcome_if_detached` ends the hold with a failure, whether the holder is connected or not.
+//! - **G8** A server can store the grant of a short lease as acknowledged in advance. It still withdraws the grant by
+//!   G3, but a recovery gives it its full lease.
 //!
 //! Time
 //! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves
@@ -54,6 +56,8 @@
 //!   unlocked. Clients can neither renew nor unlock it.
 //! - **T9** If an operator asks a holder to release its lock, the earliest deadline is kept until the hold ends, also
 //!   across restarts. A run that stops because of this names the operator.
+//! - **T10** If no other server can take over, a renewal does not wait for earlier steps, provided that it changes no
+//!   record, and that a recovery from the committed record would give the hold the same lease or a longer one.
 //!
 //! Identity
 //! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its
@@ -119,6 +123,7 @@
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
 //! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
+//! | `rules/stored_lease.rs` | the acknowledgements and renewals that need no commit | G8, T10 |
 //! | `rules/hold_end.rs` | when a hold ends, and why | T1 to T3, T8, G3 |
 //! | `rules/timers.rs` | expired leases and other deadlines | T1 to T3 |
 //! | `rules/end.rs` | the end of a hold or a wait | Q2, Q4, G4, G5, T7 |
@@ -265,6 +270,10 @@ pub struct Shard {
     now: Time,
     /// The time of the last stall. Deadlines up to this time are not extended again (T1).
     stall_handled_until: Time,
+    /// True if the grants of short leases are stored as acknowledged (G8).
+    presumes_acks: bool,
+    /// The number of the step that is released next. These numbers wrap around.
+    oldest_pending_step: u32,
     /// The longest lease that needs no sync, or `None` if the store syncs each step (S1).
     unsynced_lease_max: Option<Duration>,
     /// The same for the steps that the store may have lost, or `None` if it has lost none (S3).

@@ -326,7 +326,7 @@ impl ShardHarness {
                 Change::PutDelay(delay) => _ = self.delay_starts.insert(delay.token, self.active_time()),
                 _ => {}
             }
-            self.store_change(change);
+            store_change(&mut self.records, change);
         }
 
         assert!(of_tickets.is_empty(), "extras belong to a change that cannot have any");
@@ -462,36 +462,36 @@ impl ShardHarness {
             token,
         });
     }
+}
 
-    fn store_change(&mut self, change: Change) {
-        let records = &mut self.records;
-        match change {
-            Change::Mark(mark) => {
-                assert!(mark >= records.mark, "the mark decreases");
-                records.mark = mark;
-            }
-            Change::PutTicket(ticket) => {
-                records.tickets.retain(|record| record.ticket != ticket.ticket);
-                records.tickets.push(*ticket);
-            }
-            Change::DeleteTicket(ticket, _) => {
-                let before = records.tickets.len();
-                records.tickets.retain(|record| record.ticket != ticket);
-                assert!(records.tickets.len() < before, "the deleted ticket has no record");
-            }
-            Change::PutEnd(end) => records.ends.push(end),
-            Change::DeleteEnd(number) => records.ends.retain(|end| end.number != number),
-            Change::PutOutcome(outcome) => {
-                records.outcomes.retain(|record| record.key != outcome.key);
-                records.outcomes.push(outcome);
-            }
-            Change::DeleteOutcome(key) => records.outcomes.retain(|record| record.key != key),
-            Change::PutDelay(delay) => records.delays.push(delay),
-            Change::DeleteDelay(token) => {
-                let before = records.delays.len();
-                records.delays.retain(|delay| delay.token != token);
-                assert!(records.delays.len() < before, "the deleted lock delay has no record");
-            }
+/// Applies a change to the records, as a store does.
+pub fn store_change(records: &mut Records, change: Change) {
+    match change {
+        Change::Mark(mark) => {
+            assert!(mark >= records.mark, "the mark decreases");
+            records.mark = mark;
+        }
+        Change::PutTicket(ticket) => {
+            records.tickets.retain(|record| record.ticket != ticket.ticket);
+            records.tickets.push(*ticket);
+        }
+        Change::DeleteTicket(ticket, _) => {
+            let before = records.tickets.len();
+            records.tickets.retain(|record| record.ticket != ticket);
+            assert!(records.tickets.len() < before, "the deleted ticket has no record");
+        }
+        Change::PutEnd(end) => records.ends.push(end),
+        Change::DeleteEnd(number) => records.ends.retain(|end| end.number != number),
+        Change::PutOutcome(outcome) => {
+            records.outcomes.retain(|record| record.key != outcome.key);
+            records.outcomes.push(outcome);
+        }
+        Change::DeleteOutcome(key) => records.outcomes.retain(|record| record.key != key),
+        Change::PutDelay(delay) => records.delays.push(delay),
+        Change::DeleteDelay(token) => {
+            let before = records.delays.len();
+            records.delays.retain(|delay| delay.token != token);
+            assert!(records.delays.len() < before, "the deleted lock delay has no record");
         }
     }
 }

@@ -18,6 +18,7 @@ proptest! {
         batch_max in 1..6_usize,
         ends_max in 1..20_usize,
         waiters_max in 2..12_u32,
+        presumes_acks in any::<bool>(),
         operations in proptest::collection::vec(any_operation(), 1..200),
     ) {
         let mut harness = ShardHarness::new(Config {
@@ -34,6 +35,9 @@ proptest! {
         });
 
         for (number, operation) in (1..).zip(&operations) {
+            if presumes_acks {
+                harness.shard.presume_acks();
+            }
             operation.run(&mut harness, number);
             for key in harness.shard.list("", None, 10, 10, harness.now) {
                 let has_record = harness.records.outcomes.iter().any(|outcome| outcome.key == key.key);

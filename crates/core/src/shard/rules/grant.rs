@@ -162,6 +162,8 @@ impl Shard {
 
         let ticket = &mut self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
+        // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
+        let needs_ack = is_on_session && !is_new;
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
         let waited = if is_new {
             None
@@ -179,8 +181,8 @@ impl Shard {
                 now.after(ticket.ttl)
             },
             max_hold_end,
-            // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
-            ack_deadline: (is_on_session && !is_new).then_some(ack_deadline),
+            ack_deadline: needs_ack.then_some(ack_deadline),
+            is_ack_presumed: needs_ack && self.presumes_acks && ticket.may_presume_ack(),
             previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
@@ -192,7 +194,7 @@ impl Shard {
         self.push_granted(index, step);
         let handoff = cause == GrantCause::Handoff;
         self.publish(index, KeyEventKind::Granted { waited, handoff }, step);
-        self.mark_dirty(index);
+        self.mark_lease_dirty(index, step);
     }
 
     /// Sends the current state of a hold to all of its streams.

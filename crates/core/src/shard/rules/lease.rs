@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::command::Renew;
+use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
 use crate::types::{KeptBy, StreamId, TicketId, Time};
 
@@ -76,7 +77,6 @@ impl Shard {
         if !self.tickets[index].is_owned_by(&renew.owner) || self.end_if_due(index, step) {
             return None;
         }
-        let now = step.now;
         if by == RenewedBy::Heartbeat && self.tickets[index].hold().ack_deadline.is_some() {
             return None;
         }
@@ -90,27 +90,34 @@ impl Shard {
             }
         }
 
+        let is_ack_to_store = ticket.hold().is_stored_as_unacked();
+        let is_first_in_period = ticket.seen_in != self.period;
+        ticket.seen_in = self.period;
+        // Most renewals change nothing in the record, and so need no commit.
+        if new_ttl.is_some() || is_ack_to_store || is_first_in_period {
+            self.mark_lease_dirty(index, step);
+        }
+        if new_ttl.is_some() || is_first_in_period {
+            // Otherwise, a recovery could end the hold before this lease (T4).
+            self.sync_step(step);
+        }
+
+        self.restart_lease(index, step.now)
+    }
+
+    /// Counts the lease of a holder from `now`, and its grant as acknowledged. Returns the remaining lease.
+    pub(crate) fn restart_lease(&mut self, index: TicketIndex, now: Time) -> Option<Duration> {
+        let ticket = &mut self.tickets[index];
         let ttl = ticket.ttl;
         let hold = ticket.hold.as_mut()?;
         // The end of the lease never moves backwards (T1). The client may rely on this reply, so `promised_end`
         // includes it (T2).
         hold.lease_end = hold.lease_end.max(now.after(ttl)).min(hold.max_hold_end);
         hold.promised_end = hold.promised_end.max(hold.lease_end);
+        hold.ack_deadline = None;
         hold.is_expiring_sent = false;
         hold.recovered = false;
         let left = hold.lease_end.since(now);
-
-        let is_first_ack = hold.ack_deadline.take().is_some();
-        let is_first_in_period = ticket.seen_in != self.period;
-        ticket.seen_in = self.period;
-        // Most renewals change nothing in the record, and so need no commit.
-        if new_ttl.is_some() || is_first_ack || is_first_in_period {
-            self.mark_dirty(index);
-        }
-        if new_ttl.is_some() || is_first_in_period {
-            // Otherwise, a recovery could end the hold before this lease (T4).
-            self.sync_step(step);
-        }
 
         self.arm_ticket_timer(index, now);
         Some(left)

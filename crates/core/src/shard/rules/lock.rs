@@ -297,7 +297,7 @@ impl Shard {
                 hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
-                is_record_changed |= hold.ack_deadline.is_some();
+                is_record_changed |= hold.is_stored_as_unacked();
                 hold.ack_deadline = None;
             }
         }
@@ -305,7 +305,7 @@ impl Shard {
         // An older server may have written the record in between, without the job.
         let has_become_job = self.adopt_job(index, request.options.job.as_ref());
         if has_become_job || is_record_changed {
-            self.mark_dirty(index);
+            self.mark_lease_dirty(index, step);
         }
 
         let options = request.options.clone();
@@ -405,6 +405,11 @@ impl Shard {
 
         // A forgotten claim could still renew with the token, and would not notice that it keeps nothing (S1).
         self.sync_step(step);
+        // Other re-entries delay no heartbeat, because a series of them would let the lease run out.
+        if !self.is_lease_recorded(index, request.ttl) {
+            self.mark_lease_dirty(index, step);
+        }
+
         let ticket = &mut self.tickets[index];
         ticket.ttl = ticket.ttl.max(request.ttl);
         ticket.claims.push(new_claim(request, hash));
@@ -495,6 +500,7 @@ impl Shard {
             promotion: None,
             seen_in: self.period,
             client_tickets: request.client_tickets.clone(),
+            lease_step: 0,
             is_dirty: false,
             is_stored: false,
         }

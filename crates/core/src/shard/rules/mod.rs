@@ -15,6 +15,7 @@ mod misses;
 mod recover;
 mod release;
 mod runs;
+mod stored_lease;
 mod timers;
 mod token_unlocks;
 mod unsynced;

@@ -77,6 +77,9 @@ impl Shard {
             unix_seconds: 0,
             now,
             stall_handled_until: now,
+            presumes_acks: false,
+            // The numbers wrap around early, so that tests meet this case.
+            oldest_pending_step: u32::MAX - 8,
             unsynced_lease_max: None,
             lost_lease_max: None,
             is_rolled_back: false,
@@ -205,6 +208,7 @@ impl Shard {
             promotion: None,
             seen_in: record.seen_in,
             client_tickets: None,
+            lease_step: self.oldest_pending_step.wrapping_sub(1),
             is_dirty: false,
             is_stored: true,
         }));

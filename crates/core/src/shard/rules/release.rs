@@ -30,6 +30,9 @@ impl Shard {
         clock: impl Fn() -> Time,
         mut send: impl FnMut(Effect, Option<&EffectDetails>),
     ) {
+        if !steps.lengths.is_empty() {
+            self.oldest_pending_step = self.oldest_pending_step.wrapping_add(1);
+        }
         let length = steps.lengths.pop_front().unwrap_or_default();
 
         // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all

@@ -292,6 +292,8 @@ pub(crate) struct Ticket {
     pub seen_in: ActivePeriod,
     /// Counted by the caller, see [`LockRequest::client_tickets`](crate::command::LockRequest::client_tickets).
     pub client_tickets: Option<Arc<()>>,
+    /// For a holder: the number of the latest step that may have lengthened its lease after a recovery (T10).
+    pub lease_step: u32,
     /// True if the ticket has changed in this step, so that its record must be written at the end of the step.
     pub is_dirty: bool,
     /// True if the store has a record of this ticket.
@@ -460,6 +462,8 @@ pub(crate) struct Hold {
     pub max_hold_end: Time,
     /// The time at which the grant is withdrawn, if the client still has to acknowledge it (G3).
     pub ack_deadline: Option<Time>,
+    /// True if the record has called the grant acknowledged from the start (G8).
+    pub is_ack_presumed: bool,
     /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
     /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,
@@ -481,10 +485,16 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
+    /// Returns true if a recovery would wait for an acknowledgement, and withdraw the grant without one (G3, G8).
+    #[inline]
+    pub(crate) fn is_stored_as_unacked(&self) -> bool {
+        self.ack_deadline.is_some() && !self.is_ack_presumed
+    }
+
     fn record(&self) -> HoldRecord {
         HoldRecord {
             token: self.token,
-            unacked: self.ack_deadline.is_some(),
+            unacked: self.is_stored_as_unacked(),
             longest_lease: self.longest_lease,
             previous_outcome: self.previous_outcome.clone(),
             permit_slot: self.permit_slot,

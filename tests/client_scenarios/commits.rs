@@ -1,0 +1,109 @@
+//! Goal: a hand-over on the file store takes one commit, even if the former holder has queued again.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::faulty_store::{Faults, FaultyStore};
+use test_support::server::{TestServer, config, start_server_over};
+use test_support::test_session::{TestSession, lock_call, unlock_call};
+use test_support::wait::wait_until;
+use ticketlock::service::{Clock, IdSource};
+use ticketlock::store::file;
+use tokio::runtime::Runtime;
+
+use super::agent::{Agent, Language};
+
+/// A client only relies on a longer lease than this after its acknowledgement was answered.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server whose commits the test controls, with a holder of the key `k`.
+struct HeldKey {
+    server: TestServer,
+    faults: Faults,
+    holder: TestSession,
+    token: u64,
+    _folder: TempDir,
+}
+
+impl HeldKey {
+    async fn start() -> Self {
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = config(|config| config.core.ack_timeout = ACK_TIMEOUT);
+        let store = file::open(folder.path(), config.shards, Clock::new(), &IdSource::system()).await;
+        let faults = Faults::default();
+        faults.keep_commit_order();
+        let store = FaultyStore::new(store.expect("a store"), faults.clone());
+        let server = start_server_over(Arc::new(store), config).await;
+
+        let mut holder = TestSession::open(&mut server.locks().await, "first", 0).await;
+        holder.send_calls([(1, lock_call("k"))]);
+        let (_, granted) = holder.next_grant(1).await;
+        Self {
+            server,
+            faults,
+            holder,
+            token: granted.fencing_token,
+            _folder: folder,
+        }
+    }
+
+    /// As soon as somebody waits, the holder unlocks and queues again. Only the commit of its unlock reaches the disk.
+    fn hand_over(&mut self, runtime: &Runtime) {
+        runtime.block_on(self.server.until_waiters("k", 1));
+        self.faults.hold_all_commits();
+        self.holder
+            .send_calls([(2, unlock_call("k", self.token)), (3, lock_call("k"))]);
+        wait_until("both calls have reached the store", || {
+            self.faults.held_commits().len() == 2
+        });
+        assert!(
+            self.faults
+                .release_commit(self.server.service.shards().shard_of("k"), None)
+        );
+    }
+}
+
+pub fn a_hand_over_takes_one_commit(language: Language) {
+    let runtime = Runtime::new().expect("a runtime");
+    let mut key = runtime.block_on(HeldKey::start());
+    let mut agent = Agent::start(language, &key.server.endpoint);
+    agent.queue("next", "k");
+    key.hand_over(&runtime);
+
+    agent.expect_grant("next");
+    wait_until("the client has its full lease", || {
+        let lease_ms: f64 = agent.ask("lease next", "lease").parse().expect("a number");
+        lease_ms / 1_000.0 > ACK_TIMEOUT.as_secs_f64()
+    });
+    assert_eq!(key.faults.held_commits().len(), 1, "only the new request is left");
+}
+
+#[test]
+fn a_hand_over_to_the_command_takes_one_commit() {
+    let runtime = Runtime::new().expect("a runtime");
+    let mut key = runtime.block_on(HeldKey::start());
+    let commits_before = key.faults.commits_seen();
+    let mut command = Command::new(binary());
+    command.args(["lock", "k", "--wait", "60s", "--", "echo", "working"]);
+    command.env("TICKETLOCK_ENDPOINT", &key.server.endpoint);
+    let mut job = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    key.hand_over(&runtime);
+
+    let first_line = BufReader::new(job.stdout.take().expect("piped")).lines().next();
+    key.faults.release_all_commits();
+    assert!(job.wait().expect("it ends").success());
+    assert_eq!(first_line.expect("a line").expect("text"), "working");
+    assert_eq!(
+        key.faults.commits_seen() - commits_before,
+        4,
+        "two requests and two unlocks"
+    );
+}
