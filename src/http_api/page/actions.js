@@ -1,22 +1,22 @@
 // What operators can do. Each action has the name of its command.
 
+import { call } from "./api.js";
 import {
   freezeConsequences,
+  nextSentences,
   promoteConsequences,
   thawConsequences,
 } from "./consequences.js";
-import {
-  clockTime,
-  describe,
-  freezeText,
-  listText,
-  scopeText,
-} from "./text.js";
+import { covers, freezeText, listText, scopeText } from "./text.js";
+import { endTime } from "./times.js";
+import { describe } from "./versions.js";
 
 const STOP =
   "The holder is told so, and ticketlock lock then ends its command.";
-/** The number of overtaken waiters that the dialog names. */
-const OVERTAKEN_SHOWN = 20;
+/** The number of keys whose waiters the dialog for a thaw names. */
+const QUEUES_SHOWN = 10;
+/** The longest freeze that the server accepts. */
+const KEEP_SECONDS = 30 * 24 * 3600;
 
 /** Returns the fields of a request for a freeze, which has a prefix instead of a key. */
 const scopeFields = ({ key, is_exact }) => ({
@@ -37,14 +37,93 @@ const otherPartitions = (scope) =>
     ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.`
     : "";
 
-function overtakenWarning({ overtaken, skipsOvertaken }) {
-  if (!overtaken.length) return "";
-  const names = overtaken.slice(0, OVERTAKEN_SHOWN).map(describe);
-  const fate = skipsOvertaken
-    ? "Overtaken requests leave the queue, and fail with your reason."
-    : "Unless you skip them, overtaken requests get the lock after it, so an older deployment can overwrite a hotfix.";
-  return `It overtakes ${listText(names, overtaken.length)}. ${fate}`;
+/** Names all requests that a promotion removes, and all that follow it. */
+function promoteWarning({
+  others,
+  overtaken,
+  unlisted,
+  skipsOvertaken,
+  keepsVersion,
+}) {
+  const skipped = skipsOvertaken ? overtaken : [];
+  const following = others.filter((waiter) => !skipped.includes(waiter));
+  const names = listText(following.map(describe), following.length + unlisted);
+  const fate = keepsVersion
+    ? "These wait until you thaw this key"
+    : "These get the lock after it, and would replace a hotfix";
+  return [
+    skipped.length > 0 &&
+      `These leave the queue, and fail with your reason: ${listText(skipped.map(describe))}.`,
+    names && `${fate}: ${names}.`,
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
+
+const hasScope = (freeze, { key, is_exact = false }) =>
+  freeze.prefix === key && freeze.is_exact === is_exact;
+
+/** Returns the freeze of exactly these keys, as `present`. */
+async function findFreeze(subject) {
+  const { freezes } = await call("freezes", { prefix: subject.key });
+  return { present: freezes.find((freeze) => hasScope(freeze, subject)) };
+}
+
+function freezeWarning({ present, endsEarlier, shortens }) {
+  if (!present) return "";
+  if (shortens) return `This shortens the freeze ${freezeText(present)}`;
+  if (endsEarlier)
+    return `This changes nothing, because of the longer freeze ${freezeText(present)}`;
+  return `This extends the freeze ${freezeText(present)}`;
+}
+
+/** Returns the first `queues` of a freeze. For a prefix, it leaves out the keys that stay frozen. */
+async function findQueues(subject) {
+  const { key: prefix, is_exact } = subject;
+  const [{ locks }, { freezes }] = await Promise.all([
+    is_exact
+      ? { locks: [{ key: prefix }] }
+      : call("locks", { prefix, most_contended: true, waiters_limit: 1 }),
+    call("freezes", { prefix }),
+  ]);
+  const remaining = freezes.filter((freeze) => !hasScope(freeze, subject));
+  const thawed = locks.filter(
+    ({ key }) => is_exact || !remaining.some((freeze) => covers(freeze, key)),
+  );
+
+  const reads = thawed
+    .slice(0, QUEUES_SHOWN)
+    .map(({ key }) => call("report", { key }));
+  const reports = await Promise.all(reads);
+  return {
+    queues: reports.map(({ lock }) => lock),
+    hasMoreQueues: thawed.length > QUEUES_SHOWN,
+  };
+}
+
+function thawWarning({ queues = [], hasMoreQueues }) {
+  const sentences = nextSentences(queues);
+  if (hasMoreQueues) sentences.push("Further keys go on, too.");
+  return sentences.join(" ");
+}
+
+const HOLD = {
+  label: "Hold",
+  command: "hold",
+  permission: "hold",
+  path: "hold",
+  inputs: ["until"],
+  effect: () =>
+    "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
+  fields: ({ time }) => ({ duration: time }),
+  options: ({ time }) => ["--for", time],
+  result({ is_held, until }) {
+    const status = is_held
+      ? "The lock is held"
+      : "The request waits in the queue, and then holds the lock";
+    return `${status} until ${endTime(until)}.`;
+  },
+};
 
 const memberNames = (members) =>
   members.split(",").filter((name) => name.trim());
@@ -57,12 +136,15 @@ const isCapacity = (members) => /^\s*\d+\s*$/.test(members);
  *
  * These functions get the subject of the action with the values of the dialog:
  * - `effect` returns the text that tells the user what will happen.
+ * - `lookUp` asks the server for further facts, which become a part of the subject.
+ * - `before` returns the `name` and the `subject` of another action that has to come first.
  * - `warning` returns a further text if that affects the requests or freezes of others.
  * - `fields` returns the request for `path`, without key and reason.
  * - `options` and `operands` return the arguments of the command that does the same.
  *
+ * `complete` gets the response and the subject, and asks the server for facts that the response lacks.
  * `result` gets the response and the subject. It returns the text for the user, or nothing if the subject had already ended.
- * `consequences` returns the notes below that text. `unchanged` is shown in the dialog if there is no result.
+ * `consequences` returns the notes below that text. `unchanged` returns the text for the dialog if there is no result.
  */
 export const ACTIONS = {
   revoke: {
@@ -112,7 +194,13 @@ export const ACTIONS = {
     path: "promote",
     effect: ({ owner }) =>
       `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
-    warning: overtakenWarning,
+    warning: promoteWarning,
+    // The freeze comes first, so that no other request is granted if the promoted one ends at once.
+    before: ({ key, keepsVersion }) =>
+      keepsVersion && {
+        name: "freeze",
+        subject: { key, is_exact: true, time: `${KEEP_SECONDS}s` },
+      },
     fields: ({ ticket, skipsOvertaken }) => ({
       ticket,
       skip_overtaken: skipsOvertaken,
@@ -127,20 +215,31 @@ export const ACTIONS = {
       promotion &&
       `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
   },
-  hold: {
-    label: "Hold",
-    permission: "hold",
-    path: "hold",
-    inputs: ["until"],
+  hold: HOLD,
+  "hold pool": {
+    ...HOLD,
+    label: "Hold whole pool",
     effect: () =>
-      "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
-    fields: ({ time }) => ({ duration: time }),
-    options: ({ time }) => ["--for", time],
-    result({ is_held, until }) {
+      "You take all members by hand, so no further job gets one until this time or until you release them. For a single member, use Reserve.",
+  },
+  reserve: {
+    ...HOLD,
+    label: "Reserve",
+    effect: () =>
+      "You get one member, and keep it until this time or until you release it. Jobs go on with the other members. If none is free, you wait in the queue.",
+    fields: ({ time }) => ({ duration: time, permits: 1 }),
+    options: ({ time }) => ["--permits", "1", "--for", time],
+    async complete({ ticket }, { key }) {
+      const { pool } = await call("pool", { key });
+      return {
+        member: pool.members.find(({ holder }) => holder?.ticket === ticket),
+      };
+    },
+    result({ is_held, member, until }) {
       const status = is_held
-        ? "The lock is held"
-        : "The request waits in the queue, and then holds the lock";
-      return `${status} until ${clockTime(until)}.`;
+        ? `You have ${member?.name ?? "a member"}`
+        : "The request waits in the queue, and then has a member";
+      return `${status} until ${endTime(until)}.`;
     },
   },
   extend: {
@@ -152,7 +251,7 @@ export const ACTIONS = {
       `The hold of ${owner} gets a new end and a new reason.`,
     fields: ({ ticket, time }) => ({ ticket, duration: time }),
     options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
-    result: ({ until }) => until && `The new end is ${clockTime(until)}.`,
+    result: ({ until }) => until && `The new end is ${endTime(until)}.`,
   },
   release: {
     label: "Release",
@@ -171,22 +270,24 @@ export const ACTIONS = {
     keyInput: "Keys that start with",
     effect: ({ key, is_exact }) =>
       `This stops the grants for ${scopeText(key, is_exact)}. Holders keep their locks, but have to wait if they request another frozen key. Waiting clients keep their places and see your reason.`,
-    warning: ({ replaced }) =>
-      replaced && `This replaces the freeze ${freezeText(replaced)}`,
+    lookUp: findFreeze,
+    warning: freezeWarning,
     fields: (subject) => ({
       ...scopeFields(subject),
-      duration: subject.time,
-      no_replace: !subject.replaced,
+      [subject.shortens ? "duration" : "at_least"]: subject.time,
     }),
-    options: ({ time, replaced }) => [
+    options: ({ time, shortens }) => [
+      ...(shortens ? [] : ["--at-least"]),
       "--for",
       time,
-      ...(replaced ? [] : ["--no-replace"]),
     ],
     consequences: freezeConsequences,
     operands: scopeOperands,
-    result: ({ freeze, scope }) =>
-      `Frozen until ${clockTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
+    result: ({ freeze, scope, is_kept }) =>
+      !is_kept &&
+      `Frozen until ${endTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
+    unchanged: ({ freeze, scope }) =>
+      `Nothing was changed, because these keys are already frozen ${freezeText(freeze)}.${otherPartitions(scope)}`,
   },
   thaw: {
     label: "Thaw",
@@ -194,6 +295,8 @@ export const ACTIONS = {
     path: "thaw",
     effect: ({ key, is_exact }) =>
       `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks, unless another freeze applies to them.`,
+    lookUp: findQueues,
+    warning: thawWarning,
     fields: scopeFields,
     operands: scopeOperands,
     consequences: thawConsequences,
@@ -213,7 +316,7 @@ export const ACTIONS = {
     options: ({ once }) => [`--once=${once}`],
     result: ({ corrected }, { once }) =>
       corrected && `The id ${once} can run again.`,
-    unchanged: "Nothing was changed, because no success has this id.",
+    unchanged: () => "Nothing was changed, because no success has this id.",
   },
   "forget number": {
     label: "Lower the number",
@@ -228,7 +331,8 @@ export const ACTIONS = {
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>
       corrected && `Numbers from ${number} on can run again.`,
-    unchanged: "Nothing was changed, because no success has a higher number.",
+    unchanged: () =>
+      "Nothing was changed, because no success has a higher number.",
   },
   "pool set": {
     label: "Edit pool",

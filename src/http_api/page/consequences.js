@@ -3,15 +3,32 @@
 import { note } from "./elements.js";
 import {
   counted,
-  describe,
   freezeText,
+  isManual,
   listText,
   scopeText,
   shownKey,
 } from "./text.js";
+import { endTime } from "./times.js";
+import { describe } from "./versions.js";
 
 const warning = (text) => note(text, "bad");
 const keysText = (keys) => listText(keys.map(shownKey));
+
+/** Names the waiters of a key in the order of its queue, without requests by hand and the one with the ticket `except`. */
+function queueText({ waiters, waiters_total }, except) {
+  const jobs = waiters.filter(
+    (waiter) => waiter.ticket !== except && !isManual(waiter),
+  );
+  const unlisted = waiters_total - waiters.length;
+  return listText(jobs.map(describe), jobs.length + unlisted);
+}
+
+/** Returns a sentence for each of these keys that has waiting jobs. */
+export const nextSentences = (queues) =>
+  queues
+    .filter((lock) => queueText(lock))
+    .map((lock) => `Next for ${shownKey(lock.key)}: ${queueText(lock)}.`);
 
 export function freezeConsequences({ replaced, covered }) {
   return [
@@ -63,7 +80,12 @@ function coverageTotal({ keys_total, is_total_exact }) {
   );
 }
 
-export function thawConsequences({ waiters_total, keys_total, remaining }) {
+export function thawConsequences({
+  waiters_total,
+  keys_total,
+  remaining,
+  queues,
+}) {
   const waiters =
     waiters_total > 0
       ? `${counted(waiters_total, "waiting client")} of ${counted(keys_total, "key")} can go on, in the order of the queue.`
@@ -72,26 +94,32 @@ export function thawConsequences({ waiters_total, keys_total, remaining }) {
     warning(
       `Still frozen: ${scopeText(freeze.prefix, freeze.is_exact)}, ${freezeText(freeze)}`,
     );
-  return [note(waiters), remaining.map(stillFrozen)];
+  return [
+    note(waiters),
+    nextSentences(queues).map((text) => note(text)),
+    remaining.map(stillFrozen),
+  ];
 }
 
 export function promoteConsequences({
-  overtaken,
-  overtaken_total,
+  promotion,
+  lock,
+  key_freeze,
   skipped_total,
 }) {
-  if (!overtaken.length) return [];
-  // The owners are empty if the user may not inspect the key.
-  const names = overtaken.map(
-    (waiter) => describe(waiter) || `ticket ${waiter.ticket}`,
-  );
-  const left = overtaken_total - skipped_total;
+  const skipped =
+    skipped_total > 0 && note(`Skipped: ${counted(skipped_total, "request")}.`);
+  const following = lock && queueText(lock, promotion.ticket);
+  if (!key_freeze)
+    return [
+      skipped,
+      following && warning(`These get the lock after it: ${following}.`),
+    ];
   return [
-    note(`It has overtaken ${listText(names, overtaken_total)}.`),
-    skipped_total > 0 && note(`Skipped: ${counted(skipped_total, "request")}.`),
-    left > 0 &&
-      warning(
-        `${counted(left, "overtaken request")} will get the lock after it.`,
-      ),
+    skipped,
+    note(
+      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or a rollback, thaw it when the main branch has the fix.`,
+    ),
+    following && note(`These wait for that: ${following}.`),
   ];
 }

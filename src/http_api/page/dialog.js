@@ -9,13 +9,13 @@ import { quoted, shownKey, visible } from "./text.js";
 
 const GONE = "Nothing was changed, because that has ended in the meantime.";
 const UNSEEN =
-  "Nothing was changed, because these keys have a freeze that you have not seen yet. Confirm again to replace it.";
+  "Nothing was changed, because these keys have a freeze that you have not seen yet. Confirm again to shorten it.";
 const MINUTE_MS = 60 * 1000;
 const HOUR_MS = 60 * MINUTE_MS;
 /** The longest time that the dialog offers for a hold or a freeze. */
 const UNTIL_MS_MAX = 30 * 24 * HOUR_MS;
 
-/** The action of the open dialog, and the freeze that it shows as `replaced`. It does not change when the view does. */
+/** The action of the open dialog, and the `facts` that it has looked up. It does not change when the view does. */
 let pending;
 
 const labelOf = (action, { asksKey }) =>
@@ -71,6 +71,8 @@ function openAction(chosen) {
   }
   showInput("skip", subject.overtaken?.length > 0);
   $("skip").checked = false;
+  showInput("keep", subject.canKeep);
+  $("keep").checked = Boolean(subject.canKeep && subject.isHotfix);
   $("key").value = subject.key;
   $("members").value = subject.members ?? "";
   $("once").value = subject.once ?? "";
@@ -83,46 +85,45 @@ function openAction(chosen) {
   $("until").min = inputTime(Date.now() + MINUTE_MS);
   $("until").max = inputTime(latest);
   $("until").value = inputTime(Math.min(latest, start + HOUR_MS));
-  showReplaced();
+  showFacts();
   $("action").showModal();
 }
 
-/** Returns the freeze of exactly these keys. If it cannot be read, this returns nothing, and the server then refuses to replace it. */
-async function findFreeze({ key, is_exact = false }) {
-  const response = await call("freezes", { prefix: key }).catch(() => null);
-  return response?.freezes.find(
-    (freeze) => freeze.prefix === key && freeze.is_exact === is_exact,
-  );
-}
-
-/** Updates the dialog for a new key. The dialog for a freeze then looks for the one that it would replace. */
-async function showReplaced() {
+/** Updates the dialog for a new key, and looks up what the action would affect. If that cannot be read, the dialog does without it. */
+async function showFacts() {
   const chosen = pending;
-  chosen.replaced = undefined;
+  chosen.facts = null;
+  $("shorten").checked = false;
   updateAction();
-  if (chosen.name !== "freeze") return;
+  if (!chosen.action.lookUp) return;
+
   const subject = entered();
-  const freeze = await findFreeze(subject);
+  const facts = await chosen.action.lookUp(subject).catch(() => null);
   if (pending !== chosen || entered().key !== subject.key) return;
-  chosen.replaced = freeze;
+  chosen.facts = facts;
   updateAction();
 }
 
 /** Returns the subject of the action with the values that the user has entered. */
 function entered() {
-  const { action, subject, replaced } = pending;
+  const { action, subject, facts } = pending;
+  const endsEarlier =
+    Date.parse($("until").value) < Date.parse(facts?.present?.until);
   const length = action.inputs?.includes("until")
     ? Math.ceil((Date.parse($("until").value) - Date.now()) / 1000)
     : $("within").value;
   return {
     ...subject,
+    ...facts,
     key: subject.asksKey ? $("key").value : subject.key,
     members: $("members").value,
     once: $("once").value,
     number: $("number").value,
     time: `${length || 0}s`,
     skipsOvertaken: $("skip").checked,
-    replaced,
+    keepsVersion: $("keep").checked,
+    endsEarlier,
+    shortens: endsEarlier && $("shorten").checked,
   };
 }
 
@@ -136,13 +137,25 @@ function refusalCause(permission) {
   return `Sign in with a token that has the permission "${permission}".`;
 }
 
+/** Returns the command that does the same as an action. */
+function commandLine({ name, subject }) {
+  const action = ACTIONS[name];
+  const words = [
+    ...(action.options?.(subject) ?? []),
+    `--reason=${$("reason").value || "REASON"}`,
+    ...(action.operands?.(subject) ?? ["--", subject.key]),
+  ];
+  return `ticketlock ${action.command ?? name} ${words.map(quoted).join(" ")}`;
+}
+
 /** Offers the action if the user may perform it, and otherwise shows the command for it. */
 export function updateAction() {
   if (!pending) return;
   const { name, action } = pending;
   const subject = entered();
   const { identity, has_access_file } = state.server;
-  const needed = [action.permission];
+  const steps = [action.before?.(subject), { name, subject }].filter(Boolean);
+  const needed = steps.map((step) => ACTIONS[step.name].permission);
   if (subject.skipsOvertaken) needed.push("cancel");
   const missing = needed.find((permission) => !may(permission, subject.key));
   const isAllowed = !missing;
@@ -150,8 +163,9 @@ export function updateAction() {
   const warningText = visible(action.warning?.(subject) ?? "");
   if ($("action-warning").textContent !== warningText)
     $("action-warning").textContent = warningText;
-  $("confirm").textContent = subject.replaced
-    ? "Replace freeze"
+  showInput("shorten", subject.endsEarlier);
+  $("confirm").textContent = subject.shortens
+    ? "Shorten freeze"
     : labelOf(action, subject);
   $("action-effect").textContent = visible(action.effect(subject));
   $("confirm").hidden = !isAllowed;
@@ -162,52 +176,65 @@ export function updateAction() {
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
     `${refusalCause(missing ?? action.permission)} Instead, root or the server's user can run this on the server:`;
-  const words = [
-    ...(action.options?.(subject) ?? []),
-    `--reason=${$("reason").value || "REASON"}`,
-    ...(action.operands?.(subject) ?? ["--", subject.key]),
-  ];
-  const command = `ticketlock ${action.command ?? name} ${words.map(quoted).join(" ")}`;
+  const command = steps.map(commandLine).join(" &&\n");
   // The time in a command changes every second, and a new text would end the selection of a user who copies it.
   const isSelected = $("command").contains(getSelection().anchorNode);
   if ($("command").textContent !== command && !isSelected)
     $("command").textContent = command;
 }
 
+function post(action, subject, reason) {
+  const body = { key: subject.key, reason, ...action.fields?.(subject) };
+  return call(action.path, {}, { body });
+}
+
 /** Sends an action to the server, shows its result, and closes the dialog. */
 async function send(action, subject) {
-  const body = {
-    key: subject.key,
-    reason: $("reason").value,
-    ...action.fields?.(subject),
-  };
-  const response = await call(action.path, {}, { body });
-  const result = action.result(response, subject);
+  const reason = $("reason").value;
+  const first = action.before?.(subject);
+  let firstResult;
+  if (first) {
+    const firstAction = ACTIONS[first.name];
+    firstResult = firstAction.result(
+      await post(firstAction, first.subject, reason),
+    );
+    // This stays true if the main action fails.
+    $("result").replaceChildren(element("span", {}, firstResult));
+  }
+
+  const response = await post(action, subject, reason);
+  const further = await action.complete?.(response, subject).catch(() => null);
+  const result = action.result({ ...response, ...further }, subject);
   if (!result && action.unchanged) {
     // The user can correct the input.
-    $("action-problem").textContent = action.unchanged;
+    $("action-problem").textContent = visible(action.unchanged(response));
+    showFacts();
     return;
   }
-  const text = result ? `${result} Done by ${state.server.identity}.` : GONE;
+
+  const gone = firstResult
+    ? `The request has ended in the meantime. ${firstResult}`
+    : GONE;
+  const text = result ? `${result} Done by ${state.server.identity}.` : gone;
   const notes = result && action.consequences?.(response);
   $("result").replaceChildren(element("span", {}, text, notes));
   $("action").close();
 }
 
-/** Sends a freeze, unless it would replace another one than the dialog has shown. That can have changed while the dialog was open. */
-async function sendFreeze(chosen, subject) {
-  const current = await findFreeze(subject);
+/** Shortens a freeze, unless it is another one than the dialog has shown. That can have changed while the dialog was open. */
+async function shortenFreeze(chosen, subject) {
+  const { present } = await chosen.action.lookUp(subject);
   // The user can have closed the dialog or changed the key in the meantime.
   const isWanted =
     $("action").open && pending === chosen && entered().key === subject.key;
   if (!isWanted) return;
-  chosen.replaced = current;
+  chosen.facts = { present };
   updateAction();
-  if (current && JSON.stringify(current) !== JSON.stringify(subject.replaced)) {
+  if (present && JSON.stringify(present) !== JSON.stringify(subject.present)) {
     $("action-problem").textContent = UNSEEN;
     return;
   }
-  await send(chosen.action, { ...subject, replaced: current });
+  await send(chosen.action, entered());
 }
 
 /** Performs the action of the dialog. After a failure, the dialog stays open and shows the problem. */
@@ -216,8 +243,8 @@ async function perform(event) {
   if ($("confirm").hidden || $("confirm").disabled) return;
   $("confirm").disabled = true;
   try {
-    if (pending.name === "freeze") {
-      await sendFreeze(pending, entered());
+    if (entered().shortens) {
+      await shortenFreeze(pending, entered());
     } else {
       await send(pending.action, entered());
     }
@@ -238,5 +265,5 @@ $("action").addEventListener("input", () => {
   if (getSelection().containsNode($("command"), true)) getSelection().empty();
   updateAction();
 });
-$("key").addEventListener("input", showReplaced);
+$("key").addEventListener("input", showFacts);
 $("action-sign-in").addEventListener("click", openSignIn);

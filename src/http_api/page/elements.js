@@ -2,6 +2,7 @@
 
 import { request } from "./state.js";
 import { visible } from "./text.js";
+import { exactTime, timeText } from "./times.js";
 
 export const $ = (id) => document.getElementById(id);
 /** The function that each button of the view calls. */
@@ -39,6 +40,14 @@ export function button(id, label, click, attributes = {}) {
 export const note = (text, kind = "") =>
   element("span", { class: `note ${kind}` }, text);
 
+/** Returns a time such as "5 min ago". Its tooltip has the exact time, and a click shows that. */
+export const moment = (time) =>
+  element(
+    "time",
+    { datetime: new Date(time).toISOString(), title: exactTime(time) },
+    timeText(time),
+  );
+
 /** Changes the children of `shown` into `wanted`. Unchanged nodes stay, so selections and screen readers keep their places. */
 export function patch(shown, wanted) {
   for (const [index, next] of wanted.entries()) {
@@ -66,6 +75,7 @@ function patchNode(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return;
   }
+  if (old.nodeName === "DETAILS") next.open = old.open;
   for (const name of old.getAttributeNames())
     if (!next.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of next.attributes)
@@ -121,16 +131,21 @@ function tableHead(
 
 /**
  * Returns a section with a table, or nothing if there are no rows. A column has a `title` and a `cell`. The page sorts by its `value`, or
- * the server does if it has `sort` and `direction`. Phones leave it out if it `isMinor`.
- * The roles are explicit, because the layout for phones would remove them.
+ * the server does if it has `sort` and `direction`. Phones leave it out if it `isMinor`. One that `isOptional` is left out if all its
+ * cells are empty. The roles are explicit, because the layout for phones would remove them.
  */
 export function table(
   title,
-  columns,
+  allColumns,
   rows,
   { rowsShown = Infinity, hasTitle = true, footer } = {},
 ) {
   if (!rows.length) return null;
+  const hasText = (column) =>
+    rows.some((row) => element("div", {}, column.cell(row)).textContent);
+  const columns = allColumns.filter(
+    (column) => !column.isOptional || hasText(column),
+  );
   const cells = (row) =>
     columns.map(({ title, value, cell = value, isMinor }) => {
       const content = element("div", {}, cell(row));

@@ -1,7 +1,8 @@
 // Describes how holds, waits and jobs have ended.
 
 import { splitOwner } from "./state.js";
-import { clockTime, freezeText } from "./text.js";
+import { freezeText } from "./text.js";
+import { timeText } from "./times.js";
 
 const END_REASONS = {
   LOST_REASON_EXPIRED: "expired: the lease was not renewed",
@@ -52,7 +53,7 @@ function refusalText({ reason, obstacle, freeze, winner }) {
   if (reason === "REFUSED_REASON_REVOKED" && operator)
     return `cancelled by ${operator.by || "an operator"}: ${operator.message}`;
   if (reason === "REFUSED_REASON_ALREADY_DONE" && winner)
-    return `skipped: already done by ${ownerText(winner.owner)}, ${clockTime(winner.time)}`;
+    return `skipped: already done by ${ownerText(winner.owner)}, ${timeText(winner.time)}`;
   if (winner?.sequence != null)
     return `skipped: number ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
@@ -64,7 +65,7 @@ function refusalText({ reason, obstacle, freeze, winner }) {
 /** Says how far a job had come when another one was skipped because of it. */
 function progressText({ state, time }) {
   if (state === "JOB_STATE_SUCCEEDED")
-    return `had succeeded (${clockTime(time)})`;
+    return `had succeeded (${timeText(time)})`;
   return state === "JOB_STATE_RUNNING" ? "was running" : "was waiting";
 }
 
@@ -75,16 +76,25 @@ export function isFailure({ lost, outcome, stopped }) {
 }
 
 /** True if a wait has ended because its work is not needed any more. */
-export const isSkip = ({ refused }) =>
+const isSkip = ({ refused }) =>
   ["REFUSED_REASON_ALREADY_DONE", "REFUSED_REASON_REPLACED"].includes(
     refused?.reason,
   );
 
-/** Names the id and the number of a job, as far as it has them. */
-export const runId = ({ once, sequence }) =>
-  [once != null && `id ${once}`, sequence != null && `number ${sequence}`]
-    .filter(Boolean)
-    .join(", ");
+/** True if a job was skipped because a higher number had succeeded. If that was mistyped, all further jobs are, too. */
+export const isTooLow = ({ refused }) =>
+  refused?.reason === "REFUSED_REASON_REPLACED" &&
+  refused.winner?.state === "JOB_STATE_SUCCEEDED";
+
+/** Returns the kind of badge for the end of a hold or a wait. */
+export function resultKind(event) {
+  if (isSkip(event)) return "skipped";
+  if (isFailure(event) || event.refused) return "bad";
+  if (event.revoked || event.stopped) return "neutral";
+  return event.outcome?.status === "OUTCOME_STATUS_SUCCESS"
+    ? "good"
+    : "neutral";
+}
 
 /** Says what an operator has changed with `ticketlock forget`. */
 export function correctionText(correction) {
@@ -95,5 +105,5 @@ export function correctionText(correction) {
     changes.push(`removed the success of ${forgotten_once}`);
   if (lowered_from != null)
     changes.push(`lowered the number ${lowered_from} to ${lowered_to}`);
-  return `${by || "an operator"} ${changes.join(" and ")} (${clockTime(time)}): ${reason}`;
+  return `${by || "an operator"} ${changes.join(" and ")} (${timeText(time)}): ${reason}`;
 }

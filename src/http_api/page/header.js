@@ -4,6 +4,7 @@ import { base } from "./api.js";
 import { $, element, patch } from "./elements.js";
 import { currentPlace, link, rootOf, state } from "./state.js";
 import { age, seconds, shownKey, visible } from "./text.js";
+import { exactTime } from "./times.js";
 
 const TABS = {
   "": "Overview",
@@ -58,6 +59,10 @@ function serverNotices({ is_active, paused_for }) {
   if (paused_for)
     texts.push(
       `This server grants nothing for another ${age(seconds(paused_for))}, because a crash may have made it forget locks.`,
+    );
+  if (state.isPaused)
+    texts.push(
+      `This page is paused, and shows the state of ${exactTime(state.loadedAt)}. Locks and jobs go on.`,
     );
   return texts.map((text) => element("p", { class: "banner waiting" }, text));
 }

@@ -6,7 +6,7 @@ import { $, clicks, patch } from "./elements.js";
 import { renderHeader } from "./header.js";
 import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
 import { currentPlace, link, may, prefixesOf, rootOf, state } from "./state.js";
-import { clockTime } from "./text.js";
+import { exactTime } from "./times.js";
 import { freezesView } from "./views/freezes.js";
 import { jobsView } from "./views/jobs.js";
 import { keyView } from "./views/key.js";
@@ -110,7 +110,7 @@ function noteLoadFailure(error) {
   if (state.needsToken) {
     state.problem = "";
   } else if (state.data) {
-    state.problem = `${error.message} This is the state of ${clockTime(state.loadedAt)}. The page keeps trying.`;
+    state.problem = `${error.message} This is the state of ${exactTime(state.loadedAt)}. The page keeps trying.`;
   } else {
     state.problem = error.message;
   }
@@ -170,6 +170,12 @@ function search() {
   navigate();
 }
 
+function toggleExactTimes() {
+  state.showsExactTimes = !state.showsExactTimes;
+  $("exact-times").setAttribute("aria-pressed", state.showsExactTimes);
+  render();
+}
+
 let typing = 0;
 $("query").addEventListener("input", () => {
   clearTimeout(typing);
@@ -183,7 +189,10 @@ $("search").addEventListener("submit", (event) => {
 $("view").addEventListener("click", (event) => {
   const click = clicks.get(event.target.closest("button"));
   click?.();
+  // A phone has no tooltips.
+  if (event.target.closest("time")) toggleExactTimes();
 });
+$("exact-times").addEventListener("click", toggleExactTimes);
 $("pause").addEventListener("click", () => {
   state.isPaused = !state.isPaused;
   $("pause").setAttribute("aria-pressed", state.isPaused);

@@ -12,12 +12,14 @@ use ring::digest::{SHA256, digest};
 
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(
+    include_str!("state.js"),
+    include_str!("times.js"),
     include_str!("text.js"),
     include_str!("endings.js"),
-    include_str!("state.js"),
     include_str!("api.js"),
     include_str!("elements.js"),
     include_str!("icons.js"),
+    include_str!("versions.js"),
     include_str!("session.js"),
     include_str!("header.js"),
     include_str!("consequences.js"),
@@ -34,6 +36,7 @@ const SCRIPT: &str = concat!(
     include_str!("views/pools.js"),
     include_str!("views/chain.js"),
     include_str!("views/record.js"),
+    include_str!("views/timeline.js"),
     include_str!("views/key.js"),
     include_str!("main.js"),
 );

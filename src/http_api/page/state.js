@@ -16,6 +16,7 @@ export const state = {
   /** True if the view can only be seen with a token. */
   needsToken: false,
   isPaused: false,
+  showsExactTimes: false,
 };
 
 /** Asks the page to "render" its data again, or to "load" it first. */

@@ -1,5 +1,7 @@
 // Converts values of the API into texts for people and shells.
 
+import { endTime } from "./times.js";
+
 /** Converts a duration such as "75.5s" into a number. A missing one is zero. */
 export const seconds = (duration) => parseFloat(duration ?? 0);
 
@@ -20,20 +22,6 @@ export function age(length) {
     .filter(({ amount }) => amount > 0)
     .map(({ amount, unit }) => amount + unit)
     .join(" ");
-}
-
-/** Returns the local time, with the date unless it is today. */
-export function clockTime(time) {
-  const date = new Date(time);
-  if (date.toDateString() === new Date().toDateString())
-    return date.toLocaleTimeString();
-  return date.toLocaleString([], {
-    weekday: "short",
-    day: "numeric",
-    month: "short",
-    hour: "numeric",
-    minute: "2-digit",
-  });
 }
 
 export const count = (number) => Number(number).toLocaleString();
@@ -62,13 +50,6 @@ export const visible = (text) =>
 
 /** True for a hold or request that an operator has made by hand. Only the server sets this address. */
 export const isManual = (client) => client.address === "by hand";
-
-/** Describes a holder or waiter, for example "ann@web1 (./deploy.sh)". */
-export function describe(client) {
-  const { command, reason } = client.metadata;
-  if (isManual(client)) return `${client.owner}: ${reason}`;
-  return command ? `${client.owner} (${command})` : client.owner;
-}
 
 export function modeText({ mode, permits }) {
   if (mode === "LOCK_MODE_PERMITS")
@@ -115,8 +96,12 @@ export function scopeText(prefix, isExact) {
   return "all keys";
 }
 
+/** True if a freeze applies to a key. */
+export const covers = ({ prefix, is_exact }, key) =>
+  is_exact ? key === prefix : key.startsWith(prefix);
+
 export const freezeText = ({ by, reason, until }) =>
-  `by ${by || "an operator"} until ${clockTime(until)}: ${reason}`;
+  `by ${by || "an operator"} until ${endTime(until)}: ${reason}`;
 
 /** Quotes an argument for POSIX shells and fish, as `ticketlock show` does. Invisible characters are written as their bytes. */
 export function quoted(text) {

@@ -221,6 +221,9 @@ class PageTest(unittest.TestCase):
         for name in links:
             self.page.get_by_role("link", name=name, exact=True).first.click()
 
+    def region(self, name: str) -> Locator:
+        return self.page.get_by_role("region", name=name, exact=True)
+
     def rows(self, title: str) -> Locator:
         return self.page.get_by_role("table", name=title, exact=True).locator(
             "tbody tr"

@@ -64,9 +64,7 @@ class ActionsTest(PageTest):
         self.act("Force unlock: team/ann", "it hangs", "taken away from team/ann")
         holder.expect("it hangs")
         second.expect("acquired")
-        expect(self.rows("Recent holds").last).to_contain_text(
-            "revoked by ops: it hangs"
-        )
+        expect(self.rows("Timeline").first).to_contain_text("revoked by ops: it hangs")
         self.assert_recorded("CancelTicket", "wrong branch")
         self.assert_recorded("ForceUnlock", "it hangs")
 
@@ -100,9 +98,11 @@ class ActionsTest(PageTest):
         self.assertIn("the move", waiter.seen[-1])
         day = datetime.date.today() + datetime.timedelta(days=10)
         self.open_action("Extend", "a longer move")
-        self.page.get_by_label("Until").fill(f"{day}T18:00")
+        self.page.get_by_label("Until (your").fill(f"{day}T18:00")
         self.page.locator("#confirm").click()
-        expect(self.page.locator("#verdict")).to_contain_text("18:00: a longer move")
+        expect(self.page.locator("#verdict")).to_contain_text(
+            "18:00 GMT+9: a longer move"
+        )
         self.assertIn(f"{day}T09:00:0", str(self.audit_records()))
         self.act("Release", "we are done", "The lock was released")
         waiter.expect("acquired")
@@ -176,6 +176,25 @@ class ActionsTest(PageTest):
         ]:
             self.assert_recorded(operation, reason)
 
+    def test_reserve_one_member_beside_jobs(self) -> None:
+        self.post("set-pool", "ops-token", key="staging", members=["a", "b", "c"])
+        first = self.lock("staging", "ci-1", "--permits=1")
+        self.page.goto(f"{self.url}/#view=pools")
+        self.sign_in("ops")
+
+        self.act("Reserve", "a demo", "You have b until")
+        second = self.lock("staging", "ci-2", "--permits=1")
+        members = self.rows("Members of staging")
+        expect(members.locator(".badge")).to_have_text(["in use", "reserved", "in use"])
+        expect(members.nth(1)).to_contain_text("a demo, until")
+        self.act("Release", "it is over", "The lock was released")
+
+        first.stop()
+        second.stop()
+        self.follow("staging")
+        self.act("Hold whole pool", "an upgrade", "The lock is held")
+        expect(self.page.locator("#view")).to_contain_text("holds the whole pool")
+
     def test_each_action_needs_its_permission(self) -> None:
         self.post("set-pool", "ops-token", key="web", members=["a", "b"])
         self.post(
@@ -193,7 +212,7 @@ class ActionsTest(PageTest):
         labels = {
             "revoke": ["Revoke", "Force unlock"],
             "cancel": ["Cancel"],
-            "hold": ["Hold", "Extend", "Release"],
+            "hold": ["Hold whole pool", "Reserve", "Extend", "Release"],
             "promote": ["Promote"],
         }
         labels |= {
@@ -354,9 +373,7 @@ class ActionsTest(PageTest):
                 expect(self.page.locator("h1")).to_have_text(text)
                 expect(self.rows("Holders")).to_contain_text(text + "\\u{202e}")
                 self.act("Force unlock", text, f"taken away from team/{text}")
-                expect(self.rows("Recent holds")).to_contain_text(
-                    f"revoked by ops: {text}"
-                )
+                expect(self.rows("Timeline")).to_contain_text(f"revoked by ops: {text}")
                 self.assertEqual(
                     self.page.evaluate(
                         "document.images.length + document.documentElement.scrollWidth"

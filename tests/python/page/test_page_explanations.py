@@ -20,7 +20,7 @@ class ExplanationsTest(PageTest):
         return self.post(path, "ops-token", **fields)
 
     def freeze(self, prefix: str, reason: str) -> None:
-        self.operate("freeze", prefix=prefix, duration="600s", reason=reason)
+        self.operate("freeze", prefix=prefix, duration="86400s", reason=reason)
 
     def run_job(
         self, key: str, status: str = "SUCCESS", stopped: bool = False, **fields: object
@@ -63,7 +63,7 @@ class ExplanationsTest(PageTest):
             ("late", "timed out: frozen by ops until"),
         ]:
             client = self.page.get_by_role("cell", name=f"team/{owner}", exact=True)
-            expect(self.rows("Recent waits").filter(has=client)).to_contain_text(reason)
+            expect(self.rows("Timeline").filter(has=client)).to_contain_text(reason)
         self.screenshot("ended-waits")
 
     def test_the_list_of_jobs_has_those_that_did_not_finish(self) -> None:
@@ -96,17 +96,10 @@ class ExplanationsTest(PageTest):
         self.run_job("web", newest=True, sequence=9000)
         self.request_lock("web", "bob", newest=True, sequence=42)
         self.open_key("web")
-        expect(self.page.locator("#verdict")).to_have_text(
-            "Not held. Requests with a number below 9000 are skipped."
-        )
-        record = self.page.locator("[data-id=record] :is(.tile, .banner)")
-        expect(record).to_contain_text(
-            [
-                "Deployednumber 9000team/ann",
-                "Skips numbers below9000",
-                "Latest skipnumber 42",
-            ]
-        )
+        expect(self.page.locator("#verdict")).to_have_text("Not held.")
+        expect(self.region("Live")).to_contain_text("number 9000team/ann")
+        expect(self.region("Skipped")).to_contain_text("number 42")
+        record = self.rows("Timeline")
         self.operate("forget", key="web", lower_to=41, reason="a typo")
         expect(record.last).to_contain_text("ops lowered the number 9000 to 41")
         self.screenshot("record")
@@ -114,7 +107,7 @@ class ExplanationsTest(PageTest):
         expect(self.page.locator("#verdict")).to_have_text("Free.")
         self.run_job("report", once="monday")
         self.open_key("report")
-        expect(self.page.locator("#verdict")).to_contain_text(
+        expect(self.page.locator("details")).to_contain_text(
             "Requests with an id that has succeeded are skipped."
         )
         self.operate("forget", key="report", once="monday", reason="it was empty")
@@ -144,7 +137,7 @@ class ExplanationsTest(PageTest):
         expect(self.page.get_by_role("link", name=RUN_URL)).to_be_visible()
         self.screenshot("runs")
         self.follow("leader")
-        expect(self.rows("Recent holds")).to_contain_text("stopped")
+        expect(self.rows("Timeline")).to_contain_text("stopped")
         expect(self.page.locator("#view .bad")).to_have_count(0)
 
     def test_a_guess_gives_no_advice(self) -> None:
@@ -178,28 +171,31 @@ class ExplanationsTest(PageTest):
         )
         expect(picture).not_to_contain_text("guess")
 
-    def test_a_freeze_only_replaces_one_that_the_user_has_seen(self) -> None:
-        """The dialog shows the earlier freeze, and asks again if that has appeared or changed since."""
+    def test_a_freeze_is_only_shortened_on_request(self) -> None:
+        """The dialog shows the longer freeze, and asks again if that has changed since."""
         self.page.goto(f"{self.url}/#view=freezes&prefix=deploy/")
         self.sign_in("ops")
         warning = self.page.locator("#action-warning")
+        problem = self.page.locator("#action-problem")
         confirm = self.page.locator("#confirm")
+
         self.open_action("Freeze", "a short test")
-        for reason in ["the sale", "the audit"]:
-            self.freeze("deploy/", reason)
-            confirm.click()
-            expect(warning).to_contain_text(reason)
-            expect(self.page.locator("#action-problem")).to_contain_text(
-                "Nothing was changed"
-            )
-        self.page.keyboard.press("Escape")
-        self.open_action("Freeze", "a short test")
-        expect(warning).to_contain_text("the audit")
+        self.freeze("deploy/", "the sale")
+        confirm.click()
+        expect(problem).to_contain_text("already frozen")
+        expect(warning).to_contain_text("the sale")
+
         self.page.locator("#key").fill("deploy/web")
         expect(warning).to_be_empty()
         self.page.locator("#key").fill("deploy/")
-        expect(confirm).to_have_text("Replace freeze")
-        self.screenshot("replace-freeze")
+        self.page.get_by_label("Shorten the present freeze").check()
+        self.freeze("deploy/", "the audit")
+        confirm.click()
+        expect(problem).to_contain_text("you have not seen yet")
+        expect(warning).to_contain_text("the audit")
+
+        expect(confirm).to_have_text("Shorten freeze")
+        self.screenshot("shorten-freeze")
         confirm.click()
         expect(self.page.locator("#result")).to_contain_text(
             "This has replaced the freeze by ops"
@@ -207,13 +203,13 @@ class ExplanationsTest(PageTest):
         expect(self.page.locator("#result")).to_contain_text("the audit")
         expect(self.page.locator("#result")).to_contain_text("It covers no known key")
 
-    def test_a_freeze_that_cannot_be_read_is_not_replaced(self) -> None:
-        """The server refuses the request if the user may freeze the keys, but not inspect them."""
+    def test_a_freeze_that_cannot_be_read_is_not_shortened(self) -> None:
+        """The server keeps it even if the user may freeze the keys, but not inspect them."""
         rule = '[[rule]]\nidentity = "shop"\nprefix = "shop/"\nallow = ["inspect"]\n'
         self.write_access(permissions={"shop": ["freeze"]}, text=rule)
         self.start("--access", str(self.folder / "access.toml"))
         self.post(
-            "freeze", "shop-token", prefix="db/", duration="600s", reason="the move"
+            "freeze", "shop-token", prefix="db/", duration="86400s", reason="the move"
         )
         self.page.goto(f"{self.url}/#view=freezes")
         self.sign_in("shop")
@@ -259,7 +255,7 @@ class ExplanationsTest(PageTest):
         self.sign_in("no-cancel")
         self.open_action("Promote: team/fix-1")
         expect(self.page.locator("#action-warning")).to_contain_text(
-            "It overtakes team/old. Unless you skip them"
+            "would replace a hotfix: team/old, team/fix-2, team/later."
         )
         self.screenshot("promote")
         self.page.locator("#skip").check()
@@ -269,7 +265,7 @@ class ExplanationsTest(PageTest):
         self.act(
             "Promote: team/fix-1",
             "urgent",
-            "1 overtaken request will get the lock after it",
+            "These get the lock after it: team/old, team/fix-2, team/later.",
         )
         self.page.locator("#account").click()
         self.sign_in("ops")
@@ -277,11 +273,50 @@ class ExplanationsTest(PageTest):
         self.page.locator("#skip").check()
         self.page.locator("#confirm").click()
         expect(self.page.locator("#result")).to_contain_text(
-            "It has overtaken team/old.Skipped: 1 request."
+            "Skipped: 1 request.These get the lock after it: team/later."
         )
         expect(self.rows("Queue").locator("td:first-child")).to_have_text(
             ["team/fix-2", "team/later"]
         )
+
+    def test_a_rollback_is_live_until_its_key_is_thawed(self) -> None:
+        """The promotion freezes the key, so the end of the release freeze deploys nothing. Each step names the commits."""
+        self.run_job("deploy/web", newest=True, sequence=7, metadata={"commit": "c7"})
+        self.freeze("deploy/", "the sale")
+        version = [
+            "--metadata=commit=c6",
+            "--metadata=ref=v6",
+            f"--metadata=url={RUN_URL}",
+        ]
+        rollback = self.lock(
+            "deploy/web", "ann", *version, command=("true",), waits=True
+        )
+        self.request_lock(
+            "deploy/web", "ci", newest=True, sequence=8, metadata={"commit": "c8"}
+        )
+        following = "team/ci (commit c8, number 8)"
+        self.open_key("deploy/web")
+        self.sign_in("ops")
+
+        self.act(
+            "Promote: team/ann", "c7 is broken", f"These wait for that: {following}"
+        )
+        self.assertEqual(rollback.process.wait(), 0)
+        self.act("Thaw: deploy/", "the sale is over", "No waiting client goes on")
+        expect(self.region("Live")).to_contain_text("commit c6v6")
+        expect(self.region("Live").get_by_role("link")).to_have_text(RUN_URL)
+        expect(self.region("Deploys next")).to_contain_text("commit c8number 8")
+        expect(self.rows("Timeline").first).to_contain_text("livecommit c6, v6")
+        expect(self.page.get_by_role("button", name="Lower the number")).to_be_hidden()
+        self.screenshot("rollback")
+
+        self.open_action("Thaw: deploy/web")
+        expect(self.page.locator("#action-warning")).to_contain_text(following)
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#result")).to_contain_text(
+            f"Next for deploy/web: {following}"
+        )
+        expect(self.region("Deploying now")).to_contain_text("commit c8")
 
     def test_free_means_that_a_request_would_be_granted(self) -> None:
         """A pool that is frozen or has no member in service names that obstacle. A holder is shown with all its members."""
@@ -337,7 +372,7 @@ class ExplanationsTest(PageTest):
         for anchor, url in zip(anchors.all(), links, strict=True):
             expect(anchor).to_have_attribute("href", url)
             expect(anchor).to_have_attribute("rel", "noopener noreferrer")
-        expect(self.rows("Queue").nth(1)).to_contain_text("url=javascript:alert(1)")
+        expect(self.rows("Queue").nth(1)).to_contain_text("javascript:alert(1)")
         self.screenshot("links")
         self.follow("Locks")
         expect(anchors).to_have_text([RUN_URL])

@@ -5,16 +5,13 @@ import http.client
 import http.server
 import threading
 
-from playwright.sync_api import Locator, expect
+from playwright.sync_api import expect
 from processes import BOUND_SECONDS
 
 from page.scene import SceneTest
 
 
 class TasksTest(SceneTest):
-    def region(self, name: str) -> Locator:
-        return self.page.get_by_role("region", name=name, exact=True)
-
     def test_the_questions_of_a_working_day(self) -> None:
         """What is frozen, skipped, hanging and deployed, and how is a wrong number undone?"""
         self.stage_working_day()
@@ -35,18 +32,13 @@ class TasksTest(SceneTest):
         )
         self.screenshot("manual-overview")
         self.follow("deploy/web")
-        expect(self.region("What this key remembers")).to_contain_text(
-            "Deployednumber 41"
-        )
+        expect(self.region("Live")).to_contain_text("number 41")
+        expect(self.region("Deploying now")).to_contain_text("number 42")
+        expect(self.page.locator("#view h2").first).to_have_text("Why it waits")
         self.screenshot("manual-key")
-        # The hold that hangs does not flatten the bars of the others.
-        bars = self.rows("Recent holds").locator(".bar")
-        widths = bars.evaluate_all(
-            "bars => bars.map(bar => parseFloat(bar.style.width))"
-        )
-        self.assertGreaterEqual(max(widths[1:]), 49)
         self.follow("Jobs")
         expect(self.rows("Jobs").first).to_contain_text("deploy/webrunning for")
+        expect(self.rows("Jobs").nth(1)).to_contain_text("jobs/reportfailed")
         expect(self.rows("Jobs").filter(has_text="release/ios")).to_contain_text(
             "waiting for"
         )
@@ -57,11 +49,9 @@ class TasksTest(SceneTest):
             "unusual hold"
         )
         self.follow("Overview", "deploy/api")
-        expect(self.region("What this key remembers")).to_contain_text(
-            "skipped: number 8700"
-        )
+        expect(self.region("Skipped")).to_contain_text("skipped: number 8700")
         self.sign_in("ops")
-        expect(self.rows("Recent runs").nth(1)).to_contain_text("number 86")
+        expect(self.rows("Timeline").nth(2)).to_contain_text("number 86")
         self.open_action("Lower the number")
         self.page.locator("#number").fill("9000")
         self.page.locator("#confirm").click()
@@ -70,16 +60,16 @@ class TasksTest(SceneTest):
         )
         self.page.keyboard.press("Escape")
         self.act("Lower the number", "a typo", "Numbers from 87 on", number="87")
-        record = self.region("What this key remembers")
-        expect(record).to_contain_text("Skips numbers below87ops")
-        expect(record).to_contain_text("It can run now")
+        expect(self.rows("Timeline").nth(1)).to_contain_text(
+            "ops lowered the number 8700 to 87"
+        )
+        expect(self.region("Skipped")).to_contain_text("It can run now")
         self.follow("Overview")
         expect(self.region("Skipped deployments")).to_contain_text("It can run now")
         self.follow("deploy/api")
         self.deploy("deploy/api", 88)
-        expect(self.region("What this key remembers")).to_contain_text(
-            "Deployednumber 88"
-        )
+        expect(self.region("Live")).to_contain_text("number 88")
+        expect(self.region("Skipped")).to_have_count(0)
 
     def test_a_search_only_offers_what_exists(self) -> None:
         self.run_job("jobs/report", "cron@db1", "./report.sh", once="monday")
@@ -98,7 +88,9 @@ class TasksTest(SceneTest):
         expect(self.rows("Freezes")).to_contain_text("the audit")
         expect(self.page.locator("#view a[href='#key=report']")).to_have_count(0)
         self.follow("jobs/report")
-        expect(self.region("What this key remembers")).to_contain_text("Doneid monday")
+        expect(self.region("Latest success")).to_contain_text("id monday")
+        expect(self.page.get_by_role("button", name="Forget an id")).to_be_hidden()
+        self.page.get_by_text("What this key skips").click()
         self.act("Forget an id", "it was empty", "The id monday can run again")
 
     def test_a_new_tab_is_signed_in_and_out_with_the_others(self) -> None:

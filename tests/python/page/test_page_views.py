@@ -1,6 +1,7 @@
 """Tests what the web page shows in typical situations. Checks each view with axe-core, and saves a screenshot in target/screenshots."""
 
 import re
+import time
 
 from playwright.sync_api import expect
 
@@ -46,6 +47,7 @@ class ViewsTest(PageTest):
         expect(self.page.locator("#facts span")).to_contain_text(
             ["Ticketlock 0.", "memory store", "active"]
         )
+        expect(self.page.locator(".tiles svg")).to_have_count(0)
         self.screenshot("empty")
         for name, text in [("Metrics", "ticketlock_holders"), ("API", "openapi")]:
             self.assertIn(
@@ -179,8 +181,8 @@ class ViewsTest(PageTest):
                 ["Revoke", "Force unlock"]
             )
             expect(self.rows("Holders")).to_contain_text(f"process {pid}")
-            expect(self.rows("Recent holds")).to_contain_text(
-                ["holding", "succeeded", "failed", "succeeded", "succeeded"]
+            expect(self.rows("Timeline")).to_contain_text(
+                ["succeeded", "failed", "succeeded", "succeeded"]
             )
             self.screenshot(f"chain{variant}")
         self.sign_in("ops")
@@ -227,6 +229,21 @@ class ViewsTest(PageTest):
             ["jobs/reportfailed: exit status 3id 2026-12-24", "✓✕✓✓", "jobs/cleanup"]
         )
         self.screenshot("failed-night")
+
+    def test_times_on_a_phone(self) -> None:
+        """A job keeps the time of its last run, and a tap shows that exactly. The pause says what it pauses."""
+        self.lock("report", "cron", command=("true",)).process.wait()
+        self.page = self.new_page(width=390, timezone_id="Asia/Tokyo")
+        self.page.clock.set_fixed_time(time.time() + 5 * 3600)
+        self.page.goto(f"{self.url}/#view=jobs")
+
+        last_run = self.rows("Jobs").locator("time")
+        expect(last_run).to_have_text("5 h ago")
+        last_run.click()
+        expect(last_run).to_contain_text(re.compile(r"\d:\d\d:\d\d GMT\+9"))
+
+        self.page.get_by_role("button", name="Pause page").click()
+        expect(self.page.locator("#notices")).to_contain_text("Locks and jobs go on.")
 
     def test_pools(self) -> None:
         self.post(

@@ -10,7 +10,8 @@ import {
   obstacleText,
   seconds,
 } from "../text.js";
-import { buttons, clientLink, keyLink, thawButton, urlNote } from "./parts.js";
+import { versionNote } from "../versions.js";
+import { buttons, clientLink, keyLink, thawButton } from "./parts.js";
 
 const HOLDERS_SHOWN = 3;
 
@@ -112,7 +113,7 @@ function holderBranch(step, holder, waits) {
     clientLink(holder.owner),
     note(`for ${age(seconds(holder.held))}`),
     note(holder.metadata.command ?? holder.metadata.reason ?? ""),
-    urlNote(holder),
+    versionNote(holder),
   ];
   return arrow(
     "held by",

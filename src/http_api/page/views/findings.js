@@ -1,16 +1,10 @@
 // Selects what needs attention in an overview. The first screen lists it, and the folders sum it up.
 
-import { element, note } from "../elements.js";
+import { element, moment, note } from "../elements.js";
 import { endText } from "../endings.js";
-import {
-  age,
-  clockTime,
-  count,
-  isManual,
-  obstacleText,
-  seconds,
-} from "../text.js";
-import { clientName, keyLink, startTime, urlNote } from "./parts.js";
+import { age, count, isManual, obstacleText, seconds } from "../text.js";
+import { pastJob, versionNote } from "../versions.js";
+import { clientName, keyLink, manualPurpose, startTime } from "./parts.js";
 
 /** A shorter wait needs no attention. */
 const LONG_WAIT_SECONDS = 60;
@@ -31,15 +25,19 @@ const deadlockFinding = ({ keys, is_guessed, lasted }) => ({
   text: is_guessed
     ? "This is a guess: the holders of these keys have the same names as their waiters, but can be independent programs."
     : `The holders of these keys have waited for each other for ${age(seconds(lasted))}.`,
-  when: `since ${startTime(lasted)}`,
+  when: startTime(lasted),
 });
 
-const endedFinding = (what, { event, time }) => ({
+const endedFinding = (what, { event, run, time }) => ({
   keys: [event.key],
   what,
   kind: "bad",
-  text: [clientAndCommand(event), `: ${endText(event)}`, urlNote(event)],
-  when: clockTime(time),
+  text: [
+    clientAndCommand(event),
+    `: ${endText(event)}`,
+    versionNote(pastJob({ event, run })),
+  ],
+  when: moment(time),
 });
 
 /** `client` is the holder or waiter of the row whose start is shown. */
@@ -50,9 +48,9 @@ const ongoingFinding = (row, { what, kind, client, text }) => ({
   text: [
     text,
     waitingText(row),
-    row.holder ? urlNote(row.holder) : note(obstacleText(row)),
+    row.holder ? versionNote(row.holder) : note(obstacleText(row)),
   ],
-  when: `since ${startTime(client.held ?? client.waited)}`,
+  when: startTime(client.held ?? client.waited),
 });
 
 const unusualFinding = (row) =>
@@ -71,11 +69,8 @@ function manualFinding(row) {
     (client) => client && isManual(client),
   );
   const text = manual
-    ? [
-        clientName(manual.owner),
-        `: ${manual.metadata.reason}, until ${clockTime(manual.metadata.until)}`,
-      ]
-    : "A request by hand waits in the queue";
+    ? [clientName(manual.owner), `: ${manualPurpose(manual)}`]
+    : "Somebody has reserved a member or waits by hand";
   const client = manual ?? row.holder ?? row.waiter;
   return ongoingFinding(row, {
     what: "Held by hand",

@@ -2,8 +2,9 @@
 
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
-import { element, table } from "../elements.js";
-import { clockTime } from "../text.js";
+import { element, moment, note, table } from "../elements.js";
+import { state } from "../state.js";
+import { endTime } from "../times.js";
 import {
   frozenKeys,
   heading,
@@ -17,7 +18,13 @@ export const FREEZE_COLUMNS = [
   { title: "Keys", cell: frozenKeys, isWide: true },
   { title: "Reason", cell: (freeze) => freeze.reason },
   { title: "By", cell: (freeze) => freeze.by },
-  { title: "Until", cell: (freeze) => clockTime(freeze.until) },
+  {
+    title: "Until",
+    cell: (freeze) => [
+      endTime(freeze.until),
+      !state.showsExactTimes && note(moment(freeze.until)),
+    ],
+  },
   { title: "Actions", cell: thawButton, isNarrow: true },
 ];
 

@@ -86,26 +86,23 @@ function bars(values, width, top, label) {
   );
 }
 
-/** Returns one tile for each graph. `activity` has the intervals of the server, the oldest first. */
+/** Returns one tile for each graph that has a bar. `activity` has the intervals of the server, the oldest first. */
 export function graphs(activity) {
-  if (!activity.length) return [];
   const width = Math.max(INTERVALS_MIN, activity.length);
   const period = `last ${Math.ceil((width * INTERVAL_SECONDS) / 60)} minutes`;
   return GRAPHS.map(({ title, text, of }) => {
     const values = activity.map((interval) => of([interval]));
     const highest = Math.max(0, ...values.filter(Number.isFinite));
+    if (highest === 0) return null;
     const top = fullBar(values);
     const recent = of(activity.slice(-RECENT_INTERVALS));
-    const peak =
-      highest > 0
-        ? `highest: ${text(highest).replace(" of grants waited", "")}`
-        : "";
+    const peak = `highest: ${text(highest).replace(" of grants waited", "")}`;
     return element(
       "div",
       { class: "tile" },
       element("h2", {}, `${title} now`),
       element("strong", {}, Number.isNaN(recent) ? "–" : text(recent)),
-      bars(values, width, top, `${title} in the ${period}, ${peak || "none"}`),
+      bars(values, width, top, `${title} in the ${period}, ${peak}`),
       element("div", { class: "axis" }, note(period), note(peak)),
     );
   });

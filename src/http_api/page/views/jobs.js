@@ -1,43 +1,40 @@
 // The latest runs and skips of each key that has recorded some.
 
 import { call } from "../api.js";
-import { element, note, table } from "../elements.js";
-import { correctionText, endText, isFailure, runId } from "../endings.js";
+import { element, moment, note, table } from "../elements.js";
+import {
+  correctionText,
+  endText,
+  isFailure,
+  isTooLow,
+  resultKind,
+} from "../endings.js";
 import { badge } from "../icons.js";
 import { state } from "../state.js";
-import {
-  age,
-  clockTime,
-  count,
-  membersText,
-  seconds,
-  visible,
-} from "../text.js";
+import { age, count, membersText, seconds, visible } from "../text.js";
+import { exactTime } from "../times.js";
+import { pastJob, urlNote, versionNote, versionText } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
 import {
   clientLink,
   heading,
   keyLink,
   nextOffset,
+  overdueText,
   pageLinks,
   scopeBanner,
-  urlNote,
 } from "./parts.js";
 
 const RUN_SIGNS = { bad: "✕", good: "✓", neutral: "–" };
 
-function resultKind(event) {
-  if (isFailure(event)) return "bad";
-  if (event.revoked) return "neutral";
-  return event.outcome?.status === "OUTCOME_STATUS_SUCCESS"
-    ? "good"
-    : "neutral";
-}
-
 /** Returns the sign for the result of one run. Its tooltip has the details. */
 function runMark({ event, time, run }) {
-  const details = [endText(event), membersText(run.members)].filter(Boolean);
-  const label = visible(`${clockTime(time)}: ${details.join("; ")}`);
+  const details = [
+    endText(event),
+    versionText(pastJob({ event, run })),
+    membersText(run.members),
+  ].filter(Boolean);
+  const label = visible(`${exactTime(time)}: ${details.join("; ")}`);
   const kind = resultKind(event);
   return element(
     "span",
@@ -49,18 +46,22 @@ function runMark({ event, time, run }) {
 /** Describes the latest run, which is the first of `runs`. This also describes an earlier failure, and the corrections of all runs. */
 function resultCell(runs) {
   const failure = runs.find((run) => isFailure(run.event));
-  const earlier = failure &&
-    failure !== runs[0] && [
-      note(
-        `earlier, ${clockTime(failure.time)}: ${endText(failure.event)}`,
-        "minor",
-      ),
-      urlNote(failure.event),
-    ];
+  const earlier =
+    failure &&
+    failure !== runs[0] &&
+    note(
+      [
+        "earlier (",
+        moment(failure.time),
+        `): ${endText(failure.event)}`,
+        urlNote(failure.event),
+      ],
+      "minor",
+    );
   const corrections = runs.map(({ run }) => run.correction).filter(Boolean);
   return [
     badge(resultKind(runs[0].event), endText(runs[0].event)),
-    note(runId(runs[0].run)),
+    versionNote(pastJob(runs[0])),
     note(membersText(runs[0].run.members)),
     earlier,
     corrections.map((correction) => note(correctionText(correction))),
@@ -75,11 +76,20 @@ function skipNotes(skips) {
   ];
   return skips
     .filter((past) => latest.includes(past))
-    .map(({ event, time, skipped, missed }) => {
-      const parts = [clockTime(time), runId(skipped ?? missed), endText(event)];
-      return note(parts.filter(Boolean).join(", "));
+    .map((past) => {
+      const parts = [versionText(pastJob(past)), endText(past.event)];
+      return note(
+        [moment(past.time), ", ", parts.filter(Boolean).join(", ")],
+        past.skipped && !isTooLow(past.event) ? "minor" : "",
+      );
     });
 }
+
+const overdueCell = ({ monitoring }) =>
+  monitoring?.is_overdue && [
+    badge("bad", "overdue"),
+    note(overdueText(monitoring)),
+  ];
 
 /** Says whether a job runs or waits now, and for how long. */
 function presentCell({ key, now }, blockers) {
@@ -89,6 +99,7 @@ function presentCell({ key, now }, blockers) {
     return [
       badge("waiting", `waiting for ${age(seconds(waiter?.waited))}`),
       freeze && note("frozen", "frozen"),
+      waiter && versionNote(waiter),
     ];
   return [
     badge(
@@ -96,6 +107,7 @@ function presentCell({ key, now }, blockers) {
       `running for ${age(seconds(holder.held))}`,
     ),
     is_unusual && note(`usually ${age(seconds(usual_hold))}`, "bad minor"),
+    versionNote(holder),
     blockerNote(blockers, key),
     waiters_total > 0 && note(`${count(waiters_total)} waiting`, "minor"),
   ];
@@ -110,7 +122,6 @@ function jobClientCell({ now, runs, skips }) {
       present && "now: ",
       clientLink(client.owner),
       note(client.metadata.command ?? ""),
-      urlNote(client),
     ]
   );
 }
@@ -119,7 +130,7 @@ const JOB_KEY_COLUMN = { title: "Key", cell: (job) => keyLink(job.key) };
 const LAST_RESULT_COLUMN = {
   title: "Last result",
   cell: ({ runs, skips }) => [
-    runs.length ? resultCell(runs) : note("none yet"),
+    runs.length ? resultCell(runs) : note("no result yet"),
     skipNotes(skips),
   ],
 };
@@ -137,26 +148,56 @@ export const FOUND_JOB_COLUMNS = [
 
 const jobColumns = (blockers) => [
   JOB_KEY_COLUMN,
-  { title: "Now", cell: (job) => presentCell(job, blockers) },
+  {
+    title: "Now",
+    cell: (job) => [overdueCell(job), presentCell(job, blockers)],
+    isOptional: true,
+  },
   LAST_RESULT_COLUMN,
   {
-    title: "Ended",
+    title: "Last run",
     cell: ({ runs: [last] }) =>
       last && [
-        clockTime(last.time),
-        note(`after ${age(seconds(last.lasted))}`),
+        moment(last.time),
+        note(`took ${age(seconds(last.lasted))}`, "minor"),
       ],
     isNarrow: true,
-    isMinor: true,
   },
   { title: "Client", cell: jobClientCell, isMinor: true },
   RUNS_COLUMN,
 ];
 
-/** Returns the jobs that run or wait now, and then the others. */
-function currentFirst(current, jobs) {
-  const keys = new Set(current.map((job) => job.key));
-  return [...current, ...jobs.filter((job) => !keys.has(job.key))];
+/** True if a job has missed its run since it has last run. Other hosts can miss it while one of them runs it. */
+function hasMissed({ now, runs: [last], skips }) {
+  const miss = skips.find((past) => past.missed);
+  if (!miss || now?.holder) return false;
+  return !last || Date.parse(miss.time) > Date.parse(last.time);
+}
+
+/** True if a number was too low since the last run. */
+function skipsNumbers({ runs: [last], skips }) {
+  const skip = skips.find(({ event }) => isTooLow(event));
+  return Date.parse(skip?.time) >= Date.parse(last?.time);
+}
+
+/** A job belongs to the first group that it matches. */
+const JOB_GROUPS = [
+  (job) => job.monitoring?.is_overdue,
+  (job) => job.now?.is_unusual,
+  (job) => job.runs.length > 0 && isFailure(job.runs[0].event),
+  hasMissed,
+  skipsNumbers,
+  (job) => job.now,
+  () => true,
+];
+
+/** Returns each job once: those with a problem, then those that run or wait, and then the others. */
+function problemsFirst({ overdue, current, jobs, without_runs }) {
+  const byKey = new Map();
+  for (const job of [...overdue, ...current, ...jobs, ...without_runs])
+    byKey.set(job.key, { ...job, ...byKey.get(job.key) });
+  const group = (job) => JOB_GROUPS.findIndex((matches) => matches(job));
+  return [...byKey.values()].sort((a, b) => group(a) - group(b));
 }
 
 export const jobsView = {
@@ -165,17 +206,12 @@ export const jobsView = {
     const unusual = state.data.current.filter((job) => job.now?.is_unusual);
     return loadBlockers(unusual.map((job) => job.key));
   },
-  render: ({ jobs, current, without_runs, total, scope }, place, blockers) => [
+  render: (data, place, blockers) => [
     heading("Jobs", place),
-    scopeBanner(scope),
-    table(
-      "Jobs",
-      jobColumns(blockers),
-      currentFirst(current, [...jobs, ...without_runs]),
-      {
-        hasTitle: false,
-      },
-    ) ??
+    scopeBanner(data.scope),
+    table("Jobs", jobColumns(blockers), problemsFirst(data), {
+      hasTitle: false,
+    }) ??
       element(
         "p",
         {},
@@ -183,6 +219,6 @@ export const jobsView = {
         element("code", {}, "ticketlock lock KEY -- COMMAND"),
         ".",
       ),
-    pageLinks(place, nextOffset(place, jobs, total)),
+    pageLinks(place, nextOffset(place, data.jobs, data.total)),
   ],
 };

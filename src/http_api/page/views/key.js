@@ -1,14 +1,12 @@
-// The view of one key: who blocks it, who waits, and how its latest holds have ended.
+// The view of one key: why it waits, which version is live, who holds it and waits for it, and its past.
 
 import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
-import { endText, isFailure, isSkip } from "../endings.js";
-import { state } from "../state.js";
 import {
   age,
-  clockTime,
   count,
+  covers,
   freezeText,
   isFree,
   isManual,
@@ -18,33 +16,45 @@ import {
   seconds,
   shownKey,
 } from "../text.js";
+import { endTime } from "../times.js";
+import { versionCell } from "../versions.js";
 import { awaitedKeys } from "./blockers.js";
 import { chain, holderButtons } from "./chain.js";
-import { fullBar } from "./graphs.js";
 import {
   buttons,
   clientLink,
   clientName,
+  frozenKeys,
   heading,
   keyMode,
-  startTime,
+  manualPurpose,
+  overdueText,
   thawButton,
   timeSince,
-  webLink,
 } from "./parts.js";
-import { poolSection } from "./pools.js";
-import { recordSection, runsTable, skipSentence } from "./record.js";
-
-/** The number of runs whose corrections are shown. */
-const RUNS_READ = 20;
+import { poolSection, poolSentence } from "./pools.js";
+import {
+  isDeployment,
+  latestSuccess,
+  recordTiles,
+  skipRules,
+  skipSentence,
+} from "./record.js";
+import { timeline } from "./timeline.js";
 
 /** Returns one paragraph that says who blocks the key, since when, and whether that is normal. */
-function verdict({ summary, lock, why }) {
+function verdict({ summary, lock, why, pool }) {
   const { holder, waiter, waiters_total, is_unusual } = summary;
   const isDeadlock = Boolean(why?.cycle?.length) && !why.is_cycle_guessed;
-  const skips = skipSentence(lock.jobs);
-  const sentences = [holdSentence(summary, Boolean(skips))];
-  if (holder && !isManual(holder))
+  const hasMember = pool && holder && !pool.whole_holder;
+  const sentences = [
+    hasMember
+      ? poolSentence(pool)
+      : holdSentence(summary, Boolean(skipSentence(lock.jobs))),
+  ];
+  if (pool?.whole_holder) sentences.push("It holds the whole pool.");
+  if (hasMember && is_unusual) sentences.push(holdSentence(summary));
+  if (holder && !isManual(holder) && (!hasMember || is_unusual || isDeadlock))
     sentences.push(assessment(summary, isDeadlock));
   const awaited = awaitedKeys(why);
   if (awaited) sentences.push(["Its holder waits for ", awaited, "."]);
@@ -52,17 +62,18 @@ function verdict({ summary, lock, why }) {
     sentences.push(
       `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,
     );
-  if (skips) sentences.push(skips);
   let kind = "";
   if (is_unusual || isDeadlock) {
     kind = "bad";
-  } else if (holder && isManual(holder)) {
+  } else if (holder && isManual(holder) && !hasMember) {
     kind = "manual";
   }
   return element(
     "p",
     { id: "verdict", class: `banner ${kind}` },
-    sentences.flatMap((sentence, index) => [index > 0 && " ", sentence]),
+    sentences
+      .filter(Boolean)
+      .flatMap((sentence, index) => [index > 0 && " ", sentence]),
   );
 }
 
@@ -73,7 +84,7 @@ function holdSentence(summary, skipsRequests) {
     return [
       "Held by ",
       clientName(holder.owner),
-      ` until ${clockTime(holder.metadata.until)}: ${holder.metadata.reason}.`,
+      ` until ${endTime(holder.metadata.until)}: ${holder.metadata.reason}.`,
     ];
   if (holder) {
     const others =
@@ -81,7 +92,7 @@ function holdSentence(summary, skipsRequests) {
     return [
       "Held by ",
       clientName(holder.owner),
-      `${others} for ${age(seconds(holder.held))}, since ${startTime(holder.held)}.`,
+      `${others} for ${age(seconds(holder.held))}.`,
     ];
   }
   if (isFree(summary)) return skipsRequests ? "Not held." : "Free.";
@@ -92,47 +103,56 @@ function holdSentence(summary, skipsRequests) {
     : `Not held. ${obstacleText(summary)}`;
 }
 
-/** Says whether the length of the current hold is normal for its key. */
+/** Says whether the length of the current hold is normal for its key, if that is known. */
 function assessment({ usual_hold, is_unusual }, isDeadlock) {
   if (isDeadlock) return "It is stuck in a deadlock.";
-  if (!usual_hold)
-    return "Too few earlier holds are known to say whether that is normal.";
+  if (!usual_hold) return null;
   const usual = age(seconds(usual_hold));
   if (is_unusual) return `That is much longer than the usual ${usual}.`;
   return `That is not unusual: it usually takes ${usual}.`;
 }
 
-/** Returns the command line, host and process of a client, and its other metadata. */
+/** Returns the version, command line, host and process of a client, and its other metadata. */
 function processCell(client) {
-  if (isManual(client))
-    return [
-      client.metadata.reason,
-      note(`until ${clockTime(client.metadata.until)}`),
-    ];
+  if (isManual(client)) return manualPurpose(client);
   const { command, host, pid, ...others } = client.metadata;
   const place = [
     host && ["host ", clientLink(host), ", "],
     [pid && `process ${pid}`, client.address].filter(Boolean).join(", "),
   ];
   const rest = Object.entries(others)
+    .filter(([name]) => !["commit", "ref", "url"].includes(name))
     .sort()
-    .map(([name, value]) =>
-      note([`${name}=`, name === "url" ? webLink(value) : value]),
-    );
-  return [command && element("code", {}, command), note(place, "minor"), rest];
+    .map(([name, value]) => note(`${name}=${value}`));
+  return [
+    versionCell(client),
+    command && note(element("code", {}, command)),
+    note(place, "minor"),
+    rest,
+  ];
 }
 
 /** Returns the buttons for a holder or a waiter. A request by hand gets those of a holder, even while it waits. */
-function actionButtons({ key, waiters }, client) {
+function actionButtons(lock, client) {
+  const { key, waiters, waiters_total, has_pool } = lock;
   if (client.fencing_token || isManual(client))
     return holderButtons(key, client);
+  const others = waiters.filter(
+    (waiter) => waiter !== client && !isManual(waiter),
+  );
   // Tickets are numbered in the order of their requests, and can be too large for a Number.
-  const overtaken = waiters.filter(
-    (waiter) =>
-      BigInt(waiter.ticket) < BigInt(client.ticket) && !isManual(waiter),
+  const overtaken = others.filter(
+    (waiter) => BigInt(waiter.ticket) < BigInt(client.ticket),
   );
   return buttons(
-    actionButton("promote", key, { ...client, overtaken }),
+    actionButton("promote", key, {
+      ...client,
+      others,
+      overtaken,
+      unlisted: waiters_total - waiters.length,
+      canKeep: !has_pool,
+      isHotfix: isDeployment(lock) && client.sequence == null,
+    }),
     actionButton("cancel", key, client),
   );
 }
@@ -160,7 +180,6 @@ function clientColumns(lock, title, length, details) {
       title: "Purpose",
       value: (client) => client.metadata.command ?? "",
       cell: processCell,
-      isWide: true,
     },
     {
       title: "Mode",
@@ -177,62 +196,8 @@ function clientColumns(lock, title, length, details) {
   ];
 }
 
-/** Returns a table with one bar for each hold or wait. Manual holds do not set the scale, because they would hide all others. */
-function timeline(title, spans) {
-  const ofClients = spans.filter((span) => !span.is_manual);
-  const longest = fullBar(ofClients.map((span) => seconds(span.lasted)));
-  const isBad = (span) =>
-    span.isUnusual || (span.refused && !isSkip(span)) || isFailure(span);
-  const bar = (span) => {
-    let kind = "";
-    if (span.is_manual) {
-      kind = "manual";
-    } else if (isBad(span)) {
-      kind = "bad";
-    }
-    const created = element("span", {
-      class: `bar ${kind}`,
-      "aria-hidden": "true",
-    });
-    created.style.width = `${Math.min(100, (100 * seconds(span.lasted)) / longest)}%`;
-    return [age(seconds(span.lasted)), created];
-  };
-  const end = (span) => (span.time ? endText(span) : "holding");
-  return table(
-    title,
-    [
-      {
-        title: "End",
-        value: (span) => (span.time ? Date.parse(span.time) : state.loadedAt),
-        cell: (span) => span.time && clockTime(span.time),
-        isNarrow: true,
-      },
-      {
-        title: "Client",
-        value: (span) => span.owner,
-        cell: (span) => clientName(span.owner),
-        isWide: true,
-      },
-      {
-        title: "Duration",
-        value: (span) => seconds(span.lasted),
-        cell: bar,
-        isWide: true,
-      },
-      {
-        title: "Outcome",
-        value: end,
-        cell: (span) =>
-          element("span", { class: isBad(span) ? "bad" : null }, end(span)),
-      },
-    ],
-    spans,
-    { rowsShown: 10 },
-  );
-}
-
-/** Returns a banner for each intervention of an operator: a freeze, requests to finish, and promotions. */
-function notices({ lock, revokes }) {
+/** Returns a banner for each intervention of an operator: freezes, requests to finish, and promotions. */
+function notices({ lock, revokes, freezes }) {
   const asked = ({ fencing_token, by, left }) => {
     const holder = lock.holders.find(
       (client) => client.fencing_token === fencing_token,
@@ -250,42 +215,68 @@ function notices({ lock, revokes }) {
       { class: "banner" },
       `${owner} was promoted by ${by || "an operator"}: ${reason}`,
     );
-  const frozen =
-    lock.freeze &&
-    element(
+  const frozen = (freeze) => {
+    const scope = freeze.is_exact
+      ? "This key is"
+      : ["With ", frozenKeys(freeze), ", it is"];
+    return element(
       "p",
       { class: "banner frozen" },
-      `Frozen ${freezeText(lock.freeze)} `,
-      thawButton(lock.freeze),
+      scope,
+      ` frozen ${freezeText(freeze)} `,
+      thawButton(freeze),
     );
-  return [frozen, ...revokes.map(asked), ...lock.promotions.map(promoted)];
+  };
+  return [
+    ...freezes.map(frozen),
+    ...revokes.map(asked),
+    ...lock.promotions.map(promoted),
+  ];
 }
 
-function keyButtons({ key, holders, lock_delay_token, freeze }) {
+const overdueBanner = (monitoring) =>
+  monitoring?.is_overdue &&
+  element(
+    "p",
+    { class: "banner bad" },
+    `This job is overdue. ${overdueText(monitoring)}`,
+  );
+
+function keyButtons({ key, holders, lock_delay_token, has_pool }) {
   return [
     lock_delay_token !== "0" &&
       actionButton("force-unlock", key, { fencing_token: lock_delay_token }),
-    !holders.some(isManual) && actionButton("hold", key),
-    !freeze && actionButton("freeze", key, { is_exact: true }),
+    !holders.some(isManual) &&
+      actionButton(has_pool ? "hold pool" : "hold", key),
+    actionButton("freeze", key, { is_exact: true }),
   ];
+}
+
+/** Returns all freezes of a key. Its report only has the one that ends last. */
+async function loadFreezes({ key, freeze }) {
+  if (!freeze) return [];
+  // The list is unknown for a moment after a prefix was moved.
+  const listed = await call("freezes", { prefix: key }).catch(() => null);
+  return listed?.freezes.filter((other) => covers(other, key)) ?? [freeze];
 }
 
 export const keyView = {
   async load({ key }) {
     const report = await call("report", { key });
     const { holders, has_pool } = report.lock;
-    const [why, { pool }, { events }] = await Promise.all([
-      holders.length > 0 && call("why", { key }),
-      has_pool && call("pool", { key }),
-      call("history", { key, only_runs: true, limit: RUNS_READ }),
-    ]);
-    return { ...report, why, pool, runs: events };
+    const [why, { pool }, { events }, { events: runs }, freezes] =
+      await Promise.all([
+        holders.length > 0 && call("why", { key }),
+        has_pool && call("pool", { key }),
+        call("history", { key }),
+        call("history", { key, only_runs: true }),
+        loadFreezes(report.lock),
+      ]);
+    return { ...report, why, pool, events, runs, freezes };
   },
-  loadExtra: ({ key }) =>
-    state.data.lock.jobs?.latest_skip ? call("history", { key }) : null,
-  render(report, _place, history) {
-    const { summary, lock, holds, waits, why, pool, runs } = report;
-    const { key, holder } = summary;
+  render(report) {
+    const { summary, lock, why, pool, runs } = report;
+    const { key } = summary;
     const hidden = (total, shown) =>
       total > shown.length && `and ${count(total - shown.length)} more`;
     // A connected client renews its lease, so its end would only mislead.
@@ -299,22 +290,14 @@ export const keyView = {
       note(`place ${count(Number(client.position) + 1)} in the queue`),
       note(`ticket ${client.ticket}`, "minor"),
     ];
-    const current = holder
-      ? [
-          {
-            owner: holder.owner,
-            lasted: holder.held,
-            is_manual: isManual(holder),
-            isUnusual: summary.is_unusual,
-          },
-        ]
-      : [];
+    const live = isDeployment(lock) ? latestSuccess(runs) : null;
     return [
       heading(shownKey(key), { view: "locks", key }, keyButtons(lock)),
       verdict(report),
-      notices(report),
-      recordSection(lock, runs, history?.events ?? []),
       chain(why),
+      notices(report),
+      overdueBanner(lock.jobs?.monitoring),
+      recordTiles(report),
       pool
         ? poolSection(pool, "Pool")
         : summary.capacity > 0 &&
@@ -331,14 +314,13 @@ export const keyView = {
         lock.waiters,
         { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
       ),
-      runsTable(runs),
-      timeline("Recent holds", [...current, ...holds]) ??
+      timeline(report, live) ??
         element(
           "p",
           { class: "muted" },
           "No earlier holds of this key are known.",
         ),
-      timeline("Recent waits", waits),
+      skipRules(lock),
     ];
   },
 };

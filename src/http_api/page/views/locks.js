@@ -16,6 +16,7 @@ import {
   seconds,
   shownKey,
 } from "../text.js";
+import { versionNote } from "../versions.js";
 import { findings } from "./findings.js";
 import { FREEZE_COLUMNS } from "./freezes.js";
 import { FOUND_JOB_COLUMNS } from "./jobs.js";
@@ -28,7 +29,6 @@ import {
   pageLinks,
   scopeBanner,
   thawButton,
-  urlNote,
 } from "./parts.js";
 
 const ORDERS = ["holder", "held", "waiters"];
@@ -52,7 +52,7 @@ function holderCell(summary) {
     host && [" on ", clientLink(host)],
     holders_total > 1 && `, and ${count(holders_total - 1)} more`,
     command && note(command),
-    urlNote(holder),
+    versionNote(holder),
   ];
 }
 

@@ -1,11 +1,12 @@
-// The first screen: how busy the server is, and what needs attention.
+// The first screen: what needs attention, and how busy the server is.
 
 import { call } from "../api.js";
-import { element, note, table } from "../elements.js";
-import { endText, runId } from "../endings.js";
+import { element, moment, note, table } from "../elements.js";
+import { endText } from "../endings.js";
 import { badge, icon } from "../icons.js";
 import { link, state } from "../state.js";
-import { clockTime, count, freezeText, isFree, quoted } from "../text.js";
+import { count, freezeText, isFree, quoted } from "../text.js";
+import { pastJob, versionCell } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
 import { findingKeys, findings } from "./findings.js";
 import { graphs } from "./graphs.js";
@@ -47,8 +48,9 @@ const freezeItem = (freeze) => [frozenKeys(freeze), note(freezeText(freeze))];
 /** `records` has what some of the keys remember. */
 const skipItem = ({ event, skipped, time }, records) => [
   keyLink(event.key),
-  ` ${runId(skipped)}`,
-  note(`${clockTime(time)}, ${endText(event)}`),
+  " ",
+  versionCell(pastJob({ event, skipped })),
+  note([moment(time), `, ${endText(event)}`]),
   correctedSkipNote(skipped, records?.get(event.key)),
 ];
 
@@ -170,12 +172,6 @@ export const overviewView = {
       scopeBanner(data.scope),
       element(
         "div",
-        { class: "tiles" },
-        totals(data, place),
-        graphs(data.activity),
-      ),
-      element(
-        "div",
         { class: "columns" },
         isUnused ? firstSteps(place) : attention(found, data, extra?.blockers),
         element(
@@ -195,6 +191,12 @@ export const overviewView = {
           ),
           emptyPools(extra?.pools),
         ),
+      ),
+      element(
+        "div",
+        { class: "tiles" },
+        totals(data, place),
+        graphs(data.activity),
       ),
     ];
   },

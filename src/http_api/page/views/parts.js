@@ -1,17 +1,10 @@
 // Parts that several views have.
 
 import { actionButton } from "../dialog.js";
-import { element, note } from "../elements.js";
+import { element, moment, note } from "../elements.js";
 import { link, may, prefixesOf, rootOf, splitOwner, state } from "../state.js";
-import {
-  age,
-  clockTime,
-  count,
-  modeText,
-  scopeText,
-  seconds,
-  shownKey,
-} from "../text.js";
+import { age, count, modeText, scopeText, seconds, shownKey } from "../text.js";
+import { endTime, timeText } from "../times.js";
 
 /** The server has no pages after this row. */
 const OFFSET_MAX = 10000;
@@ -57,22 +50,6 @@ export function clientLink(client) {
     clientName(client),
   );
 }
-
-/** Returns a link for an HTTP or HTTPS address. Clients choose this text, so all others, such as `javascript:`, stay text. */
-export function webLink(text) {
-  const url = URL.canParse(text) && new URL(text);
-  if (!url || !["http:", "https:"].includes(url.protocol)) return text;
-  const attributes = {
-    href: url.href,
-    target: "_blank",
-    rel: "noopener noreferrer",
-  };
-  return element("a", attributes, url.href);
-}
-
-/** Returns the metadata `url` of a holder, a waiter or a run, if it has one. */
-export const urlNote = ({ metadata }) =>
-  metadata.url ? note(webLink(metadata.url)) : null;
 
 /** Returns the heading of a view. Each folder of its prefix or key links to the keys in it. */
 export function heading(title, { view, prefix, key }, ...controls) {
@@ -158,15 +135,30 @@ export function keyMode({ holder, waiter, capacity, permits_in_use }) {
   return client ? modeText(client) : "";
 }
 
-/** Returns the local time at which something began that had lasted this long when the data was loaded. */
+/** Returns the time at which something began that had lasted this long when the data was loaded. */
 export const startTime = (duration) =>
-  clockTime(state.loadedAt - 1000 * seconds(duration));
+  moment(state.loadedAt - 1000 * seconds(duration));
 
-/** Returns the length of a hold or wait that has not ended, and its start. */
-export const timeSince = (duration) => [
-  age(seconds(duration)),
-  note(`since ${startTime(duration)}`, "minor"),
-];
+/** Returns the length of a hold or wait that has not ended. Its start is at hand like other exact times. */
+export function timeSince(duration) {
+  const start = startTime(duration);
+  const length = age(seconds(duration));
+  if (state.showsExactTimes) return [length, note(["since ", start])];
+  start.textContent = length;
+  return start;
+}
+
+/** Says why a monitored job is overdue. */
+export function overdueText({ last_success, success_within }) {
+  const last = last_success
+    ? `Its last success was ${timeText(last_success)}`
+    : "No success is known";
+  return `${last}, but it needs one every ${age(seconds(success_within))}.`;
+}
+
+/** Returns the reason and the end of a request by hand. */
+export const manualPurpose = ({ metadata }) =>
+  `${metadata.reason}, until ${endTime(metadata.until)}`;
 
 /** Returns a link to the keys of a freeze. */
 export const frozenKeys = ({ prefix, is_exact }) =>

@@ -4,27 +4,23 @@ import { call } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge } from "../icons.js";
-import {
-  age,
-  count,
-  freezeText,
-  isFree,
-  obstacleText,
-  seconds,
-} from "../text.js";
+import { count, freezeText, isFree, isManual, obstacleText } from "../text.js";
+import { versionNote } from "../versions.js";
 import {
   buttons,
   clientLink,
   heading,
   keyLink,
+  manualPurpose,
   nextOffset,
   pageLinks,
   scopeBanner,
-  urlNote,
+  timeSince,
 } from "./parts.js";
 
 function memberBadge({ holder, is_blocked, out }, pool) {
   if (out) return { kind: "bad", text: "out" };
+  if (holder && isManual(holder)) return { kind: "manual", text: "reserved" };
   if (holder) return { kind: "running", text: "in use" };
   if (is_blocked) return { kind: "waiting", text: "blocked" };
   // A member without a holder is not granted during a freeze, or while a pool that has shrunk has too many holders.
@@ -43,31 +39,34 @@ function memberState(member, pool) {
   ];
 }
 
+const holderPurpose = (holder) =>
+  isManual(holder)
+    ? note(manualPurpose(holder))
+    : [note(holder.metadata.command ?? ""), versionNote(holder)];
+
 function memberColumns(pool) {
-  const action = ({ name, out, is_removed }) =>
-    !is_removed &&
-    actionButton(out ? "pool put-back" : "pool take-out", pool.key, {
-      member: name,
-    });
+  const action = ({ name, holder, out, is_removed }) =>
+    buttons(
+      holder && isManual(holder) && actionButton("release", pool.key, holder),
+      !is_removed &&
+        actionButton(out ? "pool put-back" : "pool take-out", pool.key, {
+          member: name,
+        }),
+    );
   return [
     { title: "Member", cell: (member) => member.name },
     { title: "State", cell: (member) => memberState(member, pool) },
     {
       title: "Holder",
       cell: ({ holder }) =>
-        holder && [
-          clientLink(holder.owner),
-          note(holder.metadata.command ?? ""),
-          urlNote(holder),
-        ],
-      isWide: true,
+        holder && [clientLink(holder.owner), holderPurpose(holder)],
     },
     {
       title: "Held for",
-      cell: ({ holder }) => holder && age(seconds(holder.held)),
+      cell: ({ holder }) => holder && timeSince(holder.held),
       isNarrow: true,
     },
-    { title: "Actions", cell: action, isNarrow: true },
+    { title: "Actions", cell: action, isWide: true },
   ];
 }
 
@@ -84,53 +83,58 @@ function editedMembers({ members, members_total, capacity, is_numbered }) {
   return /^\d+$/.test(names) ? `${names},` : names;
 }
 
-/** Returns the section of one pool. `title` is that of its heading. */
-export function poolSection(pool, title) {
-  const {
-    key,
-    members,
-    members_total,
-    capacity,
-    available_total,
-    out_total,
-    waiters,
-    waiters_total,
-    freeze,
-  } = pool;
-  const more = (total, shown) =>
-    total > shown.length && ` and ${count(total - shown.length)} more`;
+/** Says how many members are free, and why a request would wait. */
+export function poolSentence(pool) {
+  const { available_total, capacity, out_total } = pool;
+  const out = out_total ? `, ${count(out_total)} out` : "";
+  return `${count(available_total)} of ${count(capacity)} free${out}. ${obstacleText(pool)}`.trim();
+}
+
+const moreText = (total, shown) =>
+  total > shown.length && ` and ${count(total - shown.length)} more`;
+
+/** Returns the paragraph that says what is free in a pool, and who waits. */
+function poolSummary(pool) {
+  const { whole_holder, waiters, waiters_total, freeze } = pool;
   const queue = waiters.length > 0 && [
     " Waiting: ",
     waiters.flatMap((owner, index) => [index > 0 && ", ", clientLink(owner)]),
-    more(waiters_total, waiters),
+    moreText(waiters_total, waiters),
     ".",
   ];
-  const edit = actionButton("pool set", key, {
-    title: key,
-    members: editedMembers(pool),
-  });
+  return element(
+    "p",
+    {},
+    poolSentence(pool),
+    whole_holder && [
+      " ",
+      clientLink(whole_holder.owner),
+      " holds the whole pool.",
+      holderPurpose(whole_holder),
+    ],
+    queue,
+    freeze &&
+      element("span", { class: "frozen" }, ` Frozen ${freezeText(freeze)}`),
+  );
+}
+
+/** Returns the section of one pool. `title` is that of its heading, and an optional `summary` follows it. */
+export function poolSection(pool, title, summary) {
+  const { key, members, members_total } = pool;
+  const actions = buttons(
+    actionButton("reserve", key, { title: key }),
+    actionButton("pool set", key, { title: key, members: editedMembers(pool) }),
+    actionButton("pool remove", key, { title: key }),
+  );
   return element(
     "section",
     { "data-id": `pool ${key}` },
-    element(
-      "div",
-      { class: "heading" },
-      element("h2", {}, title),
-      buttons(edit, actionButton("pool remove", key, { title: key })),
-    ),
-    element(
-      "p",
-      {},
-      `${count(available_total)} of ${count(capacity)} free${out_total ? `, ${count(out_total)} out` : ""}.`,
-      !isFree(pool) && ` ${obstacleText(pool)}`,
-      queue,
-      freeze &&
-        element("span", { class: "frozen" }, ` Frozen ${freezeText(freeze)}`),
-    ),
+    element("div", { class: "heading" }, element("h2", {}, title), actions),
+    summary,
     table(`Members of ${key}`, memberColumns(pool), members, {
       hasTitle: false,
       rowsShown: 20,
-      footer: more(members_total, members),
+      footer: moreText(members_total, members),
     }),
   );
 }
@@ -144,7 +148,9 @@ export const poolsView = {
       actionButton("pool set", place.prefix, { asksKey: true }),
     ),
     scopeBanner(scope),
-    pools.map((pool) => poolSection(pool, keyLink(pool.key))),
+    pools.map((pool) =>
+      poolSection(pool, keyLink(pool.key), poolSummary(pool)),
+    ),
     !pools.length &&
       element(
         "p",

@@ -1,10 +1,11 @@
-// What a key remembers of its jobs, and which requests it skips because of that.
+// Which version of a key is live, which one comes next, and which requests the key skips.
 
 import { actionButton } from "../dialog.js";
-import { element, note, table } from "../elements.js";
-import { correctionText, endText, isFailure, runId } from "../endings.js";
-import { clockTime, counted } from "../text.js";
-import { buttons, clientName } from "./parts.js";
+import { element, moment, note } from "../elements.js";
+import { correctionText, endText, isTooLow, resultKind } from "../endings.js";
+import { isManual } from "../text.js";
+import { describe, pastJob, urlNote, versionParts } from "../versions.js";
+import { buttons, clientName, timeSince } from "./parts.js";
 
 /** Says which requests a key skips. The text is empty if it skips none. */
 export function skipSentence(jobs) {
@@ -16,60 +17,87 @@ export function skipSentence(jobs) {
   return `Requests with ${skipped.join(" or ")} are skipped.`;
 }
 
-/** Returns one fact of the record, with the run or the request that it comes from. */
-const recordTile = (title, value, job, ...details) =>
-  element(
-    "div",
-    { class: "tile" },
-    element("h2", {}, title),
-    element("strong", {}, value),
-    note([clientName(job.owner), `, ${clockTime(job.time)}`]),
-    details,
+/** True if a key orders its jobs by numbers, so that each success replaces the version before it. */
+export const isDeployment = ({ jobs, holders, waiters }) =>
+  Boolean(jobs?.highest) ||
+  [...holders, ...waiters].some((client) => client.sequence != null);
+
+/** Returns the latest of the `runs` that has done its work. A rollback or a hotfix counts, although it has no number. */
+export const latestSuccess = (runs) =>
+  runs.find(
+    ({ event, run }) =>
+      event.outcome?.status === "OUTCOME_STATUS_SUCCESS" &&
+      !event.stopped &&
+      run.correction?.forgotten_once == null,
   );
 
-/** Returns the tile of the latest success. A correction changes what is skipped, but not the number that has run. */
-function successTile(key, { latest_success, ids_total }, runs) {
-  const { once, sequence, correction } = latest_success;
-  const number = correction?.lowered_from ?? sequence;
-  const parts = [
-    number != null && `number ${number}`,
-    once != null && `id ${once}`,
-  ].filter(Boolean);
-  let title = "Latest success";
-  if (number != null) {
-    title = "Deployed";
-  } else if (once != null) {
-    title = "Done";
-  }
-  const [latest] = runs;
-  return recordTile(
-    title,
-    parts.join(", ") || clockTime(latest_success.time),
-    latest_success,
-    latest &&
-      isFailure(latest.event) &&
-      note(`A later run: ${endText(latest.event)}`, "bad"),
-    ids_total > 0 && [
-      note(`${counted(ids_total, "id")} done in all`),
-      buttons(actionButton("forget id", key, { once })),
-    ],
+/** Returns a tile that names a job by its version, or else by its command or its owner. */
+function jobTile(title, job, ...details) {
+  const [name, ...rest] = versionParts(job);
+  return element(
+    "section",
+    { class: "tile", "aria-label": title },
+    element("h2", {}, title),
+    element(
+      "strong",
+      {},
+      name ?? job.metadata.command ?? clientName(job.owner),
+    ),
+    element("div", {}, rest.join(", ")),
+    urlNote(job),
+    details,
   );
 }
 
-/** Returns the tile of the number below which requests are skipped. If an operator has chosen it, the tile names that operator. */
-function highestTile(key, highest) {
-  const { sequence, correction } = highest;
-  const isLowered = correction?.lowered_from != null;
-  const source = isLowered
-    ? { owner: correction.by || "an operator", time: correction.time }
-    : highest;
-  return recordTile(
-    "Skips numbers below",
-    sequence,
-    source,
-    isLowered && note(`lowered from ${correction.lowered_from}`),
-    buttons(actionButton("forget number", key, { highest: sequence })),
+const originNote = ({ event, time }) =>
+  note([clientName(event.owner), ", ", moment(time)]);
+
+function successTile(lock, runs) {
+  const success = latestSuccess(runs);
+  if (!success) return null;
+  const [latest] = runs;
+  const isOutOfOrder = lock.jobs?.highest && success.run.sequence == null;
+  return jobTile(
+    isDeployment(lock) ? "Live" : "Latest success",
+    pastJob(success),
+    originNote(success),
+    isOutOfOrder &&
+      note("Deployed without a number, as a rollback or hotfix is."),
+    latest !== success &&
+      !latest.run.correction &&
+      note(
+        `A later run of ${describe(pastJob(latest))}: ${endText(latest.event)}`,
+        resultKind(latest.event),
+      ),
   );
+}
+
+/** Returns the tiles of the deployment that runs now, and of the next one. */
+function upcomingTiles({ holders, waiters, freeze, promotions }) {
+  const running = holders.find((holder) => !isManual(holder));
+  const [next, afterNext] = waiters.filter((waiter) => !isManual(waiter));
+  const isFrozen =
+    freeze && !promotions.some(({ ticket }) => ticket === next?.ticket);
+  return [
+    running &&
+      jobTile(
+        "Deploying now",
+        running,
+        note([clientName(running.owner), ", for ", timeSince(running.held)]),
+      ),
+    next &&
+      jobTile(
+        "Deploys next",
+        next,
+        note([
+          clientName(next.owner),
+          isFrozen
+            ? ", once the key is no longer frozen"
+            : ", once the lock is free",
+        ]),
+        afterNext && note(`Then: ${describe(afterNext)}`),
+      ),
+  ];
 }
 
 /** Returns a note if a correction has lowered the number that made the server skip this request. `jobs` is what its key remembers. */
@@ -82,67 +110,58 @@ export function correctedSkipNote({ sequence }, jobs) {
   return note("It can run now, if you start it again.", "good");
 }
 
-/** Returns the tile of the latest skip. Only the `events` of the history have its reason. */
-function skipTile(jobs, events) {
-  const { latest_skip, skips_total } = jobs;
-  const past = events.find((event) => event.skipped);
-  return recordTile(
-    "Latest skip",
-    runId(latest_skip) || "no number or id",
-    latest_skip,
-    past && element("p", {}, endText(past.event)),
-    correctedSkipNote(latest_skip, jobs),
-    note(`the history has ${counted(skips_total, "skipped request")}`),
+const lowerButton = ({ key, jobs }) =>
+  actionButton("forget number", key, { highest: jobs.highest.sequence });
+
+/** Returns a tile if a number was skipped since the last one has succeeded, as happens after a mistyped number. */
+function skipTile(lock, events) {
+  const isNumberedSuccess = ({ run, event }) =>
+    run?.sequence != null && resultKind(event) === "good";
+  const latest = events.find(
+    (past) => isNumberedSuccess(past) || isTooLow(past.event),
+  );
+  if (!latest?.skipped || !lock.jobs?.highest) return null;
+  return jobTile(
+    "Skipped",
+    pastJob(latest),
+    originNote(latest),
+    note(endText(latest.event)),
+    correctedSkipNote(latest.skipped, lock.jobs) ?? buttons(lowerButton(lock)),
   );
 }
 
-/** A run whose success was removed is not in `jobs`, so its correction is only known from `runs`. */
-function correctionBanners(jobs, runs) {
-  const all = [
-    ...runs.map(({ run }) => run),
-    jobs?.latest_success,
-    jobs?.highest,
-  ];
-  const corrections = all.map((run) => run?.correction).filter(Boolean);
-  const texts = new Set(corrections.map(correctionText));
-  return [...texts].map((text) =>
-    element("p", { class: "banner" }, `Correction: ${text}`),
-  );
-}
-
-/** Returns the section for the `jobs` of a key and the corrections of its latest `runs`, or nothing if it has neither. */
-export function recordSection({ key, jobs }, runs, events) {
+/** Returns the tiles for the jobs of a key. The jobs of a pool have nothing to do with each other, so it gets none. */
+export function recordTiles({ lock, runs, events }) {
+  if (lock.has_pool) return null;
   const tiles = [
-    jobs?.latest_success && successTile(key, jobs, runs),
-    jobs?.highest?.sequence > 0 && highestTile(key, jobs.highest),
-    jobs?.latest_skip && skipTile(jobs, events),
-  ].filter(Boolean);
-  const corrections = correctionBanners(jobs, runs);
-  if (!tiles.length && !corrections.length) return null;
-  return element(
-    "section",
-    { "data-id": "record", "aria-label": "What this key remembers" },
-    element("div", { class: "tiles record" }, tiles),
-    corrections,
+    successTile(lock, runs),
+    isDeployment(lock) && upcomingTiles(lock),
+    skipTile(lock, events),
+  ].flat();
+  return (
+    tiles.some(Boolean) && element("div", { class: "tiles record" }, tiles)
   );
 }
 
-const RUN_COLUMNS = [
-  { title: "Job", cell: ({ run }) => runId(run) },
-  {
-    title: "Result",
-    cell: ({ event }) =>
-      element("span", { class: isFailure(event) && "bad" }, endText(event)),
-  },
-  { title: "Client", cell: ({ event }) => clientName(event.owner) },
-  { title: "End", cell: ({ time }) => clockTime(time), isNarrow: true },
-];
-
-/** Returns the table of the runs that have a number or an id, which the list of holds does not show. */
-export const runsTable = (runs) =>
-  table(
-    "Recent runs",
-    RUN_COLUMNS,
-    runs.filter(({ run }) => runId(run)),
-    { rowsShown: 5 },
+/** Returns a folded section with the requests that a key skips, and the buttons that correct this. */
+export function skipRules(lock) {
+  const { key, jobs } = lock;
+  const sentence = skipSentence(jobs);
+  if (!sentence) return null;
+  return element(
+    "details",
+    { "data-id": `skips ${key}` },
+    element("summary", {}, "What this key skips"),
+    element(
+      "p",
+      {},
+      sentence,
+      jobs.highest?.correction && note(correctionText(jobs.highest.correction)),
+    ),
+    buttons(
+      jobs.highest?.sequence > 0 && lowerButton(lock),
+      jobs.ids_total > 0 &&
+        actionButton("forget id", key, { once: jobs.latest_success?.once }),
+    ),
   );
+}

@@ -1,0 +1,65 @@
+// Names the version of a job: its commit, its branch or tag, its id or number, and its link.
+//
+// A job is a holder, a waiter, or the result of `pastJob`.
+
+import { element, note } from "./elements.js";
+import { visible } from "./text.js";
+
+const COMMIT_LENGTH = 8;
+/** A longer address is shown as its host and the end of its path. */
+const URL_LENGTH_MAX = 40;
+
+/** Returns the job of an entry of the history. */
+export function pastJob({ event, run, skipped, missed }) {
+  const { once, sequence } = run ?? skipped ?? missed ?? {};
+  return { once, sequence, owner: event.owner, metadata: event.metadata };
+}
+
+/** Returns what is known of a version, the most telling part first. */
+export function versionParts({ once, sequence, metadata: { commit, ref } }) {
+  const isHash = /^[0-9a-f]{40,}$/i.test(commit);
+  return [
+    commit && `commit ${isHash ? commit.slice(0, COMMIT_LENGTH) : commit}`,
+    ref,
+    once != null && `id ${once}`,
+    sequence != null && `number ${sequence}`,
+  ].filter(Boolean);
+}
+
+export const versionText = (job) => versionParts(job).join(", ");
+
+/** Describes a holder or waiter by its version, or else by its command, as in "ann@web1 (./deploy.sh)". */
+export function describe(client) {
+  const purpose = versionText(client) || client.metadata.command;
+  return purpose ? `${client.owner} (${purpose})` : client.owner;
+}
+
+/** Returns a link for an HTTP or HTTPS address. Clients choose this text, so all others, such as `javascript:`, stay text. */
+function webLink(text) {
+  const url = URL.canParse(text) && new URL(text);
+  if (!url || !["http:", "https:"].includes(url.protocol)) return text;
+  const end = url.pathname.split("/").filter(Boolean).slice(-2).join("/");
+  const label =
+    url.href.length > URL_LENGTH_MAX ? `${url.host}/…/${end}` : url.href;
+  const attributes = {
+    href: url.href,
+    target: "_blank",
+    rel: "noopener noreferrer",
+  };
+  return element("a", attributes, label);
+}
+
+export const urlNote = ({ metadata }) =>
+  metadata.url ? note(webLink(metadata.url)) : null;
+
+/** Returns the version and the link of a job. The tooltip has the whole commit. */
+export const versionCell = (job) => [
+  element(
+    "span",
+    { title: job.metadata.commit && visible(job.metadata.commit) },
+    versionText(job),
+  ),
+  urlNote(job),
+];
+
+export const versionNote = (job) => note(versionCell(job));
