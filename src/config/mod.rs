@@ -57,6 +57,10 @@ pub struct ServerConfig {
 pub struct ServerOptions {
     /// The name that the web page shows, such as `production`. Default: none.
     pub name: String,
+    /// The address of the web page, to which the dashboard links. Default: none.
+    pub page_url: Option<String>,
+    /// The prefixes of keys that get their own metrics of grants, waits and holds. Default: none.
+    pub monitored_prefixes: Vec<String>,
     /// The size of the record of runs, for all shards together. Default: 20 runs and 1,000 ids of 10,000 keys.
     pub runs: RunLimits,
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
@@ -67,6 +71,9 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
+    /// The label that the metrics by prefix give to all keys outside of `monitored_prefixes`.
+    pub const OTHER_PREFIX: &str = "other";
+
     pub(crate) fn is_permanent(&self, key: &str) -> bool {
         self.permanent_prefixes.iter().any(|prefix| key.starts_with(prefix))
     }

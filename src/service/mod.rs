@@ -8,6 +8,7 @@
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
 //! | freezes, pools, promotions and corrections | `control/` |
 //! | sorted lists for the web page | `browse.rs` |
+//! | the present holders and waiters, for metrics | `census` |
 //! | the locks and runs that have ended | `history`, `jobs` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | the pause after a power loss or a rollback | `pause` |
@@ -22,6 +23,7 @@
 //! I/O or a client while it holds a lock.
 
 pub(crate) mod browse;
+pub(crate) mod census;
 mod context;
 pub(crate) mod control;
 mod history;
@@ -489,20 +491,6 @@ impl Service {
     #[must_use]
     pub fn totals(&self) -> Vec<Totals> {
         self.shards.iter().map(|shard| shard.totals()).collect()
-    }
-
-    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes.
-    /// Zero if there is none.
-    #[must_use]
-    pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
-        let mut longest_hold = Duration::ZERO;
-        let mut longest_wait = Duration::ZERO;
-        for shard in self.shards.iter() {
-            let (hold, wait) = shard.longest_hold_and_wait();
-            longest_hold = longest_hold.max(hold);
-            longest_wait = longest_wait.max(wait);
-        }
-        (longest_hold, longest_wait)
     }
 
     /// The number of open lock streams.

@@ -33,7 +33,9 @@ impl Histograms {
     /// Returns the series with these labels, and creates it if necessary. Series of the same metric stay together.
     pub(super) fn series(&self, metric: &'static Metric, bounds: &'static [f64], values: &[&str]) -> Histogram {
         let pairs = metric.labels.iter().zip(values);
-        let labels: Vec<String> = pairs.map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+        let labels: Vec<String> = pairs
+            .map(|(name, value)| format!("{name}=\"{}\"", escape(value)))
+            .collect();
         let labels = labels.join(",");
 
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -84,6 +86,11 @@ impl Histograms {
             series.buckets.render(name, &series.labels, text);
         }
     }
+}
+
+/// Escapes the value of a label for the text format.
+fn escape(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 /// The number of values in each bucket, and their sum.

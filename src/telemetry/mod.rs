@@ -1,7 +1,7 @@
 //! Metrics and logs of the server.
 //!
 //! [`names`] is the table of all metrics. Each server has its own [`Telemetry`], so that several servers in one process
-//! do not mix their metrics. Metrics contain no owners, and only the keys of monitored jobs; logs contain all.
+//! do not mix their metrics. Metrics contain no owners, and only monitored jobs and prefixes; logs contain all.
 
 pub(crate) mod activity;
 mod histograms;
@@ -9,6 +9,8 @@ mod labels;
 pub mod logging;
 pub mod names;
 mod observer;
+mod prefix_tree;
+mod prefixes;
 mod recorder;
 mod released;
 pub(crate) mod statistics;
@@ -30,6 +32,7 @@ use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
 pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
 use observer::{Handoffs, LogLimit};
+use prefixes::PrefixMetrics;
 use recorder::Recorder;
 use statistics::Statistics;
 
@@ -69,6 +72,7 @@ pub struct Telemetry {
     exclusive: ModeSeries,
     shared: ModeSeries,
     permits: ModeSeries,
+    prefixes: PrefixMetrics,
     handoff: Histogram,
     handoffs: Handoffs,
     /// Also kept without metrics.
@@ -107,6 +111,11 @@ impl Telemetry {
     /// Creates all series whose labels are known, with the value zero. If not `is_enabled`, only the log is written.
     #[must_use]
     pub fn new(clock: Clock, is_enabled: bool) -> Arc<Self> {
+        Self::with_prefixes(clock, is_enabled, &[])
+    }
+
+    /// As [`Telemetry::new`], with separate series for the keys below each prefix.
+    pub(crate) fn with_prefixes(clock: Clock, is_enabled: bool, prefixes: &[String]) -> Arc<Self> {
         let recorder = Recorder::new(is_enabled);
         recorder.create_known_series();
         let mode = |mode: &'static str| ModeSeries {
@@ -125,6 +134,7 @@ impl Telemetry {
             exclusive: mode("exclusive"),
             shared: mode("shared"),
             permits: mode("permits"),
+            prefixes: PrefixMetrics::new(&recorder, prefixes),
             handoff: recorder.histogram(&names::HANDOFF, &[]),
             handoffs: Handoffs::default(),
             statistics: Statistics::new(),
@@ -248,7 +258,7 @@ impl Telemetry {
     }
 
     /// Call this when a grant is sent to its client. If the end of another lock made the grant possible, it records the
-    /// time since then.
+    /// time since that unlock arrived, or that lock was lost.
     pub fn record_handoff(&self, shard: u32, ticket: TicketId) {
         if let Some(since) = self.handoffs.remove(shard, ticket) {
             self.handoff.record(self.clock.now().since(since));
@@ -334,6 +344,12 @@ impl Telemetry {
             }
         }
 
+        if let Some(url) = &service.options().page_url
+            && service.active_for().is_some()
+        {
+            recorder.gauge(&names::PAGE_INFO, &[url]).set(1.0);
+        }
+
         let moving = recorder.gauge(&names::MOVING_PREFIXES, &[]);
         let Some(partition) = store.partition() else {
             return recorder.render();
@@ -392,18 +408,18 @@ impl Telemetry {
             .gauge(&names::ACTIVE, &[])
             .set(if is_active { 1.0 } else { 0.0 });
 
-        let (held, waited) = service.longest_hold_and_wait();
-        self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(held.as_secs_f64());
-        self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(waited.as_secs_f64());
+        let census = self.prefixes.update_gauges(service);
+        self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(census.oldest_hold);
+        self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(census.oldest_wait);
         let last_failure = gauge_value(service.last_job_failure());
         self.recorder.gauge(&names::LAST_FAILED_RUN, &[]).set(last_failure);
-        let (freezes, frozen_waiters) = service.freeze_totals();
+        let freezes = service.freeze_count();
         self.recorder
             .gauge(&names::FREEZES, &[])
             .set(gauge_value_of_size(freezes));
         self.recorder
             .gauge(&names::FROZEN_WAITERS, &[])
-            .set(gauge_value(frozen_waiters));
+            .set(gauge_value(census.frozen_waiters));
         let paused_for = service.paused_for().unwrap_or_default();
         self.recorder
             .gauge(&names::GRANTS_PAUSED, &[])

@@ -1,4 +1,4 @@
-//! The table of all metrics of the server. A test compares it with `docs/metrics.md` and the dashboard.
+//! The table of all metrics of the server. A test compares it with `docs/metrics.md`.
 //!
 //! Values are in base units, and the names of counters end in `_total`. Each label may only have few, fixed values. So
 //! owners are never labels, and keys only if a setting names them.
@@ -25,15 +25,18 @@ pub struct Metric {
     pub help: &'static str,
 }
 
-/// Buckets from 25 microseconds to 5 seconds, for requests and other work of the server.
+/// Buckets from 25 microseconds to 10 seconds, for requests and other work of the server.
 const FAST_SECONDS: &[f64] = &[
-    0.000_025, 0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
+    0.000_025, 0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0,
+    2.0, 5.0, 10.0,
 ];
 
-/// Buckets from a millisecond to a day, for the work of clients.
+/// Buckets from 125 microseconds to a week, for the work of clients. Each bound is at most twice the one before, which
+/// limits the error of a quantile to that factor.
 const SLOW_SECONDS: &[f64] = &[
-    0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 600.0, 1_800.0, 3_600.0, 14_400.0,
-    86_400.0,
+    0.000_125, 0.000_25, 0.000_5, 0.001, 0.002, 0.003, 0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.3, 0.5, 1.0, 1.5,
+    2.5, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 180.0, 300.0, 600.0, 1_200.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0,
+    28_800.0, 43_200.0, 86_400.0, 172_800.0, 345_600.0, 604_800.0,
 ];
 
 /// Buckets for the number of changes in a commit.
@@ -67,7 +70,7 @@ metrics! {
     HOLD = Histogram(SLOW_SECONDS), "ticketlock_hold_seconds", ["mode"],
         "Time for which locks were held, however they ended.";
     HANDOFF = Histogram(FAST_SECONDS), "ticketlock_handoff_seconds", [],
-        "Time from the committed end of one lock until the grant is sent to the next holder.";
+        "Time from the arrival of an unlock, or from a loss, until the next grant is committed and sent.";
     HOLDERS = Gauge, "ticketlock_holders", [],
         "Tickets that hold a lock now.";
     WAITERS = Gauge, "ticketlock_waiters", [],
@@ -77,6 +80,25 @@ metrics! {
     OLDEST_WAIT = Gauge, "ticketlock_oldest_wait_seconds", [],
         "Time for which the oldest waiter has been waiting, except for frozen keys and below permanent-prefixes. \
          0 if nobody waits.";
+    PREFIX_GRANTS = Counter, "ticketlock_prefix_grants_total", ["prefix"],
+        "Grants for each of the monitored-prefixes. All remaining keys count as other.";
+    PREFIX_WAIT = Histogram(SLOW_SECONDS), "ticketlock_prefix_wait_seconds", ["prefix"],
+        "Time in the queue before a grant, by prefix. Grants without a wait are not included.";
+    PREFIX_HOLD = Histogram(SLOW_SECONDS), "ticketlock_prefix_hold_seconds", ["prefix"],
+        "Time for which locks were held, by prefix.";
+    PREFIX_HOLDERS = Gauge, "ticketlock_prefix_holders", ["prefix"],
+        "Tickets that hold a lock now, by prefix.";
+    PREFIX_WAITERS = Gauge, "ticketlock_prefix_waiters", ["prefix"],
+        "Tickets that wait in a queue now, by prefix.";
+    PREFIX_FROZEN_WAITERS = Gauge, "ticketlock_prefix_frozen_waiters", ["prefix"],
+        "Tickets that wait for a frozen key, and are not promoted, by prefix.";
+    PREFIX_OLDEST_HOLD = Gauge, "ticketlock_prefix_oldest_hold_seconds", ["prefix"],
+        "Age of the oldest lock of each prefix, except those taken by hand or below permanent-prefixes, or 0.";
+    PREFIX_BLOCKING_HOLD = Gauge, "ticketlock_prefix_blocking_hold_seconds", ["prefix"],
+        "Age of the oldest lock of each prefix for which somebody waits, or 0. Locks taken by hand count, but frozen \
+         waiters and keys below permanent-prefixes do not.";
+    PREFIX_OLDEST_WAIT = Gauge, "ticketlock_prefix_oldest_wait_seconds", ["prefix"],
+        "Age of the oldest wait of each prefix, except for frozen keys and below permanent-prefixes, or 0.";
     KEYS = Gauge, "ticketlock_keys", [],
         "Keys that somebody holds or waits for, or that are blocked by a lock_delay or min_hold.";
     SHARD_TICKETS = Gauge, "ticketlock_shard_tickets", ["shard", "state"],
@@ -152,6 +174,8 @@ metrics! {
         "Always 1. The label contains the release of the server.";
     STORE_INFO = Gauge, "ticketlock_store_info", ["store", "durability"],
         "Always 1. The labels contain the name of the store and what it guarantees for acknowledged changes.";
+    PAGE_INFO = Gauge, "ticketlock_page_info", ["url"],
+        "Always 1. The label contains the address of the web page, from the setting advertise. Missing on a standby.";
     PARTITION_INFO = Gauge, "ticketlock_partition_info", ["partition"],
         "Always 1. The label contains the partition of this server. Missing if the store has no partitions.";
     PARTITION_PREFIXES = Gauge, "ticketlock_partition_prefixes", ["partition", "server"],
@@ -163,7 +187,22 @@ metrics! {
 
 #[cfg(test)]
 mod tests {
-    use super::{ALL, MetricKind};
+    use super::{ALL, MetricKind, SLOW_SECONDS};
+
+    /// Goal: quantiles of holds and waits are within a factor of two, and queries that name a released bound work.
+    #[test]
+    fn buckets_of_holds_are_narrow_and_keep_their_bounds() {
+        for (lower, upper) in SLOW_SECONDS.iter().zip(SLOW_SECONDS.iter().skip(1)) {
+            assert!(*upper <= lower * 2.0, "{lower} to {upper}");
+        }
+        let released = [
+            0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 600.0, 1_800.0, 3_600.0,
+            14_400.0, 86_400.0,
+        ];
+        for bound in released {
+            assert!(SLOW_SECONDS.contains(&bound), "{bound}");
+        }
+    }
 
     /// Goal: all metrics follow the conventions for prefixes, suffixes, labels, help texts and buckets, and no name is
     /// used twice.

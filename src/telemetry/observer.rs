@@ -25,9 +25,13 @@ impl Observer for Telemetry {
     }
 
     fn key_changed_with_details(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>) {
+        self.key_changed_at(shard, key_event, details, self.clock.now());
+    }
+
+    fn key_changed_at(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
         let cause = details.and_then(|details| details.cause.as_deref());
         if self.is_enabled {
-            self.count_key_event(shard, key_event, cause);
+            self.count_key_event(shard, key_event, cause, arrived);
         }
         self.statistics.key_changed(key_event, || EndDetails::of(details));
         if let Some(details) = details {
@@ -197,27 +201,32 @@ impl Telemetry {
         }
     }
 
-    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, cause: Option<&Cause>) {
+    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, cause: Option<&Cause>, arrived: Time) {
         let series = self.mode_series(key_event.spec.mode);
+        let prefix = self.prefixes.series_of(&key_event.spec.key);
         match &key_event.kind {
             KeyEventKind::Queued => {}
             KeyEventKind::Granted { waited, handoff } => {
                 series.granted.fetch_add(1, Ordering::Relaxed);
+                prefix.grants.increment(1);
                 if let Some(waited) = waited {
                     series.wait.record(*waited);
                     series.contended.increment(1);
+                    prefix.wait.record(*waited);
                 }
                 if *handoff {
                     // Bound: the entry is removed when the grant is sent, or when the lock ends.
-                    self.handoffs.insert(shard, key_event.ticket, self.clock.now());
+                    self.handoffs.insert(shard, key_event.ticket, arrived);
                 }
             }
             KeyEventKind::Released { held, .. } => {
                 series.hold.record(*held);
+                prefix.hold.record(*held);
                 self.handoffs.remove(shard, key_event.ticket);
             }
             KeyEventKind::Lost { reason, held } => {
                 series.hold.record(*held);
+                prefix.hold.record(*held);
                 self.recorder
                     .counter(&names::LOSSES, &[lost_label(reason)])
                     .increment(1);

@@ -135,8 +135,9 @@ impl Recorder {
 fn key(metric: &Metric, values: &[&str]) -> Key {
     debug_assert_eq!(metric.labels.len(), values.len(), "{}", metric.name);
     let pairs = metric.labels.iter().zip(values);
+    // The exporter takes a single backslash for the start of an escape sequence.
     let labels: Vec<Label> = pairs
-        .map(|(&name, &value)| Label::new(name, value.to_owned()))
+        .map(|(&name, &value)| Label::new(name, value.replace('\\', r"\\")))
         .collect();
     Key::from_parts(KeyName::from_const_str(metric.name), labels)
 }

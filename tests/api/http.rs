@@ -56,6 +56,8 @@ async fn metrics_are_those_of_the_table() {
         .collect();
     // The memory store has no disk and no partitions, and this server monitors no jobs.
     let missing = [
+        // Only the command knows the address of its page.
+        names::PAGE_INFO,
         names::STORE_FREE,
         names::PARTITION_INFO,
         names::PARTITION_PREFIXES,

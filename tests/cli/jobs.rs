@@ -35,7 +35,7 @@ pub fn start(options: &[&str]) -> ServerProcess {
     ServerProcess::spawn(command.args(options))
 }
 
-fn metric(server: &ServerProcess, series: &str) -> f64 {
+pub fn metric(server: &ServerProcess, series: &str) -> f64 {
     let address = server.announcement.split_once("http=").expect("an address").1;
     let (mut stream, mut page) = (TcpStream::connect(address).expect("connects"), String::new());
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("sent");

@@ -20,6 +20,7 @@ mod mistakes;
 mod options;
 mod permissions;
 mod pools;
+mod prefixes;
 mod proxies;
 mod record;
 mod restart;

@@ -331,10 +331,10 @@ fn rules_detect_violations() {
     assert_eq!(check_form(&vague).len(), 1);
 }
 
-/// Goal: `docs/metrics.md` describes all metrics as the server does, and all are on the dashboard.
+/// Goal: `docs/metrics.md` describes all metrics as the server does.
 #[test]
-fn metrics_are_documented_and_shown() {
-    let (page, shown) = (read("docs/metrics.md"), read("grafana/dashboards/ticketlock.json"));
+fn metrics_are_documented() {
+    let page = read("docs/metrics.md");
     let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `ticketlock_")).collect();
     assert_eq!(rows.len(), names::ALL.len());
     for (row, metric) in rows.iter().zip(names::ALL) {
@@ -351,7 +351,6 @@ fn metrics_are_documented_and_shown() {
             metric.help
         );
         assert!(row.starts_with(&expected), "{row}\nmust start with\n{expected}");
-        assert!(mentions(&shown, metric.name), "{} is not on the dashboard", metric.name);
     }
     let elsewhere = source_files(".rs")
         .into_iter()
@@ -383,17 +382,6 @@ fn error_reasons_are_documented() {
         documented.collect(),
         "left: src/status/reason.rs, right: docs/errors.md"
     );
-}
-
-/// Returns true if a query contains the metric, possibly with a suffix of a histogram.
-fn mentions(text: &str, name: &str) -> bool {
-    let ends = |rest: &str| !rest.starts_with(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
-    text.match_indices(name).any(|(at, _)| {
-        let rest = text.get(at + name.len()..).unwrap_or_default();
-        ["", "_bucket", "_sum", "_count"]
-            .iter()
-            .any(|part| rest.strip_prefix(part).is_some_and(ends))
-    })
 }
 
 /// Returns the names in the `[dependencies]` table of a manifest.

@@ -143,6 +143,11 @@ pub struct ServeArgs {
     /// address.
     #[arg(long, env = "TICKETLOCK_NAME", value_name = "TEXT")]
     pub name: Option<String>,
+    /// Prefixes of keys that get their own metrics of grants, waits and holds, separated by commas; at most 100. A key
+    /// counts for the longest prefix that matches, and all remaining keys count as `other`.
+    #[arg(long, env = "TICKETLOCK_MONITORED_PREFIXES", value_name = "PREFIX")]
+    #[arg(value_delimiter = ',', value_parser = parse_prefix)]
+    pub monitored_prefixes: Vec<String>,
     /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not
     /// count for the alerts about long holds, long waits and failed jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]

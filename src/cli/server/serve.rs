@@ -40,6 +40,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const STORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// File descriptors that clients of the API cannot use: for the store, the HTTP server and the log.
 const RESERVED_FILES: u32 = 128;
+/// Bound: each monitored prefix adds about 90 series to the metrics.
+const MONITORED_PREFIXES_MAX: usize = 100;
 
 /// Runs the server until a signal or an operator stops it.
 pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode> {
@@ -92,9 +94,11 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     };
 
     let addresses = ready_line(&grpc, http.as_ref())?;
-    let server = Server::start_with(store, config, options(&args), ids).await?;
-    log_store(&args.store, is_new, &server);
     let page = format!("{}/", without_secrets(address.trim_end_matches('/')));
+    let mut options = options(&args);
+    options.page_url = Some(page.clone());
+    let server = Server::start_with(store, config, options, ids).await?;
+    log_store(&args.store, is_new, &server);
     tracing::info!(url = page, "web page");
     print_ready(&addresses);
 
@@ -232,6 +236,7 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     }
     let tls = check_tls(args, &listen, &mut problems);
     check_files(args, &mut problems);
+    check_monitored_prefixes(&args.monitored_prefixes, &mut problems);
     if !problems.is_empty() {
         return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
     }
@@ -250,6 +255,23 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
         ..ServerConfig::default()
     };
     Ok((config, listen))
+}
+
+fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
+    if prefixes.len() > MONITORED_PREFIXES_MAX {
+        problems.push(format!(
+            "--monitored-prefixes: the list has {} prefixes, but the limit is {MONITORED_PREFIXES_MAX}. Use shorter \
+             prefixes, such as one for each team",
+            prefixes.len()
+        ));
+    }
+
+    let other = ServerOptions::OTHER_PREFIX;
+    if prefixes.iter().any(|prefix| prefix == other) {
+        problems.push(format!(
+            "--monitored-prefixes: `{other}` is the label of all remaining keys. Remove it, or write {other}/"
+        ));
+    }
 }
 
 /// Resolves the addresses of `--listen` and `--http`, and returns those of `--listen`.
@@ -346,6 +368,7 @@ fn limits(args: &ServeArgs) -> Limits {
 
 fn options(args: &ServeArgs) -> ServerOptions {
     let mut options = ServerOptions::default();
+    options.monitored_prefixes.clone_from(&args.monitored_prefixes);
     options.name = args.name.clone().unwrap_or_default();
     options.permanent_prefixes.clone_from(&args.permanent_prefixes);
     options.monitored_jobs.clone_from(&args.monitored_jobs);

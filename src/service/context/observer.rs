@@ -7,6 +7,7 @@ use ticketlock_core::cause::Cause;
 use ticketlock_core::control::Notice;
 use ticketlock_core::job::Run;
 use ticketlock_core::output::{EffectDetails, KeyEvent};
+use ticketlock_core::types::Time;
 
 use crate::store::StoreError;
 
@@ -40,11 +41,18 @@ pub trait Observer: Send + Sync + 'static {
         let _ = (shard, key_event);
     }
 
-    /// The service calls this for each change of a key, with its details if it has some. By default, it calls
-    /// [`key_changed`](Self::key_changed).
+    /// A change of a key, with its details if it has some. By default, it calls [`key_changed`](Self::key_changed).
     fn key_changed_with_details(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>) {
         let _ = details;
         self.key_changed(shard, key_event);
+    }
+
+    /// The service calls this for each change of a key. `arrived` is the time of its clock at which the shard received
+    /// the command, before the commit. By default, it calls
+    /// [`key_changed_with_details`](Self::key_changed_with_details).
+    fn key_changed_at(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
+        let _ = arrived;
+        self.key_changed_with_details(shard, key_event, details);
     }
 
     /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant

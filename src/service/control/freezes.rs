@@ -176,12 +176,12 @@ impl Service {
         Ok(BTreeMap::from_iter(found.await?.concat()))
     }
 
-    /// Returns the number of freezes, and of the tickets that wait for them. Both can include changes that are not
-    /// committed yet.
-    pub(crate) fn freeze_totals(&self) -> (usize, u64) {
-        let freezes = self.shards.get(0).peek(|rules| rules.freezes().len());
-        let waiters = self.shards.iter().map(|shard| shard.frozen_waiters());
-        (freezes.unwrap_or_default(), waiters.sum())
+    /// Returns the number of freezes, including changes that are not committed yet.
+    pub(crate) fn freeze_count(&self) -> usize {
+        self.shards
+            .get(0)
+            .peek(|rules| rules.freezes().len())
+            .unwrap_or_default()
     }
 
     /// Returns the freezes that overlap a scope, in the order of their scopes.

@@ -56,6 +56,8 @@ impl AfterCommit {
 }
 
 pub(super) struct QueuedStep {
+    /// The time at which the shard has received the command.
+    pub(super) arrived: Time,
     /// `None` for a read, which is not a step of the rules.
     pub(super) reply: Option<Reply>,
     /// The details of the reply to an unlock.

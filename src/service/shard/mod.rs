@@ -35,7 +35,6 @@ mod watcher_index;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::command::{Command, LockRequest, Reply, TryReply};
@@ -317,9 +316,11 @@ impl Shard {
             Ok(open) => open,
             Err(error) => return reply(Err(error)),
         };
-        let value = read(&open.rules, self.context.clock.now());
+        let now = self.context.clock.now();
+        let value = read(&open.rules, now);
         let then = AfterCommit::reply(move |result| reply(result.map(|(_, position)| (value, position))));
         open.queue.steps.push_back(QueuedStep {
+            arrived: now,
             reply: None,
             unlock: UnlockDetails::default(),
             changes: 0,
@@ -374,6 +375,7 @@ impl Shard {
                 let needs_sync = queue.output.needs_sync();
                 queue.waiting_syncs += usize::from(needs_sync);
                 queue.steps.push_back(QueuedStep {
+                    arrived: now,
                     reply,
                     unlock: queue.output.unlock_details(),
                     changes,
@@ -472,49 +474,6 @@ impl Shard {
             }
         }
         next
-    }
-
-    /// The duration of the longest current hold and of the longest current wait.
-    pub(super) fn longest_hold_and_wait(&self) -> (Duration, Duration) {
-        /// Bound: keys that are checked while the shard is locked.
-        const KEYS_AT_ONCE: usize = 1_024;
-        let mut longest_hold = Duration::ZERO;
-        let mut longest_wait = Duration::ZERO;
-        let is_counted = |key: &str| !self.context.options.is_permanent(key);
-        for first in (0..).step_by(KEYS_AT_ONCE) {
-            let mut state = self.state.lock();
-            let now = self.context.clock.now();
-            let Ok(open) = state.open() else { break };
-            let keys = first..first + KEYS_AT_ONCE;
-            let Some((hold, wait)) = open.rules.longest_hold_and_wait_of(keys, is_counted, now) else {
-                break;
-            };
-            longest_hold = longest_hold.max(hold);
-            longest_wait = longest_wait.max(wait);
-        }
-        (longest_hold, longest_wait)
-    }
-
-    /// The number of tickets that wait for a freeze.
-    pub(super) fn frozen_waiters(&self) -> u64 {
-        /// Bound: keys that are checked while the shard is locked.
-        const KEYS_AT_ONCE: usize = 1_024;
-        let mut total = 0;
-        let mut next = Some(0);
-        while let Some(cursor) = next {
-            let read = self.peek(|rules| {
-                if rules.freezes().len() == 0 {
-                    return None;
-                }
-                let (keys, next_cursor) = rules.scan_contended_from(cursor, KEYS_AT_ONCE);
-                for key in keys.iter().filter(|key| rules.freeze_of(key.name()).is_some()) {
-                    total += key.unpromoted_waiters();
-                }
-                next_cursor
-            });
-            next = read.unwrap_or_default();
-        }
-        total
     }
 
     pub(super) fn live_streams(&self) -> usize {

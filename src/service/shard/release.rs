@@ -27,7 +27,11 @@ impl Shard {
 
         for _ in 0..count {
             let Some(QueuedStep {
-                reply, unlock, then, ..
+                arrived,
+                reply,
+                unlock,
+                then,
+                ..
             }) = queue.steps.pop_front()
             else {
                 break;
@@ -49,7 +53,7 @@ impl Shard {
                     position.revision += 1;
                     self.context
                         .observer
-                        .key_changed_with_details(self.number, key_event, details);
+                        .key_changed_at(self.number, key_event, details, arrived);
                     if let Some(details) = details {
                         self.observe_runs(details);
                     }

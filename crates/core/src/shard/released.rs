@@ -29,6 +29,35 @@ impl Shard {
         Some(promoted.promotion)
     }
 
+    /// Returns the duration of the longest current hold and of the longest current wait among the keys with these
+    /// indexes that `counts` selects, or zero if there are none. Manual holds and the waits for frozen keys do not
+    /// count. Returns `None` after the last index, so that the caller can process a few keys at a time.
+    #[must_use]
+    pub fn longest_hold_and_wait_of(
+        &self,
+        indexes: Range<usize>,
+        counts: impl Fn(&str) -> bool,
+        now: Time,
+    ) -> Option<(Duration, Duration)> {
+        if indexes.start >= self.keys.capacity() {
+            return None;
+        }
+
+        let mut held = Duration::ZERO;
+        let mut waited = Duration::ZERO;
+        let keys = indexes.filter_map(|index| self.keys.get(index));
+        for key in keys.filter(|key| counts(&key.name)) {
+            held = held.max(self.hold_of(key, now).unwrap_or_default());
+            if let Some(wait) = self.wait_of(key, now)
+                && !self.freezes.contains(&key.name)
+            {
+                waited = waited.max(wait);
+            }
+        }
+
+        Some((held, waited))
+    }
+
     /// As [`Shard::longest_hold_and_wait_of`], for all keys.
     #[must_use]
     pub fn longest_hold_and_wait(&self, indexes: Range<usize>, now: Time) -> Option<(Duration, Duration)> {

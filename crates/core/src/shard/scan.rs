@@ -3,6 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
+use core::time::Duration;
 
 use crate::options::EnclosingLocks;
 use crate::shard::Shard;
@@ -66,6 +67,17 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn waiters_total(&self) -> u64 {
         self.key.queue.len()
+    }
+
+    #[must_use]
+    pub fn is_frozen(&self) -> bool {
+        self.shard.freezes.contains(&self.key.name)
+    }
+
+    /// As [`Shard::held_for`].
+    #[must_use]
+    pub fn held_for(&self, now: Time) -> Option<Duration> {
+        self.shard.hold_of(self.key, now)
     }
 
     /// Returns the number of the waiters to which a freeze applies.

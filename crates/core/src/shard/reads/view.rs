@@ -2,8 +2,6 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::Range;
-use core::time::Duration;
 
 use crate::deadlock::{BlockedRequest, BlockingHolder};
 use crate::output::{HolderView, KeyView, TokenView, WaiterView};
@@ -72,35 +70,6 @@ impl Shard {
     /// Returns the first key that starts with `prefix` and is greater than `after`.
     pub(crate) fn next_key(&self, prefix: &str, after: Option<&str>) -> Option<&Arc<str>> {
         self.page_of_keys(prefix, after, 1).first().map(|key| &key.name)
-    }
-
-    /// Returns the duration of the longest current hold and of the longest current wait among the keys with these
-    /// indexes that `counts` selects, or zero if there are none. Manual holds and the waits for frozen keys do not
-    /// count. Returns `None` after the last index, so that the caller can process a few keys at a time.
-    #[must_use]
-    pub fn longest_hold_and_wait_of(
-        &self,
-        indexes: Range<usize>,
-        counts: impl Fn(&str) -> bool,
-        now: Time,
-    ) -> Option<(Duration, Duration)> {
-        if indexes.start >= self.keys.capacity() {
-            return None;
-        }
-
-        let mut held = Duration::ZERO;
-        let mut waited = Duration::ZERO;
-        let keys = indexes.filter_map(|index| self.keys.get(index));
-        for key in keys.filter(|key| counts(&key.name)) {
-            held = held.max(self.hold_of(key, now).unwrap_or_default());
-            if let Some(wait) = self.wait_of(key, now)
-                && !self.freezes.contains(&key.name)
-            {
-                waited = waited.max(wait);
-            }
-        }
-
-        Some((held, waited))
     }
 
     /// Returns the next `count` keys for which somebody waits, with the number of their waiters. Begin with the cursor

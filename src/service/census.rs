@@ -1,0 +1,107 @@
+//! Counts the present holders and waiters of all keys, in groups that the caller chooses.
+
+use std::time::Duration;
+
+use ticketlock_core::shard::scan::KeyRef;
+use ticketlock_core::types::Time;
+
+use super::Service;
+
+/// Bound: keys that are read while a shard is locked.
+const KEYS_AT_ONCE: usize = 1_024;
+
+/// The state of a group of keys. The durations leave out the keys below the permanent prefixes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Census {
+    pub holders: u64,
+    pub waiters: u64,
+    /// Those of `waiters` that a freeze holds back.
+    pub frozen_waiters: u64,
+    /// Manual holds do not count, because they are long on purpose.
+    pub oldest_hold: Duration,
+    /// The oldest hold, also a manual one, of the keys with a waiter that no freeze holds back.
+    pub blocking_hold: Duration,
+    /// The waits for frozen keys do not count.
+    pub oldest_wait: Duration,
+}
+
+impl Census {
+    pub(crate) fn total(groups: &[Self]) -> Self {
+        let mut total = Self::default();
+        for group in groups {
+            total.add(group);
+        }
+        total
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.holders += other.holders;
+        self.waiters += other.waiters;
+        self.frozen_waiters += other.frozen_waiters;
+        self.oldest_hold = self.oldest_hold.max(other.oldest_hold);
+        self.blocking_hold = self.blocking_hold.max(other.blocking_hold);
+        self.oldest_wait = self.oldest_wait.max(other.oldest_wait);
+    }
+}
+
+impl Service {
+    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes.
+    /// Zero if there is none.
+    #[must_use]
+    pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
+        let all = Census::total(&self.census(1, |_| 0));
+        (all.oldest_hold, all.oldest_wait)
+    }
+
+    /// Returns the state of `count` groups, including changes that are not committed yet. `group_of` returns the index
+    /// of a key's group.
+    pub(crate) fn census(&self, count: usize, group_of: impl Fn(&str) -> usize) -> Vec<Census> {
+        let mut groups = vec![Census::default(); count];
+        for shard in self.shards.iter() {
+            for first in (0..).step_by(KEYS_AT_ONCE) {
+                let has_keys = shard.peek(|rules| {
+                    let Some(keys) = rules.scan(first..first + KEYS_AT_ONCE) else {
+                        return false;
+                    };
+                    let now = self.clock().now();
+                    for key in keys {
+                        if let Some(group) = groups.get_mut(group_of(key.name())) {
+                            group.add(&self.census_of_key(key, now));
+                        }
+                    }
+                    true
+                });
+                if !has_keys.unwrap_or(false) {
+                    break;
+                }
+            }
+        }
+        groups
+    }
+
+    fn census_of_key(&self, key: KeyRef<'_>, now: Time) -> Census {
+        let mut census = Census {
+            holders: key.holders_total(),
+            waiters: key.waiters_total(),
+            ..Census::default()
+        };
+        let is_queue_frozen = census.waiters > 0 && key.is_frozen();
+        if is_queue_frozen {
+            census.frozen_waiters = key.unpromoted_waiters();
+        }
+        if self.options().is_permanent(key.name()) {
+            return census;
+        }
+
+        census.oldest_hold = key.held_for(now).unwrap_or_default();
+        if census.waiters > census.frozen_waiters
+            && let Some((_, granted_at)) = key.holders().next()
+        {
+            census.blocking_hold = now.since(granted_at);
+        }
+        if !is_queue_frozen && let Some((_, requested_at)) = key.waiters().next() {
+            census.oldest_wait = now.since(requested_at);
+        }
+        census
+    }
+}

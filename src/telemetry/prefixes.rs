@@ -1,0 +1,88 @@
+//! The metrics by prefix. A key counts for the longest monitored prefix with which it begins, or else for `other`.
+
+use metrics::{Counter, Gauge, Histogram};
+
+use super::histograms::gauge_value;
+use super::names;
+use super::prefix_tree::PrefixTree;
+use super::recorder::Recorder;
+use crate::config::ServerOptions;
+use crate::service::Service;
+use crate::service::census::Census;
+
+pub(super) struct PrefixMetrics {
+    /// Finds positions in `monitored`.
+    tree: PrefixTree,
+    monitored: Vec<PrefixSeries>,
+    other: PrefixSeries,
+}
+
+/// The metrics that exist separately for each prefix.
+pub(super) struct PrefixSeries {
+    pub grants: Counter,
+    pub wait: Histogram,
+    pub hold: Histogram,
+    holders: Gauge,
+    waiters: Gauge,
+    frozen_waiters: Gauge,
+    oldest_hold: Gauge,
+    blocking_hold: Gauge,
+    oldest_wait: Gauge,
+}
+
+impl PrefixMetrics {
+    pub(super) fn new(recorder: &Recorder, prefixes: &[String]) -> Self {
+        // Two groups with the same label would overwrite each other's gauges.
+        let mut prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
+        prefixes.retain(|prefix| *prefix != ServerOptions::OTHER_PREFIX);
+        prefixes.sort_unstable();
+        prefixes.dedup();
+
+        Self {
+            tree: PrefixTree::new(&prefixes),
+            monitored: prefixes
+                .iter()
+                .map(|prefix| PrefixSeries::new(recorder, prefix))
+                .collect(),
+            other: PrefixSeries::new(recorder, ServerOptions::OTHER_PREFIX),
+        }
+    }
+
+    #[inline]
+    pub(super) fn series_of(&self, key: &str) -> &PrefixSeries {
+        let monitored = self.tree.find(key).and_then(|position| self.monitored.get(position));
+        monitored.unwrap_or(&self.other)
+    }
+
+    /// Sets the gauges to the present state of the service, and returns the total of all prefixes.
+    pub(super) fn update_gauges(&self, service: &Service) -> Census {
+        let other_position = self.monitored.len();
+        let groups = service.census(other_position + 1, |key| self.tree.find(key).unwrap_or(other_position));
+        for (series, census) in self.monitored.iter().chain([&self.other]).zip(&groups) {
+            series.holders.set(gauge_value(census.holders));
+            series.waiters.set(gauge_value(census.waiters));
+            series.frozen_waiters.set(gauge_value(census.frozen_waiters));
+            series.oldest_hold.set(census.oldest_hold);
+            series.blocking_hold.set(census.blocking_hold);
+            series.oldest_wait.set(census.oldest_wait);
+        }
+        Census::total(&groups)
+    }
+}
+
+impl PrefixSeries {
+    fn new(recorder: &Recorder, prefix: &str) -> Self {
+        let labels = &[prefix];
+        Self {
+            grants: recorder.counter(&names::PREFIX_GRANTS, labels),
+            wait: recorder.histogram(&names::PREFIX_WAIT, labels),
+            hold: recorder.histogram(&names::PREFIX_HOLD, labels),
+            holders: recorder.gauge(&names::PREFIX_HOLDERS, labels),
+            waiters: recorder.gauge(&names::PREFIX_WAITERS, labels),
+            frozen_waiters: recorder.gauge(&names::PREFIX_FROZEN_WAITERS, labels),
+            oldest_hold: recorder.gauge(&names::PREFIX_OLDEST_HOLD, labels),
+            blocking_hold: recorder.gauge(&names::PREFIX_BLOCKING_HOLD, labels),
+            oldest_wait: recorder.gauge(&names::PREFIX_OLDEST_WAIT, labels),
+        }
+    }
+}
