@@ -32,7 +32,8 @@ class Load:
 
     def __enter__(self):
         self.watch = self.locks.WatchLocks(pb.WatchLocksRequest())
-        self.held = self.lock("held", "holder", ttl=milliseconds(60_000))
+        # A deadline would end this lock during a slow run, and give it to a worker that expects to wait.
+        self.held = self.locks.Lock(pb.LockRequest(key="held", owner="holder", ttl=milliseconds(3_600_000)))
         self.held_token = wait_for_grant(self.held).fencing_token
         for thread in self.threads:
             thread.start()
