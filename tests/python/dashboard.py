@@ -87,7 +87,13 @@ def variables(dashboard, prometheus):
     for variable in dashboard["templating"]["list"]:
         if variable["type"] == "datasource":
             continue
-        found = prometheus.label_values(expand(variable["query"]["query"], values))
+        query = expand(variable["query"]["query"], values)
+        if query.startswith("query_result"):
+            results = prometheus.api("query", query=query.removeprefix("query_result"))["result"]
+            labels = " ".join(f'{name}="{value}"' for result in results for name, value in result["metric"].items())
+            found = re.findall(variable["regex"].strip("/"), labels)
+        else:
+            found = prometheus.label_values(query)
         values[variable["name"]] = "|".join(found)
     return values
 
@@ -105,8 +111,8 @@ def find_format_problems(dashboard):
     if [item["name"] for item in dashboard["__inputs"]] != ["DS_PROMETHEUS"]:
         found.append("__inputs must only contain DS_PROMETHEUS")
     names = [variable["name"] for variable in dashboard["templating"]["list"]]
-    if names != ["DS_PROMETHEUS", "job", "instance"]:
-        found.append(f"the variables are {names}, but must be DS_PROMETHEUS, job and instance")
+    if names != ["DS_PROMETHEUS", "job", "instance", "prefix", "page"]:
+        found.append(f"the variables are {names}, but must be DS_PROMETHEUS, job, instance, prefix and page")
     seen = set()
     for panel in panels(dashboard):
         title = panel["title"]
@@ -139,6 +145,9 @@ def find_missing_data(dashboard, prometheus, exposed, start, end, quiet=()):
         if name not in exposed | PARTITION_METRICS:
             found.append(f"{name}: no such metric in /metrics")
     values = variables(dashboard, prometheus)
+    for variable in dashboard["templating"]["list"]:
+        if values.get(variable["name"]) == "":
+            found.append(f"{variable['name']}: no data for {variable['query']['query']}")
     for title, expr, legend in queries(dashboard):
         expanded = expand(expr, values)
         if "$" in expanded:

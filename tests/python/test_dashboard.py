@@ -17,8 +17,7 @@ GRAFANA = dashboard.PATH.parents[1]
 SCRAPES_MIN = 12
 BOUND_SECONDS = 90.0
 # Panels that show zero for a healthy server.
-ZERO_PANELS = {"Connections refused", "Store failures", "Broken invariants", "Log lines dropped", "Take-overs", "Repeated writes"}
-ZERO_PANELS |= {"Prefixes being moved", "Forgotten job keys", "Forgotten job ids", "Pause after a crash"}
+ZERO_PANELS = {"Store failures", "Prefixes being moved", "Warnings", "Monitored jobs", "Monitored prefixes"}
 
 CONFIG = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}

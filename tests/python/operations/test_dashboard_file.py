@@ -13,10 +13,11 @@ Json = dict[str, Any]
 GRID_WIDTH = 24
 SCREEN_HEIGHT = 20
 FIRST_SCREEN = [
-    *("Ready", "Accepts new locks", "Grants", "Held", "Waiting"),
-    *("Freezes", "Frozen waiters", "Losses"),
-    *("Acquisitions by outcome", "Hold time", "Contention"),
-    *("Wait time", "Oldest hold and oldest wait", "Losses by reason"),
+    *("Ready", "Accepts new locks", "Servers", "Warnings"),
+    *("Monitored jobs", "Monitored prefixes", "Grants", "Waiting"),
+    *("Holder: oldest hold with waiters", "Store: mean commit time"),
+    *("Frozen waiters", "Freezes", "Losses", "Who waits now"),
+    *("Acquisition rate", "Contention", "Wait time by prefix", "Hold time by prefix"),
 ]
 
 REMOVE = object()
@@ -45,7 +46,6 @@ DEFECTS: list[tuple[str, str, object, str]] = [
     ("Hold time", "gridPos.h", None, "not of type int"),
     ("Hold time", "fieldConfig.defaults.min", False, "not of type float"),
     ("Hold time", "fieldConfig.defaults.thresholds.mode", "relative", "not one of"),
-    # These panels are in collapsed rows.
     ("Commit latency", "titel", "Commits", "unknown field"),
     ("Commit latency", "options.legend.placement", "left", "not one of"),
     ("Commit latency", "fieldConfig.defaults.custom.drawStyle", "curve", "not one of"),
@@ -102,6 +102,16 @@ class LayoutTest(unittest.TestCase):
         self.check_grid(self.board["panels"])
         for row in self.rows:
             self.check_grid([row, *row["panels"]])
+
+    def test_no_panel_shows_an_old_value_as_the_present_one(self) -> None:
+        """The last point of a range can be old, so numbers come from instant queries, and legends leave it out."""
+        for panel in dashboard.panels(self.board):
+            with self.subTest(panel["title"]):
+                if panel["type"] == "timeseries":
+                    self.assertEqual(panel["options"]["legend"]["calcs"], ["max"])
+                    continue
+                for target in panel["targets"]:
+                    self.assertTrue(target["instant"] and not target["range"])
 
     def test_ids_and_titles_are_unique(self) -> None:
         for key in ("id", "title"):
