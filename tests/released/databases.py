@@ -2,21 +2,15 @@
 
 import contextlib
 import gzip
-import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 from processes import Child, free_port
-from versions import TARGET, output_of
+from support.postgres import ENVIRONMENT, POSTGRES, SERVERS, empty_postgres, psql
+from versions import output_of
 
-SERVERS = TARGET / "tools/servers/usr"
-POSTGRES = SERVERS / "lib/postgresql/15/bin"
 ETCDCTL = SERVERS / "bin/etcdctl"
-ENVIRONMENT = {
-    "PATH": os.environ["PATH"],
-    "LD_LIBRARY_PATH": ":".join(map(str, SERVERS.glob("lib/*-linux-gnu"))),
-}
 
 
 def decompress(dump: Path, folder: str) -> Path:
@@ -28,23 +22,10 @@ def decompress(dump: Path, folder: str) -> Path:
 @contextlib.contextmanager
 def postgres(dump: Path | None = None) -> Iterator[str]:
     """Runs PostgreSQL, empty or with the content of a dump, and returns its URL."""
-    # PostgreSQL refuses to run as root.
-    user = []
-    if os.geteuid() == 0:
-        user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
-    with tempfile.TemporaryDirectory() as data:
-        options = "--username=postgres --no-sync --locale=C --encoding=UTF8".split()
-        output_of(*user, POSTGRES / "initdb", *options, data, env=ENVIRONMENT)
-        port = free_port()
-        command = [*user, POSTGRES / "postgres", "-D", data, "-k", data]
-        with Child(*command, "-h127.0.0.1", f"-p{port}", env=ENVIRONMENT) as server:
-            server.expect("ready to accept connections")
-            url = f"postgres://postgres@127.0.0.1:{port}/postgres"
-            if dump:
-                script = decompress(dump, data)
-                load = [POSTGRES / "psql", "-vON_ERROR_STOP=1", "--file", script, url]
-                output_of(*load, env=ENVIRONMENT)
-            yield url
+    with empty_postgres() as url:
+        if dump:
+            psql(url, gzip.decompress(dump.read_bytes()).decode())
+        yield url
 
 
 @contextlib.contextmanager

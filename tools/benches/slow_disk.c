@@ -6,8 +6,13 @@
 #include <time.h>
 #include <unistd.h>
 
+// The test of incidents compiles this file with a longer delay, which must be below a second.
+#ifndef DELAY_NS
+#define DELAY_NS 2500000
+#endif
+
 static void wait_for_disk(void) {
-  struct timespec left = {.tv_nsec = 2500000};
+  struct timespec left = {.tv_nsec = DELAY_NS};
   while (nanosleep(&left, &left) != 0 && errno == EINTR) {
     // A signal must not shorten the delay.
   }
