@@ -6,13 +6,15 @@
 //!
 //! Tokens also only increase if a shard has used fewer than 2^20 numbers per second on average.
 
+use std::sync::Arc;
+
 use ticketlock_core::options::RequestOptions;
 use ticketlock_core::output::Step;
 use ticketlock_core::record::{Change, Extra, ShardExtras, TicketExtras};
 use ticketlock_core::sharding::ShardCount;
 
 use super::{AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Store, StoreError};
-use crate::store::shard_records::{ShardRecords, take_ticket_extras};
+use crate::store::shard_records::{ShardRecords, own_records, take_ticket_extras};
 use crate::store::types::{ExplainedTicket, without_causes};
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
@@ -26,7 +28,7 @@ pub struct MemoryStore {
 struct StoredShard {
     /// The epoch of the current writer, or 0 if the shard was not acquired yet.
     epoch: u64,
-    records: ShardRecords<Option<Box<TicketExtras>>>,
+    records: ShardRecords<Option<Arc<TicketExtras>>>,
 }
 
 impl MemoryStore {
@@ -49,7 +51,7 @@ impl MemoryStore {
     /// Commits the changes of the steps, and removes them from there.
     pub(crate) fn commit_now(&self, shard: u32, epoch: u64, steps: &mut Step) -> Result<(), StoreError> {
         let (changes, extras) = steps.drain_changes();
-        self.apply(shard, epoch, changes, extras)
+        self.apply(shard, epoch, changes, extras.as_slice())
     }
 
     fn apply(
@@ -57,23 +59,21 @@ impl MemoryStore {
         shard: u32,
         epoch: u64,
         changes: impl Iterator<Item = Change>,
-        extras: impl Iterator<Item = (usize, Extra)>,
+        extras: &[(usize, Extra)],
     ) -> Result<(), StoreError> {
         let mut stored = self.shard(shard)?.lock();
         if epoch != stored.epoch {
             return Err(StoreError::Fenced);
         }
 
-        let mut extras = extras.peekable();
-        let mut records = Vec::new();
+        let mut later_extras = extras;
         for (index, change) in changes.enumerate() {
-            let own = take_ticket_extras(&mut extras, index, &mut records);
+            let own = take_ticket_extras(&mut later_extras, index);
             stored.records.apply(change, own, unix_seconds);
         }
 
-        records.extend(extras.map(|(_, record)| record));
-        for record in records {
-            stored.records.apply_extra(record, None);
+        for record in own_records(extras) {
+            stored.records.apply_extra(record.clone(), None);
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Store for MemoryStore {
         extras: Vec<(usize, Extra)>,
         callback: CommitCallback,
     ) {
-        callback.report(self.apply(shard, epoch, changes.into_iter(), extras.into_iter()));
+        callback.report(self.apply(shard, epoch, changes.into_iter(), &extras));
     }
 
     fn as_memory(&self) -> Option<&MemoryStore> {

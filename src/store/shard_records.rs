@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
-use std::iter::Peekable;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use foldhash::fast::FixedState;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::record::{
-    Change, DelayRecord, EndRecord, Extra, OutcomeRecord, Records, TicketExtras, TicketRecord,
+    Change, DelayRecord, EndRecord, Extra, HolderState, OutcomeRecord, Records, TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{TicketId, Token};
 
@@ -49,7 +48,7 @@ pub(super) trait RecordTag: Clone + Default {
     }
 }
 
-impl RecordTag for Option<Box<TicketExtras>> {
+impl RecordTag for Option<Arc<TicketExtras>> {
     fn extras(&self) -> Option<&TicketExtras> {
         self.as_deref()
     }
@@ -400,20 +399,40 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedSta
     }
 }
 
-/// Takes the next extras of a commit, up to those of the change with this index. Returns those of its ticket, and adds
-/// those with a record of their own to `records`.
+/// Returns the extras of the ticket in the change with this index, and advances `extras` to those of later changes.
 #[inline]
-pub(super) fn take_ticket_extras(
-    extras: &mut Peekable<impl Iterator<Item = (usize, Extra)>>,
-    index: usize,
-    records: &mut Vec<Extra>,
-) -> Option<Box<TicketExtras>> {
+pub(super) fn take_ticket_extras(extras: &mut &[(usize, Extra)], index: usize) -> Option<Arc<TicketExtras>> {
     let mut of_ticket = None;
-    while let Some((_, extra)) = extras.next_if(|(change_index, _)| *change_index <= index) {
-        match extra {
-            Extra::Ticket(own) => of_ticket = Some(Box::new(own)),
-            record => records.push(record),
+    while let Some(((change_index, extra), later)) = extras.split_first()
+        && *change_index <= index
+    {
+        if let Extra::Ticket(own) = extra {
+            of_ticket = Some(own);
         }
+        *extras = later;
     }
-    of_ticket
+    of_ticket.map(share)
+}
+
+/// Returns those extras of a commit that have a record of their own.
+#[inline]
+pub(super) fn own_records(extras: &[(usize, Extra)]) -> impl Iterator<Item = &Extra> {
+    let all = extras.iter().map(|(_, extra)| extra);
+    all.filter(|extra| !matches!(extra, Extra::Ticket(_)))
+}
+
+/// Returns a copy for a store to keep. The plain locks of the client libraries all share one, which saves memory.
+pub(super) fn share(extras: &TicketExtras) -> Arc<TicketExtras> {
+    static OF_PLAIN_LOCK: LazyLock<Arc<TicketExtras>> = LazyLock::new(|| {
+        let mut extras = TicketExtras::default();
+        extras.holder_states.push(HolderState::AtWork);
+        Arc::new(extras)
+    });
+
+    let usual: &Arc<TicketExtras> = &OF_PLAIN_LOCK;
+    if *extras == **usual {
+        Arc::clone(usual)
+    } else {
+        Arc::new(extras.clone())
+    }
 }

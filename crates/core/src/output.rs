@@ -2,7 +2,7 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
+use alloc::vec::{Drain, Vec};
 use core::time::Duration;
 
 use crate::cause::Cause;
@@ -105,18 +105,18 @@ impl Step {
 
     /// As [`take_changes`](Self::take_changes) for all changes, without an allocation.
     #[inline]
-    pub fn drain_changes(&mut self) -> (impl Iterator<Item = Change>, impl Iterator<Item = (usize, Extra)>) {
+    pub fn drain_changes(&mut self) -> (Drain<'_, Change>, Drain<'_, (usize, Extra)>) {
         (self.changes.drain(..), self.extras.drain(..))
     }
 
     /// Removes the first `count` changes for a commit, together with their extras.
     pub fn take_changes(&mut self, count: usize) -> (Vec<Change>, Vec<(usize, Extra)>) {
         let taken = self.extras.partition_point(|(index, _)| *index < count);
-        let extras = self.extras.drain(..taken).collect();
+        let extras = take_first(&mut self.extras, taken);
         for (index, _) in &mut self.extras {
             *index -= count;
         }
-        let changes = self.changes.drain(..count).collect();
+        let changes = take_first(&mut self.changes, count);
         (changes, extras)
     }
 
@@ -157,6 +157,15 @@ impl Step {
             } => Some(*stream),
             _ => None,
         })
+    }
+}
+
+/// Removes the first `count` items. Usually these are all, and one copy of them is faster than moving each.
+fn take_first<T>(items: &mut Vec<T>, count: usize) -> Vec<T> {
+    if count == items.len() {
+        items.split_off(0)
+    } else {
+        items.drain(..count).collect()
     }
 }
 

@@ -19,7 +19,7 @@ pub fn lock_event(ticket: TicketId, event: Event, caller: &Caller) -> Option<Cal
         event,
         details: None,
     };
-    session_event(0, 0, update, caller).event
+    session_event(0, 0, &update, caller).event
 }
 
 /// Converts the error of a call, which does not end the session.

@@ -274,9 +274,10 @@ impl Protocol {
     pub(super) fn collect_events(&mut self, context: &Context<'_>) -> Result<(), ApiError> {
         let mut items = std::mem::take(&mut self.items);
         let polled = self.session.poll_unread(context, &mut items);
-        for (id, item) in items.drain(..) {
-            self.send_item(id, item);
+        for (id, item) in &mut items {
+            self.send_item(*id, item);
         }
+        items.clear();
         items.shrink_to(ITEMS_CAPACITY_MAX);
         self.items = items;
         match polled {
@@ -286,9 +287,10 @@ impl Protocol {
         }
     }
 
-    /// Converts an event or a reply of the call `id`, and adds it to the next message.
+    /// Converts an event or a reply of the call `id`, and adds it to the next message. The item is borrowed because it
+    /// is large, and moving it takes time.
     #[inline]
-    fn send_item(&mut self, id: u64, item: StreamItem) {
+    fn send_item(&mut self, id: u64, item: &mut StreamItem) {
         match item {
             StreamItem::Lock {
                 shard,
@@ -296,17 +298,17 @@ impl Protocol {
                 update,
                 as_of,
             } => {
-                calls::count_event(&self.telemetry, shard, mode, &update);
+                calls::count_event(&self.telemetry, *shard, *mode, update);
                 if matches!(update.event, Event::Superseded) {
                     return self.send_error(id, ApiError::Refused(Refusal::Superseded));
                 }
                 self.end_measurement(id);
                 self.buffer
-                    .push_with(|| responses::session_event(id, as_of, update, &self.caller));
+                    .push_with(|| responses::session_event(id, *as_of, update, &self.caller));
             }
             StreamItem::Unlock(Ok((reply, details))) => {
                 self.end_measurement(id);
-                let result = calls::unlock_result(&self.telemetry, &reply, details);
+                let result = calls::unlock_result(&self.telemetry, reply, *details);
                 self.buffer.push_with(|| v1::SessionEvent {
                     id,
                     as_of: 0,
@@ -315,12 +317,12 @@ impl Protocol {
                 });
             }
             StreamItem::Renew { as_of, lease: Ok(left) } => {
-                let result = calls::renew_result(&self.telemetry, left);
-                self.send_event(id, as_of, CallEvent::Renew(result));
+                let result = calls::renew_result(&self.telemetry, *left);
+                self.send_event(id, *as_of, CallEvent::Renew(result));
             }
 
             StreamItem::Get(Ok(read)) => {
-                let (state, _reservation) = &*read;
+                let (state, _reservation) = &**read;
                 let result = calls::get_result(state, &self.service.limits());
                 self.send_event(id, 0, CallEvent::Get(result));
             }
@@ -333,20 +335,20 @@ impl Protocol {
                 let bytes_max = bytes_max.saturating_sub(2 * REPLY_OVERHEAD_BYTES);
                 let page = v1::ListLocksResponse {
                     scope: self.list_scope.take(),
-                    ..session_responses::locks_page(views, page_size, bytes_max)
+                    ..session_responses::locks_page(std::mem::take(views), *page_size, bytes_max)
                 };
                 self.send_event(id, 0, CallEvent::List(page));
             }
 
-            StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(result),
-            StreamItem::Draining(left) => self.buffer.set_draining(left),
+            StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(std::mem::take(result)),
+            StreamItem::Draining(left) => self.buffer.set_draining(*left),
 
             StreamItem::Refused(error)
             | StreamItem::Ended(error)
             | StreamItem::Unlock(Err(error))
             | StreamItem::Renew { lease: Err(error), .. }
             | StreamItem::Get(Err(error))
-            | StreamItem::List { keys: Err(error), .. } => self.send_error(id, error),
+            | StreamItem::List { keys: Err(error), .. } => self.send_error(id, error.clone()),
         }
     }
 }

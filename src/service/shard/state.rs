@@ -88,11 +88,22 @@ pub(super) struct OpenShard {
 
 impl ShardState {
     /// Returns the open shard, or the error for commands while it is not open.
+    #[inline]
     pub(super) fn open(&mut self) -> Result<&mut OpenShard, ApiError> {
         match &mut self.phase {
             ShardPhase::Open(open) => Ok(open),
-            ShardPhase::Recovering { error, .. } => Err(error.clone()),
-            ShardPhase::Closed => Err(ApiError::Draining),
+            phase => Err(phase.error()),
+        }
+    }
+}
+
+impl ShardPhase {
+    /// Returns the error for commands while the shard is not open.
+    #[cold]
+    fn error(&self) -> ApiError {
+        match self {
+            Self::Recovering { error, .. } => error.clone(),
+            _ => ApiError::Draining,
         }
     }
 }

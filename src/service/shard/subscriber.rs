@@ -45,6 +45,7 @@ pub(super) struct SentHold {
 }
 
 impl Subscriber {
+    #[inline]
     pub(super) fn new(stream: Stream, request: &WithOptions<LockRequest>, queue: &Arc<EventQueue>, call: u64) -> Self {
         Self {
             stream,

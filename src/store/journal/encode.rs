@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use ticketlock_core::cause::{Cause, Miss, Winner};
 use ticketlock_core::control::{Freeze, FurtherMembers, Member, Notice, Pool};
 use ticketlock_core::job::{Correction, Job, Run, Skip};
@@ -21,13 +22,13 @@ use super::record_format::{
     HOLDER_STATES, OUTCOME_STATUSES, REASONS, REVOKED, SAME_OWNERS, TicketNotes, WINNER_STATES, decode_change,
     period_to_wire,
 };
-use crate::store::shard_records::{Features, RecordChange, take_ticket_extras};
+use crate::store::shard_records::{Features, RecordChange, own_records, take_ticket_extras};
 
 /// The changes of a commit. The caller encodes them, so that the writer has its time for writing.
 pub(super) struct EncodedChanges {
     pub(super) changes: Vec<Change>,
     /// Each has the index of its change.
-    pub(super) ticket_extras: Vec<(usize, Box<TicketExtras>)>,
+    pub(super) ticket_extras: SmallVec<[(usize, Arc<TicketExtras>); 1]>,
     /// The extras with a record of their own.
     pub(super) records: Vec<Extra>,
     /// The changes without the times of their [`TicketNotes`], and then the `records`.
@@ -37,12 +38,11 @@ pub(super) struct EncodedChanges {
 impl EncodedChanges {
     pub(super) fn new(shard: u32, changes: Vec<Change>, extras: Vec<(usize, Extra)>) -> Self {
         let mut bytes = Vec::with_capacity(256);
-        let mut extras = extras.into_iter().peekable();
-        let mut ticket_extras = Vec::new();
-        let mut records = Vec::new();
+        let mut later_extras = extras.as_slice();
+        let mut ticket_extras = SmallVec::new();
         for (index, change) in changes.iter().enumerate() {
             let notes = TicketNotes {
-                extras: take_ticket_extras(&mut extras, index, &mut records),
+                extras: take_ticket_extras(&mut later_extras, index),
                 ..TicketNotes::default()
             };
             encode_change(shard, change, &notes, &mut bytes);
@@ -51,9 +51,10 @@ impl EncodedChanges {
             }
         }
 
-        records.extend(extras.map(|(_, record)| record));
-        for record in &records {
+        let mut records = Vec::new();
+        for record in own_records(&extras) {
             encode_extra(shard, record, &mut bytes);
+            records.push(record.clone());
         }
         Self {
             changes,

@@ -30,7 +30,7 @@ use super::messages::{
     Pair, WireChange, WireChangeKind, WireClaim, WireDelay, WireEnd, WireHold, WireOutcome, WireOutcomeRecord,
     WireSpec, WireTicket, WireTicketEnd,
 };
-use crate::store::shard_records::RecordChange;
+use crate::store::shard_records::{RecordChange, share};
 
 /// The code of [`LostReason::Revoked`], which has further fields.
 pub(super) const REVOKED: u32 = 3;
@@ -104,7 +104,7 @@ pub(super) struct TicketNotes {
     pub(super) since: u32,
     /// The active time in milliseconds at which its times have started, if it has any.
     pub(super) times_since: Option<u64>,
-    pub(super) extras: Option<Box<TicketExtras>>,
+    pub(super) extras: Option<Arc<TicketExtras>>,
 }
 
 /// Removes the first change from `entry`, and returns it with its shard.
@@ -154,7 +154,7 @@ pub(super) fn decode_change(entry: &mut &[u8]) -> Result<(u32, RecordChange, Tic
     let notes = TicketNotes {
         since,
         times_since,
-        extras: extras.map(Box::new),
+        extras: extras.as_ref().map(share),
     };
     Ok((shard, RecordChange::Plain(change), notes))
 }

@@ -464,13 +464,14 @@ impl Shard {
             ticket.is_stored = true;
             let record = Box::new(ticket.record());
 
-            let has_hold_extras =
-                |hold: &HoldRecord| hold.unacked || ticket.has_holder_states() || !self.revokes.is_empty();
+            let has_hold_extras = |hold: &HoldRecord| hold.unacked || !self.revokes.is_empty();
             let may_have_extras = ticket.job.is_some()
                 || ticket.promotion.is_some()
                 || record.hold.as_deref().is_some_and(has_hold_extras);
             if may_have_extras {
                 self.write_extras(index, step);
+            } else if ticket.hold.is_some() && ticket.has_holder_states() {
+                ticket.write_holder_states(step);
             }
 
             step.changes.push(Change::PutTicket(record));

@@ -84,6 +84,7 @@ fn is_printable_ascii(text: &[u8]) -> bool {
 }
 
 /// Validates a request id, which is empty or has 16 bytes.
+#[inline]
 pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<RequestId>, Failure> {
     if value.is_empty() {
         return Ok(None);
@@ -118,6 +119,7 @@ fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
 }
 
 /// Validates a ticket or a token with [`check_number`].
+#[inline]
 pub(super) fn number_in_range(field: &'static str, value: u64) -> Result<u64, Failure> {
     match check_number(value) {
         Ok(()) => Ok(value),

@@ -42,11 +42,11 @@ pub(in crate::grpc) fn lock_response(
 
 /// Converts an event of the lock that the call `id` of a session has requested.
 #[inline]
-pub(in crate::grpc) fn session_event(id: u64, as_of: u64, update: TicketEvent, caller: &Caller) -> v1::SessionEvent {
+pub(in crate::grpc) fn session_event(id: u64, as_of: u64, update: &TicketEvent, caller: &Caller) -> v1::SessionEvent {
     v1::SessionEvent {
         id,
         as_of,
-        wait_details: wait_details(&update, caller),
+        wait_details: wait_details(update, caller),
         event: call_event(update, caller),
     }
 }
@@ -78,20 +78,22 @@ fn lock_event(update: TicketEvent, caller: &Caller) -> Option<LockEvent> {
 }
 
 #[inline]
-fn call_event(update: TicketEvent, caller: &Caller) -> Option<CallEvent> {
+fn call_event(update: &TicketEvent, caller: &Caller) -> Option<CallEvent> {
     let details = update.details.as_deref();
-    Some(match update.event {
-        Event::Queued(place) => CallEvent::Queued(queued(update.ticket, &place, details)),
-        Event::Granted(grant) => CallEvent::Granted(granted(grant, details)),
-        Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters }),
+    Some(match &update.event {
+        Event::Queued(place) => CallEvent::Queued(queued(update.ticket, place, details)),
+        Event::Granted(grant) => CallEvent::Granted(granted(grant.clone(), details)),
+        Event::Contended { waiters } => CallEvent::Contended(v1::Contended { waiters: *waiters }),
         Event::Expiring { left } => CallEvent::Expiring(v1::Expiring {
-            left: duration_field(left),
+            left: duration_field(*left),
         }),
         Event::RevokeRequested { left, by, message } => {
-            CallEvent::RevokeRequested(revoke_requested(left, &by, &message))
+            CallEvent::RevokeRequested(revoke_requested(*left, by, message))
         }
-        Event::Lost { token, reason } => CallEvent::Lost(lost(token, &reason)),
-        Event::Refused { reason, obstacle } => CallEvent::Refused(refusal(reason, obstacle, cause(details), caller)),
+        Event::Lost { token, reason } => CallEvent::Lost(lost(*token, reason)),
+        Event::Refused { reason, obstacle } => {
+            CallEvent::Refused(refusal(*reason, obstacle.clone(), cause(details), caller))
+        }
         Event::Unlocked => CallEvent::Unlocked(v1::Unlocked {}),
         Event::Superseded => return None,
     })
@@ -142,6 +144,7 @@ fn wait_details(update: &TicketEvent, caller: &Caller) -> Option<Box<v1::WaitDet
     }))
 }
 
+#[inline]
 pub(super) fn granted(grant: Granted, details: Option<&EffectDetails>) -> v1::Granted {
     let members: Vec<String> = match details {
         Some(details) => details.members.iter().map(ToString::to_string).collect(),

@@ -536,6 +536,7 @@ impl Shard {
     }
 }
 
+#[inline]
 fn new_claim(request: &Request, hash: u64) -> Claim {
     let holder_state = if request.options.reports_detach {
         HolderState::AtWork

@@ -9,7 +9,7 @@ use core::time::Duration;
 use crate::command::{LockRequest, Renew, Unlock, UnlockReply};
 use crate::options::WithOptions;
 use crate::output::Event;
-use crate::record::{Extra, HolderState, TokenUnlock};
+use crate::record::{Extra, HolderState, TicketExtras, TokenUnlock};
 use crate::shard::state::{Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamKind, Token};
@@ -153,6 +153,16 @@ impl Ticket {
         self.claims
             .iter()
             .any(|claim| claim.holder_state != HolderState::Unstated)
+    }
+
+    /// As [`Shard::write_extras`] for a hold that has no other extras. That is the usual lock, so it has to be fast.
+    #[inline]
+    pub(crate) fn write_holder_states(&self, step: &mut Step) {
+        let mut extras = TicketExtras::default();
+        for claim in &self.claims {
+            extras.holder_states.push(claim.holder_state);
+        }
+        step.extras.push((step.changes.len(), Extra::Ticket(extras)));
     }
 
     fn is_at_work(&self, claim_index: usize) -> bool {
