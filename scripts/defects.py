@@ -271,6 +271,8 @@ DEFECTS = [
      "rules.import_runs(runs, now, steps)", "rules.import_runs(&runs[..0], now, steps)", [*DATABASES[:-1], "partitions::runs"]),
     ("many-sessions", "the sessions of a connection are limited", "src/grpc/locks/streams.rs",
      "Some(self.connection.session_count())", "None", API),
+    ("sync-error-forgotten", "nothing counts as durable after a failed sync in the background", "src/store/file/log_sync.rs",
+     "if result.is_ok() {", "if true {", ["-p", "ticketlock", "-p", "ticketlock-features", "--lib", "log_sync::"]),
     ("gap-in-log", "locks survive a power loss after a failed sync", "src/store/file/database.rs",
      "if newest > progress {", "if false {", ["--workspace", "--test", "stores", "file::"]),
     ("detached-unconfirmed", "a detached lock is a confirmed lock", "client-rs/src/lock/guard.rs",

@@ -3,20 +3,20 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _, params};
 
 use super::background::{Background, MARK_NUMBER};
-use super::directory::{Directory, private_file};
+use super::directory::{Directory, is_out_of_space, private_file};
+use super::log_sync::{LOG, Log, SyncThread};
 use crate::store::journal::{DriverError, EntryHeader, EntryId, JournalDriver, UnsyncedMark};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// The name of the database.
 pub(super) const DATABASE: &str = "journal.db";
-/// The write-ahead log of the database.
-const LOG: &str = "journal.db-wal";
 /// The name of a new database until it is complete.
 const NEW_DATABASE: &str = "journal.db.new";
 /// `read` returns entries of about this size, and at least one.
@@ -26,6 +26,8 @@ const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The same for a store that syncs in the background, where each move interrupts many entries. Bound: the data that is
 /// not synced.
 const UNSYNCED_LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// A sync begins in the background after this much was written, so that little is left for one that requests wait for.
+const EARLY_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 /// The additional space that an entry needs in the log, which consists of whole pages.
 const PAGE_BYTES: u64 = 8 * 1024;
 /// The size of the pieces in which the log is written again. It is a multiple of the size of a page in the kernel's
@@ -37,8 +39,10 @@ pub(super) struct FileDriver {
     connection: Mutex<Connection>,
     /// The write-ahead log, to sync it. SQLite would also sync its metadata, unless it is compiled with a flag that
     /// neither `cargo install --git` nor an application sets.
-    log: File,
-    directory: Directory,
+    log: Arc<Log>,
+    /// Only a server that syncs in the background has it.
+    sync_thread: Option<SyncThread>,
+    directory: Arc<Directory>,
     /// Entries below this number are deleted together with the next append, which saves a sync.
     trim_below: AtomicU64,
     has_reserve: AtomicBool,
@@ -68,13 +72,13 @@ impl FileDriver {
             return Err(DriverError::Damaged(problem));
         }
 
+        // Order: SQLite has created the log for the query above. It keeps that file until the connection is closed.
+        let log = private_file().create(false).open(directory.path().join(LOG));
+        let directory = Arc::new(directory);
         let driver = Self {
             connection: Mutex::new(connection),
-            // Order: SQLite has created the log for the query above. It keeps that file until the connection is closed.
-            log: private_file()
-                .create(false)
-                .open(directory.path().join(LOG))
-                .map_err(failed)?,
+            log: Arc::new(Log::new(log.map_err(failed)?, Arc::clone(&directory))),
+            sync_thread: None,
             directory,
             trim_below: AtomicU64::new(0),
             has_reserve: AtomicBool::new(true),
@@ -91,10 +95,13 @@ impl FileDriver {
 
     /// Finds out if the previous server may have lost entries, and lets this one confirm leases up to this length
     /// before their sync.
-    pub(super) fn for_server(self, unsynced_lease_max: Option<Duration>) -> Result<Self, DriverError> {
+    pub(super) fn for_server(mut self, unsynced_lease_max: Option<Duration>) -> Result<Self, DriverError> {
         let mark = read_mark(&self.connection.lock())?;
         let database = self.directory.path().join(DATABASE);
         *self.background.lock() = Background::new(&database, unsynced_lease_max, mark, self.newest_entry()?.id);
+        if unsynced_lease_max.is_some() {
+            self.sync_thread = Some(SyncThread::start(&self.log).map_err(failed)?);
+        }
         Ok(self)
     }
 
@@ -104,22 +111,27 @@ impl FileDriver {
     /// A power loss would leave a gap in the log, and SQLite would ignore all entries behind it. A checkpoint is no
     /// substitute, because the database cannot grow on a full disk.
     fn make_log_durable(&self) -> Result<(), DriverError> {
-        let mut rewritten = rewrite(&self.log);
+        let mut rewritten = rewrite(&self.log.file);
         // File systems with copy-on-write need free space even to overwrite data.
         if rewritten.as_ref().is_err_and(is_out_of_space) && self.directory.free_reserve().map_err(failed)? {
-            rewritten = rewrite(&self.log);
+            rewritten = rewrite(&self.log.file);
         }
         rewritten.map_err(|error| DriverError::Failed(format!("writing {LOG} again: {error}")))?;
         self.sync_log()
     }
 
     fn sync_log(&self) -> Result<(), DriverError> {
-        self.log.sync_data().map_err(|error| {
+        let result = self.log.sync();
+        self.distrust_failed_log();
+        result.map_err(DriverError::Failed)
+    }
+
+    fn distrust_failed_log(&self) {
+        if self.log.has_failed() {
             // A checkpoint would copy pages that may be lost into the database, without checking them.
             self.keep_log(true);
             self.background.lock().remove_witness();
-            DriverError::Failed(format!("flushing data to {LOG}: {error}"))
-        })
+        }
     }
 
     pub(super) fn newest_entry(&self) -> Result<EntryHeader, DriverError> {
@@ -152,6 +164,7 @@ impl FileDriver {
     /// Adds an entry. It is also synced without `needs_sync` if the log has reached its size.
     fn add_entry(&self, id: EntryId, entry: &[u8], needs_sync: bool) -> Result<(), DriverError> {
         self.write(|| self.insert(id.number, entry))?;
+        self.log.set_written(id.number);
 
         let added = entry.len() as u64 + PAGE_BYTES;
         let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
@@ -160,13 +173,11 @@ impl FileDriver {
             None => LOG_BYTES_MAX,
         };
         let is_log_large = log_bytes >= log_bytes_max;
-        if needs_sync || is_log_large {
+        let is_early_sync_due = log_bytes / EARLY_SYNC_BYTES > (log_bytes - added) / EARLY_SYNC_BYTES;
+        if needs_sync || is_log_large || self.log.has_failed() {
             self.sync_log()?;
-            match self.directory.set_progress(id.number) {
-                // An earlier number is harmless.
-                Err(error) if !is_out_of_space(&error) => return Err(failed(error)),
-                _ => {}
-            }
+        } else if is_early_sync_due && let Some(thread) = &self.sync_thread {
+            thread.request_sync();
         }
 
         self.background.lock().record(id).map_err(failed)?;
@@ -218,6 +229,16 @@ impl FileDriver {
     }
 }
 
+impl Drop for FileDriver {
+    fn drop(&mut self) {
+        // Order: the result of the last sync decides whether closing the connection may make a checkpoint.
+        if let Some(thread) = self.sync_thread.take() {
+            thread.stop();
+            self.distrust_failed_log();
+        }
+    }
+}
+
 impl JournalDriver for FileDriver {
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
         let mut newest = self.newest_entry()?;
@@ -243,6 +264,10 @@ impl JournalDriver for FileDriver {
 
     async fn append_unsynced(&self, id: EntryId, entry: &[u8], _after: EntryId) -> Result<(), DriverError> {
         self.add_entry(id, entry, false)
+    }
+
+    fn sync_in_background(&self) -> bool {
+        self.sync_thread.as_ref().is_some_and(SyncThread::on_heartbeat)
     }
 
     fn lost_lease_max(&self) -> Option<Duration> {
@@ -391,10 +416,6 @@ fn rewrite(file: &File) -> io::Result<()> {
         file.write_all_at(&piece, offset)?;
         offset += length as u64;
     }
-}
-
-fn is_out_of_space(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns true if a statement has failed because the disk is full or a quota is reached.

@@ -232,3 +232,7 @@ fn write_zeros(mut file: &File) -> io::Result<()> {
     io::copy(&mut io::repeat(0).take(RESERVE_BYTES), &mut file)?;
     file.sync_data()
 }
+
+pub(super) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

@@ -7,6 +7,7 @@ mod database;
 mod directory;
 mod error;
 mod location;
+mod log_sync;
 mod witness;
 
 use std::io;

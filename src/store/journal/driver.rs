@@ -45,6 +45,13 @@ pub trait JournalDriver: Send + Sync + 'static {
         self.append(id, entry, after)
     }
 
+    /// Starts to sync all entries so far, without waiting. Returns false if the caller has to sync them with
+    /// [`append`](Self::append), for example because the sync of the previous call has not succeeded yet.
+    #[doc(hidden)]
+    fn sync_in_background(&self) -> bool {
+        false
+    }
+
     /// If confirmed entries may have been lost before the journal was opened, returns the longest lease in them.
     #[doc(hidden)]
     fn lost_lease_max(&self) -> Option<Duration> {

@@ -1,8 +1,8 @@
 //! The writer combines the changes of all shards into entries, and appends them one after the other.
 //!
 //! Order: the writer handles the requests of a shard in their order, and replies to a request after its entry is
-//! durable. An entry that only has commits which need no sync is not synced until a later one is, at the latest after
-//! the next heartbeat.
+//! durable. An entry that only has commits which need no sync is answered at once. Its sync begins with the next
+//! heartbeat at the latest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,7 +117,7 @@ pub(super) struct JournalWriter<D> {
     untrimmed_bytes: usize,
     /// True if the current entry has to be synced before it is confirmed.
     needs_sync: bool,
-    /// False if a power loss may remove the newest entry.
+    /// False if the newest entry was confirmed before its sync.
     is_synced: bool,
     /// The requests and the buffers of an entry are reused to avoid allocations.
     pub(super) requests: Vec<WriterRequest>,
@@ -322,7 +322,10 @@ impl<D: JournalDriver> JournalWriter<D> {
 
         // No standby waits for entries, so a heartbeat only writes one for a sync, or to replace an obsolete format.
         self.driver.set_active_time(active_time);
-        self.needs_sync |= !self.is_synced || self.live.has_obsolete_format(Features::SeveralMembers);
+        if !self.is_synced && !self.driver.sync_in_background() {
+            self.needs_sync = true;
+        }
+        self.needs_sync |= self.live.has_obsolete_format(Features::SeveralMembers);
     }
 
     /// Encodes the header and the collected changes as the current entry, and counts its size.

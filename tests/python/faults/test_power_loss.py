@@ -16,6 +16,7 @@ from processes import Server, binary
 from stubs import lock_pb2 as api
 from stubs import service_pb2_grpc
 from support.commands import run
+from support.pauses import wait_for
 
 LEASE_SECONDS = 3
 OPTIONS = ["--sync", "background", "--unsynced-lease-max", f"{LEASE_SECONDS}s"]
@@ -94,6 +95,20 @@ class PowerLossTest(unittest.TestCase):
         token = int(ticketlock(server, "lock", "key", "--", "sh", "-c", command))
         self.assertGreater(time.monotonic(), lease.end)
         self.assertGreater(token, lease.token)
+
+    def test_a_short_lease_reaches_the_disk_without_further_requests(self) -> None:
+        image = self.new_disk()
+        server = self.serve(image)
+        # The first lock of a shard reserves tokens, which needs a sync.
+        ticketlock(server, "lock", "key", "true")
+        progress = image.with_suffix(".mounted") / "store/progress"
+        synced_entry = progress.read_bytes()[:8]
+
+        lease = take(server, "key")
+        assert lease
+        wait_for("a sync", lambda: progress.read_bytes()[:8] != synced_entry)
+        server = self.lose_power(server, image)
+        self.assertIn(str(lease.token), ticketlock(server, "ls", "-o", "json"))
 
     def test_the_success_of_a_job_is_kept(self) -> None:
         image = self.new_disk()

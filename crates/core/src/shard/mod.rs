@@ -294,6 +294,8 @@ pub struct Totals {
 
 /// The distance by which the mark is raised above the counter, so that few commits have to raise it.
 const MARK_AHEAD: u64 = 4096;
+/// The same if the store syncs in the background, because the requests of all shards wait for the sync of a mark.
+const UNSYNCED_MARK_AHEAD: u64 = 65_536;
 
 impl Shard {
     /// Handles the timers that are due, and then runs the command.
@@ -494,7 +496,11 @@ impl Shard {
         // Bound: clients may store these numbers as doubles, which are exact up to this limit.
         assert!(self.counter < 1 << 53, "the shard has used all numbers below 2^53");
         if self.counter > self.mark {
-            self.mark = self.counter + MARK_AHEAD;
+            let ahead = match self.unsynced_lease_max {
+                Some(_) => UNSYNCED_MARK_AHEAD,
+                None => MARK_AHEAD,
+            };
+            self.mark = self.counter + ahead;
             step.changes.push(Change::Mark(self.mark));
         }
         self.counter

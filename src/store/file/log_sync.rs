@@ -1,0 +1,182 @@
+//! Syncs the write-ahead log of a file store, in the writer's thread or in a second one.
+//!
+//! Invariant: one sync runs at a time, and none succeeds after one has failed. Linux only reports an error once, so a
+//! later sync would seem to have stored the lost data.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use super::directory::{Directory, is_out_of_space};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, thread};
+
+/// The name of the write-ahead log.
+pub(super) const LOG: &str = "journal.db-wal";
+
+/// The write-ahead log, and how much of it is on the disk.
+pub(super) struct Log {
+    pub(super) file: File,
+    directory: Arc<Directory>,
+    /// The numbers of the newest entries that this process has written, and synced.
+    written: AtomicU64,
+    synced: AtomicU64,
+    /// The result of the latest sync. It is locked during a sync.
+    result: Mutex<Result<(), String>>,
+    /// The same for those who must not wait for a sync.
+    has_failed: AtomicBool,
+}
+
+impl Log {
+    pub(super) fn new(file: File, directory: Arc<Directory>) -> Self {
+        Self {
+            file,
+            directory,
+            written: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
+            result: Mutex::new(Ok(())),
+            has_failed: AtomicBool::new(false),
+        }
+    }
+
+    /// Order: call this after the entry was written.
+    pub(super) fn set_written(&self, number: u64) {
+        self.written.store(number, Ordering::Release);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Makes everything durable that was written before the call.
+    pub(super) fn sync(&self) -> Result<(), String> {
+        let mut result = self.result.lock();
+        if result.is_ok() {
+            *result = self.sync_and_set_progress();
+            self.has_failed.store(result.is_err(), Ordering::Relaxed);
+        }
+        result.clone()
+    }
+
+    fn sync_and_set_progress(&self) -> Result<(), String> {
+        // Order: the sync may miss the entries that are written while it runs.
+        let number = self.written.load(Ordering::Acquire);
+        if let Err(error) = self.file.sync_data() {
+            return Err(format!("flushing data to {LOG}: {error}"));
+        }
+
+        let earlier = self.synced.swap(number, Ordering::Relaxed);
+        if number == earlier {
+            return Ok(());
+        }
+        match self.directory.set_progress(number) {
+            Err(error) if !is_out_of_space(&error) => Err(error.to_string()),
+            // On a full disk, an earlier number is harmless.
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A thread for the syncs for which no request has to wait.
+pub(super) struct SyncThread {
+    log: Arc<Log>,
+    requests: SyncSender<()>,
+    thread: thread::JoinHandle<()>,
+    /// The newest entry at the previous heartbeat.
+    due: AtomicU64,
+}
+
+impl SyncThread {
+    pub(super) fn start(log: &Arc<Log>) -> io::Result<Self> {
+        let (requests, received) = sync_channel(1);
+        let own_log = Arc::clone(log);
+        let thread = thread::Builder::new().name("log-sync".to_owned()).spawn(move || {
+            for () in received {
+                // The writer gets the same error from its next sync.
+                if own_log.sync().is_err() {
+                    break;
+                }
+            }
+        })?;
+
+        Ok(Self {
+            log: Arc::clone(log),
+            requests,
+            thread,
+            due: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn request_sync(&self) {
+        // If the channel is full, a sync is about to begin anyway.
+        let _ = self.requests.try_send(());
+    }
+
+    /// Requests a sync if one is needed. Returns false if that of the previous heartbeat has not succeeded yet.
+    pub(super) fn on_heartbeat(&self) -> bool {
+        let written = self.log.written.load(Ordering::Relaxed);
+        let synced = self.log.synced.load(Ordering::Relaxed);
+        let due = self.due.swap(written, Ordering::Relaxed);
+        if synced < due {
+            return false;
+        }
+
+        if synced < written {
+            self.request_sync();
+        }
+        true
+    }
+
+    /// Waits for the requested syncs, and ends the thread.
+    pub(super) fn stop(self) {
+        drop(self.requests);
+        // A panic has already been printed.
+        drop(self.thread.join());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn log_in(folder: &tempfile::TempDir, file: File) -> Log {
+        let directory = Directory::lock(folder.path()).expect("an unused directory");
+        Log::new(file, Arc::new(directory))
+    }
+
+    /// Goal: a heartbeat does not wait for the disk, and the next one notices that the disk is late.
+    #[test]
+    fn a_late_sync_is_noticed_at_the_next_heartbeat() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let log = Arc::new(log_in(&folder, tempfile::tempfile().expect("a file")));
+        let thread = SyncThread::start(&log).expect("a thread");
+
+        let running_sync = log.result.lock();
+        log.set_written(7);
+        assert!(thread.on_heartbeat());
+        assert!(!thread.on_heartbeat());
+        assert_eq!(log.directory.progress().expect("readable"), 0);
+
+        drop(running_sync);
+        thread.stop();
+        assert_eq!(log.directory.progress().expect("readable"), 7);
+    }
+
+    /// Goal: the writer learns of an error that the kernel has only reported to the other thread.
+    #[test]
+    fn no_sync_succeeds_after_a_failed_one() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let unsyncable = File::open("/dev/null").expect("a device");
+        let log = Arc::new(log_in(&folder, unsyncable));
+        let thread = SyncThread::start(&log).expect("a thread");
+        log.set_written(7);
+        thread.request_sync();
+        thread.stop();
+        assert!(log.has_failed());
+
+        let mut log = Arc::into_inner(log).expect("the thread has ended");
+        log.file = tempfile::tempfile().expect("a file");
+        assert!(log.sync().is_err());
+        assert_eq!(log.directory.progress().expect("readable"), 0);
+    }
+}
