@@ -118,6 +118,8 @@ DEFECTS = [
      "freeze.duration.saturating_sub(passed)", "freeze.duration.max(passed)", CORE),
     ("freeze-in-one-shard", "a freeze applies to all shards", "src/service/control/freezes.rs",
      "self.shards.iter().skip(1);", "self.shards.iter().skip(1_000);", [*COMMAND, "pools::definitions"]),
+    ("hour-skipped", "a repeated hour has its own id", "src/cli/args/period.rs",
+     '"%FT%H%:z"', '"%FT%H"', [*COMMAND, "periods::"]),
     ("member-shared", "a member that is added again has one holder", RULES + "operators/pools.rs",
      "if !is_removed || is_taken(member.slot) {", "if !is_removed || is_taken(u32::MAX) {", CORE),
     ("shrinking-ignored", "holders fit into the largest capacity since their grants", RULES + "operators/members.rs",

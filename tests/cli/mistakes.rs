@@ -83,3 +83,39 @@ fn an_id_that_no_shell_has_expanded_gets_a_warning() {
         assert_eq!(messages(&run(id)), "");
     }
 }
+
+#[test]
+fn a_period_as_an_id_gets_a_warning() {
+    let server = ServerProcess::start();
+    assert!(check(&server, "lock k --once week true", 0).contains("use --every week"));
+    assert_eq!(check(&server, "lock k --once week-52 true", 0), "");
+}
+
+#[test]
+fn a_capacity_implies_one_permit_and_a_sequence_the_newest() {
+    let server = ServerProcess::start();
+    for status in [0, 0, 75] {
+        check(&server, "lock k --capacity 2 --no-wait --detach --ttl 10m", status);
+    }
+    assert!(check(&server, "lock job --capacity 2 --once id true", 0).contains("--capacity has no effect"));
+
+    let older = Running::waiting(&server, "k --sequence 1", "true");
+    let _newer = Running::start(&server, "k --sequence 2", "true");
+    assert_eq!(older.finish().code, 75);
+}
+
+#[test]
+fn a_value_with_another_likely_meaning_gets_a_warning() {
+    let server = ServerProcess::start();
+    for (start, value, is_doubtful) in [
+        ("history --since", "1798500000", true),
+        ("history --since", "20301224", true),
+        ("history --since", "3600", false),
+        ("pool set k --members", "a b c", true),
+        ("pool set k --members", "Pixel 8, Pixel 9", false),
+    ] {
+        let output = server.run(&Vec::from_iter(start.split(' ').chain([value])));
+        assert_eq!(exit_code(&output), 0, "{output:?}");
+        assert_eq!(messages(&output).contains("warning: --"), is_doubtful, "{output:?}");
+    }
+}

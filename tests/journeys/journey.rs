@@ -130,7 +130,7 @@ impl Guide<'_> {
             told.map(|(_, reason)| (*reason).to_owned())
         };
         let (refusal, loss) = (find(&REFUSALS), find(&LOSSES));
-        let is_done = matches!(journey.exit_code, Some(0 | SKIP_CODE)) && journey.plan.has("once");
+        let is_done = matches!(journey.exit_code, Some(0 | SKIP_CODE)) && journey.plan.once().is_some();
         match &mut journey.hold {
             Some(hold) => hold.loss = loss,
             None if refusal.is_none() && is_done => journey.refusal = Some("ALREADY_DONE".to_owned()),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use ticketlock_history::Mode;
 
+use crate::clock::NOON;
 use crate::table::{RequestOption, TABLE, Values};
 use crate::traveller::Interface;
 
@@ -118,6 +119,10 @@ impl Plan {
             // The server takes back a grant that is not acknowledged within a second.
             plan.work = Duration::from_millis(if random.u32(..3) == 0 { 50 } else { 1_200 });
         }
+        // Some requests name the id of `--every` themselves, as hosts do that have not changed over yet.
+        if plan.has("every") || random.u32(..10) == 0 {
+            plan.job_id = NOON.date().to_string();
+        }
         if plan.has("mistyped") {
             plan.sequence += MISTYPED_BY;
         }
@@ -133,7 +138,8 @@ impl Plan {
     }
 
     pub fn once(&self) -> Option<&str> {
-        self.has("once").then_some(&self.job_id)
+        let has_id = self.has("once") || self.has("every");
+        has_id.then_some(&self.job_id)
     }
 
     pub fn sequence(&self) -> Option<u64> {
@@ -142,7 +148,7 @@ impl Plan {
 
     /// Returns true if the server decides by earlier successes, and has to remember this one.
     pub fn depends_on_runs(&self) -> bool {
-        self.has("once") || self.has("sequence")
+        self.once().is_some() || self.has("sequence")
     }
 
     pub fn is_recorded(&self) -> bool {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use test_support::agent_programs::{self, Language};
 use test_support::proxy::{Link, Proxy};
 
+use crate::clock::NOON;
 use crate::plan::Plan;
 use crate::program::{Line, Program};
 use crate::site::credentials::{ClientSettings, Credentials, PROGRAMS};
@@ -113,7 +114,9 @@ impl Traveller {
     pub fn request(&self, plan: &Plan) -> (Arc<Program>, Receiver<Line>, String) {
         if self.interface == Interface::Command {
             let (arguments, text) = plan.command_line();
-            let (program, lines) = Program::start(self.settings.ticketlock(&arguments), &plan.name);
+            let mut command = self.settings.ticketlock(&arguments);
+            command.env("TZ", NOON.time_zone().iana_name().expect("a name"));
+            let (program, lines) = Program::start(command, &plan.name);
             return (Arc::new(program), lines, text);
         }
         let (agent, lines) = self.running_agent(&plan.name);

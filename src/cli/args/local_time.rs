@@ -55,6 +55,11 @@ pub fn local_text(time: SystemTime) -> String {
     timestamp(time).to_zoned(zone).strftime("%a %F %H:%M %Z").to_string()
 }
 
+/// Fails if the variable `TZ` names an unknown zone.
+pub fn in_local_zone(time: SystemTime) -> Result<Zoned, String> {
+    Ok(timestamp(time).to_zoned(local_zone()?))
+}
+
 /// Returns the time of the wall clock.
 pub fn now() -> SystemTime {
     SystemTime::now()
@@ -68,7 +73,7 @@ fn local_zone() -> Result<TimeZone, String> {
     match (TimeZone::try_system(), std::env::var("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), Ok(name)) => Err(format!(
-            "the time zone {name:?} of the variable TZ is unknown; correct it, or add an offset, as in 2030-12-24T18:00+01:00"
+            "the time zone {name:?} of the variable TZ is unknown; use a name such as Europe/Berlin or UTC"
         )),
         // Containers often have no time zone.
         (Err(_), Err(_)) => Ok(TimeZone::UTC),

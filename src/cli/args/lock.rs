@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 
 use crate::cli::args::connection::ConnectionArgs;
-use crate::cli::args::job_id::parse_once;
+use crate::cli::args::job_id::{parse_once, period_parser};
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::exit;
 use crate::cli::output::Format;
@@ -33,9 +33,8 @@ Examples:
   # Any free environment of the pool `staging`:
   ticketlock lock staging --permits 1 -- sh -c './test.sh \"$TICKETLOCK_MEMBER\"'
 
-  # Cron starts this job on several hosts that use one server, and it succeeds once a day.
-  # The id is the date in the time zone of the schedule:
-  ticketlock lock jobs/report --once \"$(TZ=Europe/Berlin date +%F)\" -- ./report.sh
+  # Cron starts this job on several hosts that use one server, and it succeeds once a day:
+  ticketlock lock jobs/report --every day -- ./report.sh
 
   # An older deployment never runs after a newer one:
   ticketlock lock deploy/web --newest --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
@@ -70,7 +69,7 @@ cannot be ended.
 
 Exit status:
   that of the command, or 128+n if signal n ended it
-  0    also if the job had already succeeded (--once)
+  0    also if the job had already succeeded (--once, --every)
   64   wrong usage, or the server rejected a value
   69   no server is available
   75   the lock was not acquired (see -E and --skip-exit-code)
@@ -121,6 +120,14 @@ pub struct LockArgs {
     /// This command removes white space around the ID, while the API and the libraries do not.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
     pub once: Option<String>,
+    /// Run the command unless it has already succeeded in this hour, day, week or month. It does not repeat the
+    /// command: start it with cron or a timer.
+    ///
+    /// This is `--once` with an ID from the local time at the start: 2030-12-24T18+01:00, 2030-12-24, 2030-W52 or
+    /// 2030-12. The variable TZ selects the time zone, and weeks begin on Monday.
+    #[arg(long, value_name = "PERIOD", value_parser = period_parser())]
+    #[arg(conflicts_with_all = ["once", "shared", "permits", "capacity"])]
+    every: Option<String>,
     /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. With
     /// `--no-wait`, this limits how often a command can run.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -218,9 +225,14 @@ pub struct LockArgs {
 }
 
 impl LockArgs {
+    /// Returns the id of `--once` or `--every`.
+    pub fn job_id(&self) -> Option<&str> {
+        self.once.as_deref().or(self.every.as_deref())
+    }
+
     /// Returns true if the server has to remember a success.
     pub fn depends_on_runs(&self) -> bool {
-        self.once.is_some() || self.sequence.is_some()
+        self.job_id().is_some() || self.sequence.is_some()
     }
 
     /// Returns true if only its time of arrival says how new the request is.

@@ -8,6 +8,7 @@ mod limits;
 pub mod local_time;
 mod lock;
 pub mod mix_ups;
+pub mod period;
 mod serve;
 
 use std::path::PathBuf;

@@ -262,7 +262,7 @@ fn with_options(mut lock: LockBuilder, args: &LockArgs, wait: Option<Duration>) 
     if args.newest {
         lock = lock.newest();
     }
-    if let Some(id) = &args.once {
+    if let Some(id) = args.job_id() {
         lock = lock.once(id);
     }
     if let Some(number) = args.sequence {

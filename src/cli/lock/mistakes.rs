@@ -4,9 +4,11 @@ use std::env;
 use std::ffi::OsString;
 use std::path::Path;
 
+use clap::ValueEnum as _;
 use rustix::fs::{Access, access};
 
 use crate::cli::args::LockArgs;
+use crate::cli::args::period::Period;
 use crate::cli::output::shell_word;
 
 /// Texts that a shell or `date` would have replaced.
@@ -25,9 +27,19 @@ pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
     if let Some(id) = args.once.as_deref().filter(|id| is_unexpanded(id)) {
         warnings.push(format!(
             "--once: the id {} looks as if a shell should have replaced it. It never changes, so the job is skipped \
-             for ever after one success. Let a shell compute it, as in --once \"$(date +%F)\"",
+             for ever after one success. For the date, use --every day instead",
             shell_word(id)
         ));
+    }
+    if let Some(id) = args.once.as_deref().filter(|id| Period::from_str(id, false).is_ok()) {
+        warnings.push(format!(
+            "--once: the id {id} never changes, so the job is skipped for ever after one success. To run it once in \
+             each {id}, use --every {id} instead"
+        ));
+    }
+    if args.capacity.is_some() && args.permits().is_none() {
+        let warning = "--capacity has no effect, because --exclusive, --once and --sequence take the whole key";
+        warnings.push(warning.to_owned());
     }
     warnings
 }

@@ -113,7 +113,7 @@ enum WaitEnd {
 /// Warns that the lock only excludes the users of this host's server, if its options are meant for several hosts. Other
 /// commands only get the warning with `--verbose`, because the server of their own host can be the right one.
 fn warn_about_default_endpoint(args: &LockArgs) {
-    let is_for_several_hosts = args.min_hold.is_some() || args.once.is_some();
+    let is_for_several_hosts = args.min_hold.is_some() || args.job_id().is_some();
     if is_for_several_hosts || args.verbose {
         print_message(&format!(
             "no endpoint is set, so this lock only counts on this host. For several hosts, use --endpoint or {HOST_FILE}"

@@ -91,7 +91,7 @@ impl<'a> WaitReporter<'a> {
             verbose: args.verbose,
             quiet: args.quiet,
             has_permits: args.permits.is_some(),
-            is_wait_usual: args.once.is_some() && !args.verbose && !std::io::stderr().is_terminal(),
+            is_wait_usual: args.job_id().is_some() && !args.verbose && !std::io::stderr().is_terminal(),
             first_shown: None,
             reported_freeze: None,
         };

@@ -86,7 +86,7 @@ fn exit_code(args: &LockArgs, reason: RefusedReason) -> u8 {
 /// Describes the success of the same id, if the server has named it.
 fn describe_done(args: &LockArgs, success: Option<&JobSummary>) -> String {
     let reason = RefusedReason::AlreadyDone;
-    let (Some(success), Some(id)) = (success, &args.once) else {
+    let (Some(success), Some(id)) = (success, args.job_id()) else {
         return reason.to_string();
     };
     let forget = commands::forget_once(&args.key, id);

@@ -98,7 +98,7 @@ fn wrong_exit_status(round: &Round, journey: &Journey) -> Option<&'static str> {
         (code, _) if plan.has("skip_code") && (code == SKIP_CODE) != journey.is_skipped() => {
             Some("the status of --skip-exit-code is not given exactly to skipped jobs")
         }
-        (0, None) if plan.has("detach") || !plan.has("once") => Some("0 without a lock"),
+        (0, None) if plan.has("detach") || plan.once().is_none() => Some("0 without a lock"),
         (CONFLICT_CODE, _) if journey.was_told(REASON) && journey.was_told("removed") => {
             Some("the status of -E, but an operator has cancelled the request")
         }
@@ -114,7 +114,7 @@ fn may_have_conflict(round: &Round, journey: &Journey) -> bool {
         is_other && other.plan.is_deployment() && other.requested_at < journey.ended_at
     });
     let is_impatient = plan.has("wait") || plan.has("no_wait");
-    is_impatient || (plan.is_deployment() && has_rival) || (plan.has("once") && plan.has("detach"))
+    is_impatient || (plan.is_deployment() && has_rival) || (plan.once().is_some() && plan.has("detach"))
 }
 
 /// Returns true if this hold is impossible after the successful action on its key.

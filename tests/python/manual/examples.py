@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from pathlib import Path
 
@@ -43,6 +44,11 @@ def on_terminal(script: str, columns: int = 140) -> str:
     """Returns a command that runs a script on a pseudo-terminal, and prints what that receives."""
     with_size = f"stty cols {columns} rows 50; {script}"
     return f"script --quiet --return --command {shlex.quote(with_size)} /dev/null"
+
+
+def zone_at_noon() -> str:
+    """Returns a value for TZ in which it is about noon, so that the date does not change during a test."""
+    return f"TEST{time.gmtime().tm_hour - 12:+}"
 
 
 class Terminal(Child):

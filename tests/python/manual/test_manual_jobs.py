@@ -1,6 +1,9 @@
 """The examples of docs/jobs.md run unchanged, and have the effects that the page describes. test_job_alerts.py covers its alert."""
 
-from manual.examples import ManualTest, blocks
+import re
+import shlex
+
+from manual.examples import ManualTest, blocks, section, zone_at_noon
 
 # installation/packages.py runs the setup for several hosts.
 REPORT = blocks("docs/jobs.md", "sh")[0]
@@ -13,9 +16,7 @@ class JobsPageTest(ManualTest):
     def setUp(self) -> None:
         super().setUp()
         self.variables["TICKETLOCK_ENDPOINT"] = "http://127.0.0.1:8476"
-        # The date is fixed, so that the test also passes at midnight.
-        self.write_script("date", "echo 2030-01-31")
-        self.variables["PATH"] = f"{self.folder}:{self.variables['PATH']}"
+        self.variables["TZ"] = zone_at_noon()
         self.write_script("report.sh", "echo reporting")
 
     def write_script(self, name: str, script: str) -> None:
@@ -35,7 +36,7 @@ class JobsPageTest(ManualTest):
         self.assertIn("skipped", of_key)
         self.assertNotIn("jobs/report", failed)
         self.assertEqual(runs.count("jobs/report"), 1, runs)
-        self.assertIn("2030-01-31", record)
+        self.assertIn(self.output_of("date +%F"), record)
 
         self.output_of(FORGET_ID)
         self.assertIn("the report was empty", self.output_of(HISTORY))
@@ -61,8 +62,22 @@ class JobsPageTest(ManualTest):
 
     def test_the_command_trims_an_id(self) -> None:
         self.output_of(REPORT)
-        self.write_script("date", "echo ' 2030-01-31 '")
-        self.assertEqual(self.output_of(REPORT), "")
+        padded = REPORT.replace("--every day", '--once " $(date +%F) "')
+        self.assertEqual(self.output_of(padded), "")
+
+    def test_ids_equal_those_of_date_on_a_system_without_zones(self) -> None:
+        self.variables["TZ"] = "Australia/Lord_Howe"
+        text = section("docs/jobs.md", "Choosing the id")
+        rows = re.findall(r"`(--every \w+)` \|.*`(date .*)`", text)
+        self.assertEqual(len(rows), 4)
+        for option, date in rows:
+            before = self.output_of(date)
+            job = f"mount -t tmpfs empty /usr/share; ticketlock lock k {option} true"
+            self.output_of(f"unshare --mount sh -ec {shlex.quote(job)}")
+            recorded = self.output_of(
+                "ticketlock show k -o json | jq -r .jobs.latest_success.once"
+            )
+            self.assertIn(recorded, (before, self.output_of(date)))
 
     def test_the_server_accepts_the_settings(self) -> None:
         (self.folder / "server.toml").write_text(SETTINGS)

@@ -1,0 +1,138 @@
+//! Goal: `lock --every` gives each hour, day, week and month exactly one id.
+
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+// These tests cannot set the clock of the real program, so they call its function for other dates.
+#[path = "../../src/cli/args/period.rs"]
+mod period;
+
+use std::collections::BTreeSet;
+
+use jiff::civil::{Weekday, date};
+use jiff::{SignedDuration, Timestamp};
+use test_support::cli_server::{ServerProcess, exit_code};
+
+use crate::jobs::{check, show};
+use crate::running::assert_has;
+use period::Period;
+
+const BERLIN: &str = "Europe/Berlin";
+const NEW_YORK: &str = "America/New_York";
+/// Its clocks change by half an hour.
+const LORD_HOWE: &str = "Australia/Lord_Howe";
+
+#[test]
+fn ids_follow_the_local_time() {
+    for (zone, time, expected) in [
+        (
+            BERLIN,
+            "2026-03-29T00:59Z",
+            "2026-03-29T01+01:00 2026-03-29 2026-W13 2026-03",
+        ),
+        (
+            BERLIN,
+            "2026-03-29T01:00Z",
+            "2026-03-29T03+02:00 2026-03-29 2026-W13 2026-03",
+        ),
+        (
+            BERLIN,
+            "2026-10-25T00:30Z",
+            "2026-10-25T02+02:00 2026-10-25 2026-W43 2026-10",
+        ),
+        (
+            BERLIN,
+            "2026-10-25T01:30Z",
+            "2026-10-25T02+01:00 2026-10-25 2026-W43 2026-10",
+        ),
+        (
+            BERLIN,
+            "2026-12-31T23:00Z",
+            "2027-01-01T00+01:00 2027-01-01 2026-W53 2027-01",
+        ),
+        (
+            NEW_YORK,
+            "2026-03-08T07:00Z",
+            "2026-03-08T03-04:00 2026-03-08 2026-W10 2026-03",
+        ),
+        (
+            NEW_YORK,
+            "2026-11-01T06:00Z",
+            "2026-11-01T01-05:00 2026-11-01 2026-W44 2026-11",
+        ),
+        (
+            NEW_YORK,
+            "2026-01-01T04:59Z",
+            "2025-12-31T23-05:00 2025-12-31 2026-W01 2025-12",
+        ),
+        (
+            LORD_HOWE,
+            "2026-04-04T15:00Z",
+            "2026-04-05T01+10:30 2026-04-05 2026-W14 2026-04",
+        ),
+        (
+            LORD_HOWE,
+            "2026-10-03T15:30Z",
+            "2026-10-04T02+11:00 2026-10-04 2026-W40 2026-10",
+        ),
+        (
+            LORD_HOWE,
+            "2026-12-31T13:00Z",
+            "2027-01-01T00+11:00 2027-01-01 2026-W53 2027-01",
+        ),
+    ] {
+        let time: Timestamp = time.parse().expect("a time");
+        let local = time.in_tz(zone).expect("a zone");
+        let ids = [Period::Hour, Period::Day, Period::Week, Period::Month].map(|period| period.id_at(&local));
+        assert_eq!(ids.join(" "), expected);
+    }
+}
+
+#[test]
+fn an_id_changes_exactly_when_its_period_ends_and_never_returns() {
+    for zone in [BERLIN, NEW_YORK, LORD_HOWE] {
+        let mut seen = BTreeSet::new();
+        let mut before = date(2025, 12, 20).in_tz(zone).expect("a zone");
+        while before.date() < date(2027, 1, 10) {
+            let time = &before + SignedDuration::from_mins(30);
+            let is_new_day = time.date() != before.date();
+            for (period, begins) in [
+                (Period::Hour, time.minute() == 0 || time.offset() != before.offset()),
+                (Period::Day, is_new_day),
+                (Period::Week, is_new_day && time.weekday() == Weekday::Monday),
+                (Period::Month, is_new_day && time.day() == 1),
+            ] {
+                let id = period.id_at(&time);
+                assert_eq!(id != period.id_at(&before), begins, "{period:?} at {time}");
+                if begins {
+                    assert!(seen.insert(id), "{period:?} at {time}");
+                }
+            }
+            before = time;
+        }
+    }
+}
+
+#[test]
+fn the_variable_selects_the_zone() {
+    let server = ServerProcess::start();
+    let run = |zone: &str| {
+        let mut command = server.command(&["lock", zone, "--every", "day", "echo", "ran"]);
+        command.env("TZ", zone).output().expect("it runs")
+    };
+
+    // These two never have the same date.
+    for zone in ["Pacific/Kiritimati", "Pacific/Pago_Pago"] {
+        let today = || Timestamp::now().in_tz(zone).expect("a zone").date().to_string();
+        let day_before = today();
+        assert_eq!(run(zone).stdout, b"ran\n");
+        let state = show(&server, zone);
+        let id = state["jobs"]["latest_success"]["once"].as_str().expect("an id");
+        assert!(id == day_before || id == today(), "{zone}: {id}");
+        assert_eq!(check(&server, &format!("lock {zone} --once {id} echo ran"), 0), "");
+    }
+
+    let refused = run("Europe/Berln");
+    assert_eq!(exit_code(&refused), 64);
+    assert_has(&String::from_utf8_lossy(&refused.stderr), &["Europe/Berln", "TZ"]);
+    check(&server, "lock k --every day --once x true", 64);
+}
