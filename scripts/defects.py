@@ -120,6 +120,8 @@ DEFECTS = [
      "self.shards.iter().skip(1);", "self.shards.iter().skip(1_000);", [*COMMAND, "pools::definitions"]),
     ("hour-skipped", "a repeated hour has its own id", "src/cli/args/period.rs",
      '"%FT%H%:z"', '"%FT%H"', [*COMMAND, "periods::"]),
+    ("freeze-shortened", "--at-least shortens no freeze", "src/grpc/operators/control/freezes.rs",
+     "fields.at_least.is_none()", "true", [*COMMAND, "freezes::the_longest"]),
     ("member-shared", "a member that is added again has one holder", RULES + "operators/pools.rs",
      "if !is_removed || is_taken(member.slot) {", "if !is_removed || is_taken(u32::MAX) {", CORE),
     ("shrinking-ignored", "holders fit into the largest capacity since their grants", RULES + "operators/members.rs",

@@ -61,6 +61,22 @@ fn a_replaced_freeze_is_named_or_kept() {
 }
 
 #[test]
+fn the_longest_of_concurrent_freezes_stays() {
+    let server = ServerProcess::start();
+    let line = |days: u32| format!("freeze deploy/ --at-least --for {days}d --reason {days}-days -o json");
+    let commands = [3, 14, 2, 9].map(|days| {
+        let mut command = server.command(&Vec::from_iter(line(days).split(' ')));
+        std::thread::spawn(move || command.output().expect("it runs"))
+    });
+    for command in commands {
+        assert_eq!(exit_code(&command.join().expect("it ends")), 0);
+    }
+
+    assert_has(&check(&server, &line(1), 0), &["\"kept\":true", "14-days"]);
+    assert_eq!(show(&server, "deploy/web")["freeze"]["reason"], "14-days");
+}
+
+#[test]
 fn the_end_of_a_freeze_is_in_the_local_time_zone() {
     let server = ServerProcess::start();
     let until = |end: &str, output: &str| {

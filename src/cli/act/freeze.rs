@@ -93,11 +93,10 @@ fn parse_end(text: &str) -> Result<SystemTime, String> {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  ticketlock freeze deploy/ --for 3d --reason \"release 4.2\"\n  \
-    ticketlock freeze deploy/ --until 18:00 --no-replace --reason incident\n\n\
+    after_help = "Examples:\n  ticketlock freeze deploy/ --at-least --for 3d --reason \"release 4.2\"\n  \
+    ticketlock freeze deploy/ --at-least --until 18:00 --reason incident\n\n\
     Holders keep their locks, and waiting clients their places. A running job that requests another frozen key waits, too, until \
-    `ticketlock promote` lets it through. A freeze replaces an earlier one of exactly the same keys, so to change the end or the reason, \
-    repeat the command.\n\n\
+    `ticketlock promote` lets it through. To shorten a freeze, or to change its reason, leave out --at-least.\n\n\
     Exit status: 0 frozen, 64 refused, also because of --no-replace, 69 server unavailable."
 )]
 pub struct FreezeArgs {
@@ -105,6 +104,9 @@ pub struct FreezeArgs {
     scope: ScopeArgs,
     #[command(flatten)]
     end: EndArgs,
+    /// Never shorten a freeze of the same keys: the one that ends later stays. By default, the new freeze replaces it.
+    #[arg(long, conflicts_with = "no_replace")]
+    at_least: bool,
     /// Fail instead of replacing a freeze of the same keys that has another operator or reason.
     #[arg(long)]
     no_replace: bool,
@@ -149,6 +151,11 @@ pub async fn freeze(args: FreezeArgs) -> anyhow::Result<ExitCode> {
     let scope = args.scope.into_scope();
     let frozen = as_operator(&args.connection, async |client| {
         let duration = args.end.time_left();
+        if args.at_least {
+            return client
+                .freeze_at_least(&scope, duration, &args.reason, client.owner())
+                .await;
+        }
         client
             .freeze_and_report(&scope, duration, args.no_replace, &args.reason, client.owner())
             .await

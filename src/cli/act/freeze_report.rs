@@ -23,11 +23,22 @@ pub fn summary(frozen: &Frozen) -> String {
 pub fn notes(frozen: &Frozen) -> Vec<String> {
     let scope = &frozen.freeze.scope;
     let mut notes = Vec::new();
-    if let Some(replaced) = &frozen.replaced {
+    if frozen.is_kept {
         notes.push(format!(
-            "warning: this replaces an earlier freeze of the same keys, which does not come back: {}",
-            describe_freeze(replaced)
+            "an earlier freeze of the same keys lasts longer, and stays as it is: {}",
+            describe_freeze(&frozen.freeze)
         ));
+    }
+    if let Some(replaced) = &frozen.replaced {
+        let earlier = describe_freeze(replaced);
+        notes.push(if replaced.until > frozen.freeze.until {
+            format!(
+                "warning: this replaces an earlier freeze of the same keys, which would have lasted longer: \
+                 {earlier}. With --at-least, the later end wins"
+            )
+        } else {
+            format!("this replaces an earlier freeze of the same keys, and lasts at least as long: {earlier}")
+        });
     }
     if matches!(scope, FreezeScope::Key(key) if key.ends_with(['/', '*'])) {
         let warning = "warning: this only freezes the key with exactly this name. For the keys below it, leave out --key and any *";
@@ -106,6 +117,7 @@ pub fn json(frozen: &Frozen) -> Value {
         "replaced",
         frozen.replaced.as_ref().map(freeze_json),
     );
+    let object = with_field(object, "kept", frozen.is_kept.then_some(true));
     with_field(object, "covered", frozen.covered.as_ref().map(covered_json))
 }
 

@@ -77,7 +77,7 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
     if key.ends_with(['/', '*']) {
         print_message(&format!(
             "warning: this only holds the key with exactly this name, and not the keys below it. To stop those, use: ticketlock freeze {} \
-             --for DURATION --reason REASON",
+             --at-least --for DURATION --reason REASON",
             shell_word(key.trim_end_matches('*'))
         ));
     }

@@ -128,7 +128,7 @@ fn contradicts(round: &Round, act: &Act, journey: &Journey, hold: &Hold) -> bool
             .waiter
             .as_ref()
             .is_some_and(|waiter| waiter.label == journey.plan.name),
-        "freeze_key" | "freeze_prefix" | "freeze_until" | "hold" => is_within,
+        "freeze_key" | "freeze_prefix" | "freeze_until" | "freeze_at_least" | "hold" => is_within,
         "take_out" => is_within && has_member(&act.member),
         "shrink_named" | "shrink_numbered" => is_within && has_member("2"),
         "replace_members" => is_within && (has_member("0") || has_member("1")),

@@ -15,7 +15,11 @@ pub const PAUSE: &str = "nothing is granted in the pause after a power loss";
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for closure in round.closures.iter().filter(|closure| closure.was_granted) {
-        let rule = if closure.name == "revoke" { REVOKE } else { LOCK_DELAY };
+        let rule = match closure.name {
+            "revoke" => REVOKE,
+            "at_least" => "a freeze with --at-least shortens no other",
+            _ => LOCK_DELAY,
+        };
         let text = format!(
             "the last of these commands has got the lock:\n{}",
             closure.story.join("\n")

@@ -1,9 +1,8 @@
 """The examples of docs/pools.md run unchanged, and have the effects that the page describes."""
 
 import json
-import time
 
-from manual.examples import ManualTest, Terminal, blocks
+from manual.examples import ManualTest, Terminal, blocks, zone_at_noon
 
 (
     DEFINE,
@@ -111,20 +110,18 @@ class PoolsPageTest(ManualTest):
         self.output_of(THAW)
         self.check_success(job, "deploying")
 
-    def test_no_replace_keeps_another_freeze(self) -> None:
-        # In this time zone, it is about noon, so the end of the example lies ahead.
-        self.variables["TZ"] = f"TEST{time.gmtime().tm_hour - 12:+}"
+    def test_the_later_end_of_two_freezes_wins(self) -> None:
+        self.variables["TZ"] = zone_at_noon()
         *_, weekend = CRON_LINE.split(maxsplit=6)
-        for script in (FREEZE_UNTIL, weekend):
-            with self.subTest(script):
-                self.output_of(FREEZE)
-                status, output = self.start(script).finish()
-                self.assertNotEqual(status, 0, output)
-                self.assertIn("release 4.2", self.output_of("ticketlock freezes"))
+        for shorter in (FREEZE_UNTIL, weekend):
+            with self.subTest(shorter):
+                self.output_of(shorter)
+                self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*4\.2$")
+                longer = self.output_of("ticketlock freezes")
 
+                self.assertRegex(self.output_of(shorter), r"stays .*release 4\.2")
+                self.assertEqual(self.output_of("ticketlock freezes"), longer)
                 self.output_of(THAW)
-                self.output_of(script)
-                self.output_of(script)
 
     def test_a_job_that_needs_a_second_lock_can_be_let_through(self) -> None:
         inner = "ticketlock lock deploy/db --owner release -- echo migrated"
