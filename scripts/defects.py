@@ -122,6 +122,8 @@ DEFECTS = [
      '"%FT%H%:z"', '"%FT%H"', [*COMMAND, "periods::"]),
     ("freeze-shortened", "--at-least shortens no freeze", "src/grpc/operators/control/freezes.rs",
      "fields.at_least.is_none()", "true", [*COMMAND, "freezes::the_longest"]),
+    ("reservation-takes-all", "a reservation leaves the other members", "src/grpc/operators/operator.rs",
+     "manual_mode(fields.permits,", "manual_mode(0,", [*COMMAND, "pools::reservations"]),
     ("member-shared", "a member that is added again has one holder", RULES + "operators/pools.rs",
      "if !is_removed || is_taken(member.slot) {", "if !is_removed || is_taken(u32::MAX) {", CORE),
     ("shrinking-ignored", "holders fit into the largest capacity since their grants", RULES + "operators/members.rs",

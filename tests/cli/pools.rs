@@ -11,6 +11,7 @@ use test_support::cli_server::ServerProcess;
 use test_support::wait::wait_until;
 
 use crate::jobs::{check, show};
+use crate::running::{assert_has, paste};
 
 /// Starts a job that prints its member, and ends when its input is closed.
 fn start_job(server: &ServerProcess, line: &str) -> Child {
@@ -209,6 +210,48 @@ fn definitions_are_part_of_a_backup() {
 }
 
 #[test]
+fn reservations_keep_their_members_across_a_restart() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = format!("file:{}/store", folder.path().display());
+    let server = ServerProcess::start_with(&store, "127.0.0.1:0");
+    check(&server, "pool set staging --members a,b,c", 0);
+    let first = check(&server, "hold staging --permits 2 --for 1h --reason demo", 0);
+    assert_has(&first, &["reserved a,b until"]);
+    let second = check(&server, "hold staging --permits 2 --for 1h --reason training", 0);
+    assert_has(&second, &["waits in the queue"]);
+
+    let server = server.kill_and_restart(&store);
+    assert_eq!(check(&server, "pool show staging", 0).matches(": demo").count(), 2);
+    paste(&server, &first, "release");
+    assert_eq!(check(&server, "pool show staging", 0).matches(": training").count(), 2);
+    check(&server, "lock staging --permits 1 --no-wait true", 0);
+}
+
+#[test]
+fn a_reservation_stays_listed_if_its_member_is_out_or_removed() {
+    let server = ServerProcess::start();
+    check(&server, "pool set staging --members a,b", 0);
+    check(&server, "hold staging --permits 2 --for 1h --reason demo", 0);
+    check(&server, "pool take-out staging a --reason broken", 0);
+    check(&server, "pool set staging --members a", 0);
+
+    let text = check(&server, "pool show staging", 0);
+    assert_has(&text, &["broken; ticket", "removed from the pool; ticket"]);
+}
+
+#[test]
+fn the_holder_of_a_whole_pool_is_named() {
+    let server = ServerProcess::start();
+    check(&server, "pool set staging --members a,b,c", 0);
+    let held = check(&server, "hold staging --for 1h --reason demo --owner ann", 0);
+    assert_has(&held, &["whole pool", "--permits 1"]);
+    assert_has(
+        &check(&server, "pool show staging", 0),
+        &["ann (by hand) holds the whole pool", "demo"],
+    );
+}
+
+#[test]
 fn mistakes_are_named() {
     let server = ServerProcess::start();
     check(&server, "pool set devices --members \u{feff}a\r\nb,\r\n\r\nc\r\n", 0);
@@ -221,8 +264,10 @@ fn mistakes_are_named() {
         ("pool set devices --capacity 10001", 64, "the limit is 10000"),
         ("pool take-out devices d --reason x", 75, "no pool with the member"),
         ("pool take-out devices a", 64, "--reason"),
-        ("pool show other", 75, "no pool"),
-        ("pool remove other", 75, "no pool"),
+        ("pool show other", 75, "unknown pool"),
+        ("pool remove other", 75, "unknown pool"),
+        ("hold other --permits 1 --for 1h --reason x", 64, "unknown pool"),
+        ("hold devices --permits 4 --for 1h --reason x", 64, "size of 3"),
         ("lock devices --permits 4 true", 64, "the capacity 3"),
         ("lock old --permits 1 --capacity 3 true", 64, "ticketlock pool set"),
         ("freeze deploy/* --for 1h --reason x", 64, "a * only matches a *"),

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::clock::{now, pause};
-use crate::json::{is_set, list, number, text};
+use crate::json::{is_set, list, number, text, texts};
 use crate::plan::{KEY_NAMES, Keys, MISTYPED_BY, Plan};
 use crate::record::{Act, REVOKE_WITHIN, Read, Round, Waiter};
 use crate::site::{Site, describe};
@@ -79,6 +79,7 @@ impl Operator<'_> {
         act.story.push((act.sent_at, describe(&arguments, &output)));
         let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         act.printed_ticket = number(&printed, "/ticket");
+        act.reserved = texts(&printed, "/members");
         for overtaken in list(&printed, "/overtaken") {
             act.overtaken.push(number(overtaken, "/ticket").expect("a ticket"));
         }
@@ -109,7 +110,7 @@ impl Operator<'_> {
 }
 
 fn choose_key(command: &str, random: &mut Rng) -> &'static str {
-    if command.starts_with("pool") {
+    if command.starts_with("pool") || command.contains("--permits") {
         "pool"
     } else if command.contains("{id}") {
         "job"

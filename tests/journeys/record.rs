@@ -166,6 +166,8 @@ pub struct Act {
     /// The ticket that the command has printed, and those that it has named as overtaken.
     pub printed_ticket: Option<u64>,
     pub overtaken: Vec<u64>,
+    /// The members that `hold` has printed.
+    pub reserved: Vec<String>,
     pub sent_at: Time,
     pub answered_at: Time,
     pub has_succeeded: bool,

@@ -225,6 +225,23 @@ class MixedWithLatestReleaseTest(MixedVersionsTest):
         output_of("tar", "-xf", "jobs-killed.tar.gz", cwd=self.folder)
         stored_jobs.check(self.folder, self.folder, server_program=self.old)
 
+    def test_the_release_keeps_a_reservation_and_refuses_new_options(self) -> None:
+        store = f"file:{self.folder}/store"
+        reserve = "hold staging --permits=1 --for=1h --reason=demo"
+        with Server(PRESENT, store) as server:
+            stored_extras.command(PRESENT, server, "pool set staging --members=a,b")
+            stored_extras.command(PRESENT, server, reserve)
+
+        with Server(self.old, store) as server:
+            for line in (reserve, "freeze staging --at-least --for=1h --reason=demo"):
+                refused = run(PRESENT, *line.split(), env=server.environment)
+                self.assertNotEqual(refused.returncode, 0, line)
+                self.assertIn("too old", refused.stderr)
+            job = "lock staging --permits=1 --no-wait printenv TICKETLOCK_MEMBER"
+            for _ in range(2):
+                member = stored_extras.command(PRESENT, server, job)
+                self.assertEqual(member.strip(), "b")
+
     def test_the_release_pauses_for_the_mark_of_this_version(self) -> None:
         stored_sync_mark.write(PRESENT, self.folder)
         output_of("tar", "-xf", "background-killed.tar.gz", cwd=self.folder)

@@ -3,16 +3,20 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap_complete::engine::ArgValueCompleter;
-use serde_json::json;
+use serde_json::{Value, json};
 use ticketlock::config::values::parse_positive;
+use ticketlock_client::{Client, Error, ManualHold};
 
 use super::action::{as_operator, print_result};
+use super::pool::NO_POOL;
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::mix_ups::counterpart;
+use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{Format, print_message, shell_word, time_text};
+use crate::cli::output::{Format, commands, print_message, shell_word, shown_key, time_text, with_field};
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
@@ -31,13 +35,17 @@ pub struct ManualArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  ticketlock hold deploy/web --for 3d --reason \"we move to another building\"\n\n\
+    after_help = "Examples:\n  ticketlock hold deploy/web --for 3d --reason \"we move to another building\"\n  \
+    ticketlock hold staging --permits 1 --for 2h --reason demo\n\n\
     If the key is in use, the request waits in its queue, and the command returns at once. A restart of the server keeps the end."
 )]
 pub struct HoldArgs {
     /// Time from now until the end, up to 30d.
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Duration,
+    /// Reserve this number of members of the key's pool, and print their names. Default: the whole key.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    permits: Option<u32>,
     #[command(flatten)]
     pub manual: ManualArgs,
 }
@@ -62,13 +70,20 @@ pub struct ReleaseArgs {
     pub manual: ManualArgs,
 }
 
-pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<ExitCode> {
+pub async fn hold(args: HoldArgs) -> anyhow::Result<ExitCode> {
+    match args.permits {
+        Some(permits) => reserve(&args.manual, permits, args.duration).await,
+        None => hold_whole_key(&args.manual, args.duration).await,
+    }
+}
+
+async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Result<ExitCode> {
     let ManualArgs {
         key,
         reason,
         output,
         connection,
-    } = &manual;
+    } = manual;
     let hold = as_operator(connection, async |client| {
         client.hold(key, duration, reason, client.owner()).await
     })
@@ -81,17 +96,72 @@ pub async fn hold(HoldArgs { duration, manual }: HoldArgs) -> anyhow::Result<Exi
             shell_word(key.trim_end_matches('*'))
         ));
     }
+    if hold.has_pool {
+        print_message(&format!(
+            "warning: this takes the whole pool, so no further job gets a member. To reserve only one, use \
+             --permits 1, and end this hold: {}",
+            commands::release(key, hold.ticket)
+        ));
+    }
 
-    let ticket = hold.ticket;
-    let until = time_text(hold.until);
     let state = if hold.is_held {
         "held"
     } else {
         "not free, so this request waits in the queue, and is then held"
     };
-    let object = json!({ "key": key, "ticket": ticket, "held": hold.is_held, "until": until });
-    let message = format!("{state} until {until}, ticket {ticket}");
-    print_result(*output, key, &message, &object, 0)
+    print_result(*output, key, &describe_hold(state, &hold), &hold_json(key, &hold), 0)
+}
+
+async fn reserve(manual: &ManualArgs, permits: u32, duration: Duration) -> anyhow::Result<ExitCode> {
+    let key = &manual.key;
+    // Order: the pool is read first, so that nothing is reserved for a user who could not learn its name.
+    let reader = connect(&manual.connection).await?;
+    if reader.pool(key).await?.is_none() {
+        return Err(Error::Argument(format!("{}: {NO_POOL}", shown_key(key))).into());
+    }
+
+    let mut hold = as_operator(&manual.connection, async |client| {
+        client
+            .reserve(key, permits, duration, &manual.reason, client.owner())
+            .await
+    })
+    .await?;
+    let ticket = hold.ticket;
+    let members = members_of(&reader, key, ticket)
+        .await
+        .with_context(|| format!("the reservation has the ticket {ticket}, but its members cannot be read"))?;
+    // The request can have been granted since the response.
+    hold.is_held = !members.is_empty();
+
+    let state = if hold.is_held {
+        format!("reserved {}", members.join(","))
+    } else {
+        "not free, so this request waits in the queue, and is then reserved".to_owned()
+    };
+    let object = with_field(hold_json(key, &hold), "member", members.first().cloned());
+    let object = with_field(object, "members", Some(members));
+    let code = print_result(manual.output, key, &describe_hold(&state, &hold), &object, 0)?;
+    if manual.output == Format::Table {
+        if !hold.is_held {
+            print_message("when the wait is over, `ticketlock pool show` names the members with this ticket");
+        }
+        print_message(&format!("to end it earlier: {}", commands::release(key, ticket)));
+    }
+    Ok(code)
+}
+
+async fn members_of(client: &Client, key: &str, ticket: u64) -> Result<Vec<String>, Error> {
+    let mut members = client.pool(key).await?.map(|pool| pool.members).unwrap_or_default();
+    members.retain(|member| member.holder.as_ref().is_some_and(|holder| holder.ticket == ticket));
+    Ok(members.into_iter().map(|member| member.name).collect())
+}
+
+fn describe_hold(state: &str, hold: &ManualHold) -> String {
+    format!("{state} until {}, ticket {}", time_text(hold.until), hold.ticket)
+}
+
+fn hold_json(key: &str, hold: &ManualHold) -> Value {
+    json!({ "key": key, "ticket": hold.ticket, "held": hold.is_held, "until": time_text(hold.until) })
 }
 
 pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Result<ExitCode> {

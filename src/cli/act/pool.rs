@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
-use ticketlock_client::{Availability, Pool, PoolMember, PoolSize};
+use ticketlock_client::{Availability, Holder, Pool, PoolMember, PoolSize};
 
 use super::action::{as_operator, print_result};
 use crate::cli::args::connection::ConnectionArgs;
@@ -18,7 +18,7 @@ use crate::cli::output::{
     shown_key, table, with_field,
 };
 
-const NO_POOL: &str = "this key has no pool: see `ticketlock pool ls`";
+pub(super) const NO_POOL: &str = "unknown pool; `ticketlock pool ls` lists the pools";
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -233,11 +233,6 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
 
     let mut rows = vec![header(&["MEMBER", "STATE", "HOLDER", "HELD", "NOTE"])];
     for member in &pool.members {
-        let note = match &member.out {
-            Some((by, reason)) => format!("taken out by {by}: {reason}"),
-            None if member.is_removed => "removed from the pool".to_owned(),
-            None => String::new(),
-        };
         let (owner, held) = match &member.holder {
             Some(holder) => (printable(&holder.owner), short_duration(holder.held)),
             None => ("-".to_owned(), "-".to_owned()),
@@ -251,7 +246,7 @@ async fn show(connection: &ConnectionArgs, key: &str, output: Format) -> anyhow:
             state.to_owned(),
             owner,
             held,
-            printable(&note),
+            printable(&member_note(member)),
         ]);
     }
 
@@ -299,15 +294,47 @@ fn used_total(pool: &Pool) -> u64 {
 
 /// Says why a request would not be granted now, unless that is only because all members are in use.
 fn obstacle(pool: &Pool) -> Option<String> {
-    if let Some(freeze) = &pool.freeze {
-        return Some(describe_freeze(freeze));
+    let mut causes = Vec::from_iter(pool.freeze.as_ref().map(describe_freeze));
+    causes.extend(pool.whole_holder.as_ref().map(describe_whole_holder));
+    if !causes.is_empty() {
+        return Some(causes.join("; "));
     }
+
     let text = match pool.availability {
         Availability::Held if pool.free_total == 0 => return None,
         Availability::Held => "its present holders leave no room",
         availability => describe_obstacle(availability)?,
     };
     Some(text.to_owned())
+}
+
+fn describe_whole_holder(holder: &Holder) -> String {
+    let mut text = format!("{} holds the whole pool", holder.owner);
+    if let Some(note) = manual_note(holder) {
+        text += &format!(", {note}");
+    }
+    printable(&text)
+}
+
+fn member_note(member: &PoolMember) -> String {
+    let mut notes = Vec::new();
+    if let Some((by, reason)) = &member.out {
+        notes.push(format!("taken out by {by}: {reason}"));
+    } else if member.is_removed {
+        notes.push("removed from the pool".to_owned());
+    }
+    notes.extend(member.holder.as_ref().and_then(manual_note));
+    notes.join("; ")
+}
+
+/// Returns the ticket, the end and the reason of a lock that was taken by hand.
+fn manual_note(holder: &Holder) -> Option<String> {
+    if !holder.is_manual() {
+        return None;
+    }
+    let until = holder.metadata.get("until")?;
+    let reason = holder.metadata.get("reason")?;
+    Some(format!("ticket {}, until {until}: {reason}", holder.ticket))
 }
 
 fn state_of(member: &PoolMember) -> &'static str {
@@ -329,6 +356,7 @@ fn pool_json(pool: &Pool) -> Value {
         "out_total": pool.out_total,
         "holders_total": pool.holders_total,
         "waiters_total": pool.waiters_total,
+        "whole_holder": pool.whole_holder.as_ref().map(holder_json),
         "freeze": pool.freeze.as_ref().map(freeze_json),
     })
 }

@@ -11,6 +11,10 @@ pub fn cancel(key: &str, ticket: &str) -> String {
     for_key("cancel", key, &format!("--ticket {ticket} --reason REASON"))
 }
 
+pub fn release(key: &str, ticket: u64) -> String {
+    for_key("release", key, &format!("--ticket {ticket} --reason REASON"))
+}
+
 pub fn promote(key: &str, ticket: u64) -> String {
     for_key("promote", key, &format!("--ticket {ticket} --reason REASON"))
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use ticketlock_core::command::Refusal;
 use ticketlock_core::control::{MEMBERS_MAX, Notice, POOL_CAPACITY, PoolChange, Scope};
 use ticketlock_core::job::Forget;
 use ticketlock_core::types::Mode;
@@ -41,6 +42,22 @@ pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode
         permits,
         capacity: POOL_CAPACITY,
     })
+}
+
+/// Rewords the errors of a manual hold that name a `capacity`, because its request only has `permits`.
+pub(in crate::grpc) fn manual_error(error: ApiError, permits: u32) -> ApiError {
+    match error {
+        ApiError::Refused(Refusal::CapacityMismatch { capacity: 0 }) => {
+            let problem = "unknown pool; compare the key with `ticketlock pool ls`, or leave this field out";
+            Failure::field(ErrorReason::InvalidPermits, "permits", problem).into()
+        }
+        ApiError::Refused(Refusal::CapacityMismatch { capacity }) => {
+            let problem = format!("{permits}, must be at most the pool's size of {capacity}");
+            let failure = Failure::field(ErrorReason::CapacityMismatch, "permits", problem);
+            failure.with("capacity", capacity).into()
+        }
+        other => other,
+    }
 }
 
 /// Validates the new definition of a pool, which has either named members or a capacity.

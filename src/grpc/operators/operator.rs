@@ -123,6 +123,7 @@ impl OperatorApi {
         let details = json!({ "key": *key, "permits": fields.permits, "by": *by, "reason": *reason, "until": until });
         let operation = self.admin.audit_log.start(request, "Hold", details)?;
         let ticket = service.hold(Arc::clone(&key), mode, &by, &reason, end, options).await;
+        let ticket = ticket.map_err(|error| control_requests::manual_error(error, fields.permits));
         let ticket = operation.finish(ticket, |ticket| json!({ "ticket": ticket.0 }))?;
 
         // If this read fails, the response is sent anyway, because the operator must learn that the request exists.

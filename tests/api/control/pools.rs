@@ -50,6 +50,23 @@ async fn check_availability(site: &Site, key: &str, expected: Availability) {
 }
 
 #[tokio::test]
+async fn a_refused_reservation_names_its_own_field() {
+    let site = Site::start("");
+    site.control().await.set_pool(pool("ci", 2)).await.expect("set");
+    for (key, expected) in [("ci", "permits: 3, must be at most"), ("ic", "permits: unknown pool")] {
+        let reservation = v1::HoldRequest {
+            key: key.into(),
+            permits: 3,
+            duration: proto_duration(60, 0),
+            reason: "demo".into(),
+            ..Default::default()
+        };
+        let status = site.operator().await.hold(reservation).await.expect_err("refused");
+        assert!(status.message().contains(expected), "{status:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_holder_has_one_member_for_each_permit() {
     let site = Site::start("");
     let definition = pool("ci", 5);

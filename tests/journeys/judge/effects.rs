@@ -129,11 +129,18 @@ fn contradicts(round: &Round, act: &Act, journey: &Journey, hold: &Hold) -> bool
             .as_ref()
             .is_some_and(|waiter| waiter.label == journey.plan.name),
         "freeze_key" | "freeze_prefix" | "freeze_until" | "freeze_at_least" | "hold" => is_within,
+        "reserve" => is_within && !may_be_revoked(round, act, hold) && act.reserved.iter().any(|name| has_member(name)),
         "take_out" => is_within && has_member(&act.member),
         "shrink_named" | "shrink_numbered" => is_within && has_member("2"),
         "replace_members" => is_within && (has_member("0") || has_member("1")),
         _ => false,
     }
+}
+
+/// Returns true if a revoke, which applies to all holders, can have ended a reservation before this grant.
+fn may_be_revoked(round: &Round, reservation: &Act, hold: &Hold) -> bool {
+    let mut revokes = round.acts_on(&reservation.key).filter(|act| act.name == "revoke");
+    revokes.any(|revoke| reservation.sent_at <= revoke.answered_at && revoke.takes_effect_from() <= hold.granted_at)
 }
 
 /// Returns true if a successful action has named the ticket of this entry, but has not had its effect on it.

@@ -10,6 +10,7 @@ from manual.examples import ManualTest, Terminal, blocks, zone_at_noon
     TAKE_OUT,
     PUT_BACK,
     TWO_MEMBERS,
+    RESERVE,
     FREEZE,
     THAW,
     FREEZE_UNTIL,
@@ -97,6 +98,25 @@ class PoolsPageTest(ManualTest):
         self.output_of(DEFINE)
         self.check_success(self.start(TWO_MEMBERS), "testing on b,c")
         self.assertIn("b,c", self.output_of("ticketlock history staging"))
+
+    def test_jobs_go_on_beside_a_reservation(self) -> None:
+        self.output_of(DEFINE)
+        running = self.start(
+            "ticketlock lock staging --permits 1 -c 'echo on $TICKETLOCK_MEMBER; exec sleep 600'"
+        )
+        running.expect("on b")
+
+        reserved = self.output_of(RESERVE)
+        self.assertIn("reserved c until", reserved)
+        self.assertRegex(
+            self.output_of("ticketlock pool show staging"),
+            r"(?m)^c +held .*demo for a customer$",
+        )
+        for _ in range(2):
+            self.check_success(self.start(DEFINE), "testing on a")
+
+        self.output_of(reserved[reserved.index("ticketlock release") :])
+        self.assertEqual(self.take_free_members(), ["a", "c"])
 
     def test_jobs_wait_until_the_thaw(self) -> None:
         self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*release 4\.2$")
