@@ -47,11 +47,12 @@ impl From<Refusal> for Failure {
                 "the owner already holds the key, and same_owner is REFUSE",
             )
             .with("fencing_token", token),
-            Refusal::CapacityMismatch { capacity: 0 } => Self::field(
+            Refusal::CapacityMismatch { capacity: 0 } => Self::new(
                 ErrorReason::InvalidPermits,
-                "capacity",
-                "0 or missing, and the key has no pool. State a capacity of at least 1, or define one with `ticketlock pool set`",
-            ),
+                "unknown pool: compare the key with `ticketlock pool ls`, or define the pool with \
+                 `ticketlock pool set`. Permits of a key that has no pool need a capacity of at least 1",
+            )
+            .with("field", "capacity"),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
                 format!("capacity: the key has the capacity {capacity}, but this request states another one, or needs more permits. \

@@ -89,6 +89,8 @@ fn the_end_of_a_freeze_is_in_the_local_time_zone() {
     let day = later.to_zoned(TimeZone::UTC).date();
     for (end, expected) in [
         (format!("{day} 18:00"), format!("{day}T09:00:00Z")),
+        (format!("{day} 9:00"), format!("{day}T00:00:00Z")),
+        (format!("{day}T9:30+01:00"), format!("{day}T08:30:00Z")),
         (format!("{day}T18:00+01:00"), format!("{day}T17:00:00Z")),
         (day.tomorrow().expect("a day").to_string(), format!("{day}T15:00:00Z")),
     ] {

@@ -6,6 +6,9 @@ use std::process::{Command, Output};
 
 use test_support::cli_server::{ServerProcess, exit_code};
 
+use crate::jobs::check;
+use crate::running::Running;
+
 fn messages(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -82,13 +85,6 @@ fn an_id_that_no_shell_has_expanded_gets_a_warning() {
     for id in ["2030-12-24", "fix%2Flogin", "50%"] {
         assert_eq!(messages(&run(id)), "");
     }
-}
-
-#[test]
-fn a_period_as_an_id_gets_a_warning() {
-    let server = ServerProcess::start();
-    assert!(check(&server, "lock k --once week true", 0).contains("use --every week"));
-    assert_eq!(check(&server, "lock k --once week-52 true", 0), "");
 }
 
 #[test]

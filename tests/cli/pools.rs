@@ -266,6 +266,8 @@ fn mistakes_are_named() {
         ("pool take-out devices a", 64, "--reason"),
         ("pool show other", 75, "unknown pool"),
         ("pool remove other", 75, "unknown pool"),
+        ("pool put-back other a", 75, "unknown pool"),
+        ("lock other --permits 1 true", 64, "unknown pool"),
         ("hold other --permits 1 --for 1h --reason x", 64, "unknown pool"),
         ("hold devices --permits 4 --for 1h --reason x", 64, "size of 3"),
         ("lock devices --permits 4 true", 64, "the capacity 3"),

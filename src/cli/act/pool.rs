@@ -14,8 +14,8 @@ use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::json::{freeze_json, holder_json};
 use crate::cli::output::{
-    Format, counted, describe_freeze, describe_obstacle, header, print_json, print_scope, printable, short_duration,
-    shown_key, table, with_field,
+    Format, counted, describe_freeze, describe_obstacle, header, print_json, print_message, print_scope, printable,
+    short_duration, shown_key, table, with_field,
 };
 
 pub(super) const NO_POOL: &str = "unknown pool; `ticketlock pool ls` lists the pools";
@@ -109,7 +109,11 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
             capacity,
         } => {
             let size = match members {
-                Some(lists) => PoolSize::Members(split_names(&lists)),
+                Some(lists) => {
+                    let names = split_names(&lists);
+                    warn_about_separators(&names);
+                    PoolSize::Members(names)
+                }
                 None => PoolSize::Capacity(capacity.unwrap_or_default()),
             };
             let pool = as_operator(&connection, async |client| {
@@ -156,6 +160,19 @@ fn split_names(lists: &[String]) -> Vec<String> {
     names
 }
 
+/// Warns if the only name looks like a list. Among several names, a space is usual, as in "Pixel 9".
+fn warn_about_separators(names: &[String]) {
+    if let [name] = names
+        && name
+            .trim()
+            .contains(|letter: char| letter.is_whitespace() || letter == ';')
+    {
+        print_message(&format!(
+            "warning: --members: {name:?} is the name of one member. Separate several with commas, as in a,b,c"
+        ));
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MemberChange {
     TakeOut,
@@ -177,7 +194,9 @@ async fn set_member(
     })
     .await?;
 
+    let is_unknown = member.is_none() && is_unknown_pool(connection, key).await;
     let message = match &member {
+        None if is_unknown => NO_POOL.to_owned(),
         None => format!(
             "nothing was changed, because there is no pool with the member {name:?}: see `ticketlock pool show`"
         ),
@@ -190,6 +209,14 @@ async fn set_member(
     let object = json!({ "key": key, "member": member.as_ref().map(member_json) });
     let code = if member.is_some() { 0 } else { exit::NOT_ACQUIRED };
     print_result(output, key, &message, &object, code)
+}
+
+/// Returns false without the permission to read the pool, which operators do not need.
+async fn is_unknown_pool(connection: &ConnectionArgs, key: &str) -> bool {
+    match connect(connection).await {
+        Ok(client) => matches!(client.pool(key).await, Ok(None)),
+        Err(_) => false,
+    }
 }
 
 async fn list(connection: &ConnectionArgs, prefix: &str, output: Format) -> anyhow::Result<ExitCode> {

@@ -10,10 +10,21 @@ use ticketlock::config::values::parse_duration;
 const FORMS: &str =
     "expected a date or a time that exists, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";
 
+/// A number from here on is more likely a Unix time or a date such as 20301224 than an age in seconds.
+const UNLIKELY_AGE_SECONDS: f64 = 10_000_000.0;
+
+/// The value of `--since`.
+#[derive(Clone, Debug)]
+pub struct Since {
+    pub time: SystemTime,
+    /// Set if the user has probably meant another time.
+    pub warning: Option<String>,
+}
+
 /// Reads a date, a time of today, or both. Without an offset, it is in the local time zone. A date alone means the
 /// start of that day.
 pub fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let text = text.trim();
+    let text = with_padded_hour(text.trim());
     // The parsers below would ignore the name of a time zone.
     if text.contains('[') {
         let zoned: Zoned = text.parse().map_err(|error| format!("{error}; {FORMS}"))?;
@@ -24,7 +35,7 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     }
 
     let zone = local_zone()?;
-    let local = match Time::strptime("%H:%M", text) {
+    let local = match Time::strptime("%H:%M", &text) {
         Ok(time) => zone.to_datetime(timestamp(now())).date().to_datetime(time),
         Err(_) => text.parse::<DateTime>().map_err(|_| FORMS)?,
     };
@@ -32,9 +43,21 @@ pub fn parse_time(text: &str) -> Result<SystemTime, String> {
     Ok(time.into())
 }
 
+/// Turns an hour with one digit, as in 9:00, into the two digits that the parsers need.
+fn with_padded_hour(text: &str) -> String {
+    let Some((start, rest)) = text.split_once(':') else {
+        return text.to_owned();
+    };
+    let date = start.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    match start.strip_prefix(date) {
+        Some(hour) if hour.len() == 1 => format!("{date}0{hour}:{rest}"),
+        _ => text.to_owned(),
+    }
+}
+
 /// Reads a time in the past: a duration before now, or what [`parse_time`] accepts. It is rounded down to seconds, as
 /// the history is.
-pub fn parse_since(text: &str) -> Result<SystemTime, String> {
+pub fn parse_since(text: &str) -> Result<Since, String> {
     let since = match parse_duration(text) {
         Ok(age) => now().checked_sub(age).unwrap_or(UNIX_EPOCH),
         Err(_) => parse_time(text).map_err(|problem| format!("{problem}, or a duration such as 2h"))?,
@@ -46,7 +69,17 @@ pub fn parse_since(text: &str) -> Result<SystemTime, String> {
         ));
     }
     let seconds = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    Ok(UNIX_EPOCH + Duration::from_secs(seconds))
+    let time = UNIX_EPOCH + Duration::from_secs(seconds);
+
+    let number = text.trim().parse::<f64>().ok();
+    let warning = number.filter(|number| *number >= UNLIKELY_AGE_SECONDS).map(|number| {
+        format!(
+            "--since: {number} counts as seconds before now, so this shows everything since {}. For a point in \
+             time, write it as in \"2030-12-24 18:00\"",
+            local_text(time)
+        )
+    });
+    Ok(Since { time, warning })
 }
 
 /// Formats a time with its weekday and the local time zone, for example "Tue 2030-12-24 18:00 CET".

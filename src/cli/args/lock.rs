@@ -28,7 +28,7 @@ Examples:
   ticketlock lock db/migrate --wait 10m --ttl 15s -- make migrate
 
   # At most four builds run at the same time:
-  ticketlock lock builds --permits 1 --capacity 4 -- cargo build
+  ticketlock lock builds --capacity 4 -- cargo build
 
   # Any free environment of the pool `staging`:
   ticketlock lock staging --permits 1 -- sh -c './test.sh \"$TICKETLOCK_MEMBER\"'
@@ -37,7 +37,7 @@ Examples:
   ticketlock lock jobs/report --every day -- ./report.sh
 
   # An older deployment never runs after a newer one:
-  ticketlock lock deploy/web --newest --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
+  ticketlock lock deploy/web --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
 
   # In a script, hold a lock without a command:
   token=$(ticketlock lock deploy --detach --ttl 5m) || exit
@@ -51,7 +51,7 @@ Environment variables of the command:
   TICKETLOCK_FENCING_TOKEN    number that increases with each grant of the key
   TICKETLOCK_SLOT             number from 0 to CAPACITY - 1 that no other
                               holder has, for instance to choose a port
-                              (only with --permits)
+                              (only with --permits or --capacity)
   TICKETLOCK_MEMBERS          names of the members that the command has got, one
                               for each permit, separated by commas
                               (only with --permits, if the key has a pool)
@@ -94,9 +94,9 @@ pub struct LockArgs {
     /// Acquire this number of the key's permits, so that several commands can run at the same time. Without
     /// `--capacity`, the key needs a pool: see `ticketlock pool`.
     #[arg(long)]
-    pub permits: Option<u32>,
-    /// Total number of permits of the key. Use the same number in all commands.
-    #[arg(long, requires = "permits", value_parser = clap::value_parser!(u32).range(1..))]
+    permits: Option<u32>,
+    /// Total number of permits of the key. Use the same number in all commands. It implies `--permits 1`.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub capacity: Option<u32>,
     /// Length of the lease, 100ms to 24h. It is renewed while the command runs. If this host fails, others wait until
     /// the lease ends.
@@ -136,9 +136,9 @@ pub struct LockArgs {
     /// this request fails if it loses its place during a pause or a disconnect.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
-    /// With `--newest`: the higher number counts as newer, such as that of the pipeline. The lock is not acquired if a
-    /// higher number waits for it, holds it, or has succeeded.
-    #[arg(long, value_name = "NUMBER", requires = "newest", conflicts_with_all = ["shared", "permits"])]
+    /// As `--newest`, but the higher number counts as newer, such as that of the pipeline. The lock is not acquired if
+    /// a higher number waits for it, holds it, or has succeeded.
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["shared", "permits"])]
     pub sequence: Option<u64>,
     /// Maximum time to hold the lock, up to 24h. After this time, the lock is lost, and `--on-lost` applies.
     #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
@@ -180,8 +180,8 @@ pub struct LockArgs {
     #[arg(short = 'E', long = "conflict-exit-code", value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
     pub not_acquired_code: u8,
     /// Exit status if the command is skipped, because its job has already succeeded (`--once`), or a newer request
-    /// takes its place (`--newest`). It overrides `-E` for these two causes, so that a timeout or a freeze can still
-    /// fail.
+    /// takes its place (`--newest`, `--sequence`). It overrides `-E` for these two causes, so that a timeout or a
+    /// freeze can still fail.
     #[arg(long, value_name = "CODE")]
     pub skip_exit_code: Option<u8>,
     /// If the command is skipped, write a line for scripts to this file: `ALREADY_DONE` or `REPLACED`, a space, and the
@@ -225,6 +225,12 @@ pub struct LockArgs {
 }
 
 impl LockArgs {
+    /// Returns the number of permits. `--capacity` alone means one, unless another option needs an exclusive lock.
+    pub fn permits(&self) -> Option<u32> {
+        let is_implied = self.capacity.is_some() && !self.exclusive && !self.depends_on_runs();
+        self.permits.or(is_implied.then_some(1))
+    }
+
     /// Returns the id of `--once` or `--every`.
     pub fn job_id(&self) -> Option<&str> {
         self.once.as_deref().or(self.every.as_deref())

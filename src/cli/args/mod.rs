@@ -12,7 +12,7 @@ pub mod period;
 mod serve;
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store_or_directory};
@@ -27,7 +27,7 @@ use super::act::queue::{CancelArgs, PromoteArgs};
 use super::output::Format;
 use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
-use local_time::parse_since;
+use local_time::{Since, parse_since};
 pub use lock::{LockArgs, OnLost};
 pub use serve::{HttpAddress, ListenAddress, ServeArgs, SyncMode};
 
@@ -347,7 +347,7 @@ pub struct HistoryArgs {
     /// Show only what has ended within a duration, such as 2h, or since a local time: 2030-12-24, 18:00 (today) or
     /// "2030-12-24 18:00".
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
-    pub since: Option<SystemTime>,
+    pub since: Option<Since>,
     /// Show only locks that were lost, or whose work has failed.
     #[arg(long)]
     pub failed: bool,

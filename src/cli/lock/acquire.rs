@@ -153,7 +153,7 @@ async fn acquire_with_retries(
 
 /// Warns if the key has a pool, and the user has probably forgotten `--permits`.
 fn warn_about_pool(guard: &Guard, args: &LockArgs) {
-    let has_chosen_mode = args.permits.is_some() || args.exclusive || args.depends_on_runs();
+    let has_chosen_mode = args.permits().is_some() || args.exclusive || args.depends_on_runs();
     if guard.has_pool() && !has_chosen_mode && !args.quiet {
         print_message(&format!(
             "warning: {} has a pool, but without --permits, this lock gets no member, and keeps all of them from other jobs. For a \
@@ -231,7 +231,7 @@ fn with_options(mut lock: LockBuilder, args: &LockArgs, wait: Option<Duration>) 
     if args.shared {
         lock = lock.shared();
     }
-    if let Some(permits) = args.permits {
+    if let Some(permits) = args.permits() {
         lock = lock.permits(permits, args.capacity.unwrap_or_default());
     }
 

@@ -90,7 +90,7 @@ impl<'a> WaitReporter<'a> {
             updates_line: std::io::stderr().is_terminal() && !args.verbose,
             verbose: args.verbose,
             quiet: args.quiet,
-            has_permits: args.permits.is_some(),
+            has_permits: args.permits().is_some(),
             is_wait_usual: args.job_id().is_some() && !args.verbose && !std::io::stderr().is_terminal(),
             first_shown: None,
             reported_freeze: None,

@@ -22,8 +22,11 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
     let query = query(&args)?;
     let client = connect_without_owner(&args.server).await?;
     let mut history = client.search_history(query).await?;
-    if let Some(since) = args.since {
-        remove_older(&mut history, since);
+    if let Some(since) = &args.since {
+        if let Some(warning) = &since.warning {
+            print_message(&format!("warning: {warning}"));
+        }
+        remove_older(&mut history, since.time);
     }
 
     match &history.scope {
@@ -114,7 +117,8 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
         );
     }
 
-    let is_selected = |until: Option<SystemTime>| until.is_some() && until >= args.since;
+    let since = args.since.as_ref().map(|since| since.time);
+    let is_selected = |until: Option<SystemTime>| until.is_some() && until >= since;
     let lacks_runs = history
         .gaps
         .map_or(history.may_lack_runs, |gaps| is_selected(gaps.runs));

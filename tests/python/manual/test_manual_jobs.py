@@ -25,7 +25,7 @@ class JobsPageTest(ManualTest):
 
     def deploy(self, sequence: int) -> int:
         """Returns the exit status of a deployment with this number."""
-        script = f"ticketlock lock deploy/web --newest --sequence {sequence} -- true"
+        script = f"ticketlock lock deploy/web --sequence {sequence} -- true"
         status, _ = self.start(script).finish()
         return status
 
