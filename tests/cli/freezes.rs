@@ -129,7 +129,14 @@ fn a_silent_job_and_the_list_mention_a_freeze() {
     assert_has(&check(&server, "ls", 0), &["jobs/: frozen by ann"]);
     assert!(!check(&server, "ls other/", 0).contains("frozen"));
     assert!(!check(&server, "ls -o json", 0).contains("frozen"));
-    assert_has(&check(&server, "thaw jobs/", 0), &["2 waiting requests for 2 keys"]);
+    assert_has(
+        &check(&server, "thaw jobs/", 0),
+        &[
+            "2 waiting requests for 2 keys",
+            "jobs/mail: these go on now",
+            "once=today",
+        ],
+    );
     for finished in [job.finish(), quiet.finish()] {
         assert_eq!(finished.output, "ran\n");
         assert_eq!(finished.messages, "");
@@ -198,18 +205,28 @@ fn the_hotfix_is_the_last_deployment() {
 }
 
 #[test]
-fn overtaken_deployments_can_be_skipped_afterwards() {
+fn a_promotion_names_what_follows_and_offers_to_freeze_the_key() {
     let server = ServerProcess::start();
     freeze(&server, "deploy/");
     let older = Running::waiting(&server, "deploy/web --owner older", "echo deployed");
     let _hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "read line");
+    let _later = Running::waiting(&server, "deploy/web --owner later --sequence 7", "true");
     let promoted = check(&server, "promote deploy/web --waiter hotfix --reason login", 0);
-    assert_has(
-        &promoted,
-        &["overtakes 1 waiting request: older (ticket", "still runs after it"],
-    );
-    paste(&server, &promoted, "promote");
+    assert_has(&promoted, &["older (ticket", "later (ticket", "sequence=7"]);
+    paste(&server, &promoted, "freeze");
+
+    let ticket = &show(&server, "deploy/web")["holders"][0]["ticket"];
+    let skip = format!("promote deploy/web --ticket {ticket} --skip-overtaken --reason login");
+    let way_out = "ticketlock thaw --key deploy/web";
+    assert_has(&check(&server, &skip, 0), &["later (ticket", way_out]);
     assert_eq!(older.finish().code, 75);
+
+    assert!(!check(&server, "thaw deploy/", 0).contains("go on"));
+    assert_has(&check(&server, "thaw deploy/web", 75), &[way_out]);
+    assert_has(
+        &check(&server, "thaw --key deploy/web", 0),
+        &["go on now", "later (ticket", "sequence=7"],
+    );
 }
 
 #[test]

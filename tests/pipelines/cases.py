@@ -191,15 +191,23 @@ class EmulatorCases(SignalCases):
     def test_a_rollback(self) -> None:
         faulty = self.start("v2")
         self.check_green(faulty)
-        self.check_green(self.start("v1", Changes(is_manual=True)))
+        self.operator(command_of_page("ticketlock freeze"))
+        rollback = self.start("v1", Changes(is_manual=True))
+        owner = self.wait_for_waiter(rollback)["owner"]
+        self.operator(command_of_page("ticketlock promote"), OWNER=owner)
+        self.check_green(rollback)
         self.check_skipped(self.start("v1"), newer=faulty)
-        self.check_green(self.start("v3"))
+
+        reverted = self.start_and_queue("v3")
+        self.operator(command_of_page("ticketlock thaw"))
+        self.check_green(reverted)
         self.check_end("v2", "v1", "v3")
 
     def test_a_hotfix_in_a_freeze(self) -> None:
         self.operator("ticketlock freeze deploy/ --for 1h --reason 'release 4.2'")
-        frozen = self.start_and_queue("v3")
+        frozen = self.start_and_queue("v2")
         frozen.expect("release 4.2")
+        self.operator(command_of_page("ticketlock freeze"))
         hotfix = self.start("hotfix", Changes(is_manual=True))
         waiter = self.wait_for_waiter(hotfix)
         self.assertEqual(waiter["metadata"]["commit"], self.commit_of("hotfix"))
@@ -207,9 +215,13 @@ class EmulatorCases(SignalCases):
         owner = waiter["owner"]
         self.operator(command_of_page("ticketlock promote"), OWNER=owner)
         self.check_green(hotfix)
-        self.check_red(frozen, "(?i)revoked|removed")
         self.operator("ticketlock thaw deploy/")
-        self.check_end("hotfix")
+
+        merged = self.start_and_queue("v3")
+        self.check_skipped(frozen, newer=merged)
+        self.operator(command_of_page("ticketlock thaw"))
+        self.check_green(merged)
+        self.check_end("hotfix", "v3")
 
     def test_a_key_that_has_used_run_numbers(self) -> None:
         earlier = self.start("v1", Changes({"sequence": "500"}))

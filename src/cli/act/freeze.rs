@@ -10,7 +10,7 @@ use ticketlock::config::values::parse_positive;
 use ticketlock_client::{FreezeScope, PartitionScope, Thawed};
 
 use super::action::{as_operator, print_result};
-use super::freeze_report;
+use super::{followers, freeze_report};
 use crate::cli::args::connection::{ConnectionArgs, ServerArgs};
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::local_time::{local_text, now, parse_time};
@@ -18,8 +18,8 @@ use crate::cli::client::connect_without_owner;
 use crate::cli::exit;
 use crate::cli::output::json::freeze_json;
 use crate::cli::output::{
-    Format, counted, describe_freeze, header, print_json, print_message, print_scope, printable, scope_text, table,
-    time_text, with_field,
+    Format, commands, counted, describe_freeze, header, print_json, print_message, print_scope, printable, scope_text,
+    shown_key, table, time_text, with_field,
 };
 
 /// The longest freeze that the server accepts.
@@ -200,17 +200,44 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
         "other_partitions": others,
         "waiters_total": thawed.waiters_total,
         "keys_total": thawed.keys_total,
+        "queues": Vec::from_iter(thawed.queues.iter().map(followers::json)),
     });
     let (message, code) = match thawed.was_frozen {
         true => (describe_thaw(&thawed), 0),
-        false => (
-            "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`. To end a lock from \
-             `ticketlock hold`, use `ticketlock release`"
-                .to_owned(),
-            exit::NOT_ACQUIRED,
-        ),
+        false => (describe_missing_freeze(&scope, &thawed), exit::NOT_ACQUIRED),
     };
-    print_result(args.output, &scope_text(&scope), &message, &object, code)
+    let code = print_result(args.output, &scope_text(&scope), &message, &object, code)?;
+    if args.output == Format::Table {
+        report_queues(&thawed);
+    }
+    Ok(code)
+}
+
+fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
+    let single_key = FreezeScope::Key(scope.text().to_owned());
+    let way_out = if thawed.remaining.iter().any(|other| other.scope == single_key) {
+        format!(
+            "To end the freeze of the single key: {}",
+            commands::thaw_key(scope.text())
+        )
+    } else {
+        "To end a lock from `ticketlock hold`, use `ticketlock release`".to_owned()
+    };
+    format!(
+        "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`. {way_out}"
+    )
+}
+
+fn report_queues(thawed: &Thawed) {
+    let when = if thawed.waiters_total > 0 {
+        "now"
+    } else {
+        "as soon as no freeze stops them"
+    };
+    for queue in &thawed.queues {
+        let key = shown_key(&queue.info.key);
+        print_message(&format!("{key}: these go on {when}:{}", followers::lines(queue, None)));
+    }
 }
 
 fn describe_thaw(thawed: &Thawed) -> String {

@@ -4,6 +4,7 @@
 mod action;
 pub mod by_number;
 pub mod drain;
+mod followers;
 pub mod forget;
 pub mod freeze;
 mod freeze_report;

@@ -9,13 +9,16 @@ use serde_json::json;
 use ticketlock_client::{Error, Promoted, Waiter};
 
 use super::action::{as_operator, confirm, print_result, read_state};
+use super::followers;
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::jobs::StalledJob;
-use crate::cli::output::json::waiter_json;
-use crate::cli::output::{Format, commands, counted, names_and_more, or_another_client, print_message, printable};
+use crate::cli::output::json::{freeze_json, waiter_json};
+use crate::cli::output::{
+    Format, commands, counted, describe_freeze, names_and_more, or_another_client, print_message, printable,
+};
 
 /// Bound: waiting clients that a message names.
 const NAMED_MAX: usize = 20;
@@ -33,19 +36,19 @@ struct WaiterArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Example:\n  ticketlock promote deploy/web --waiter hotfix --skip-overtaken --reason \"the login is broken\"\n\n\
-    The request still waits for the present holders. The requests that it overtakes run after it, unless you skip them.\n\n\
-    Exit status: 0 promoted, 75 no such client waits, 64 --waiter is ambiguous, 69 server unavailable."
-)]
+#[command(after_help = "Example of a hotfix that stays until the main branch has it:\n  \
+    ticketlock freeze --key deploy/web --at-least --for 30d --reason \"main lacks the fix\"\n  \
+    ticketlock promote deploy/web --waiter hotfix --reason \"the login is broken\"\n  \
+    ticketlock thaw --key deploy/web --reason \"main has the fix\"\n\n\
+    The request still waits for the present holders.\n\n\
+    Exit status: 0 promoted, 75 no such client waits, 64 --waiter is ambiguous, 69 server unavailable.")]
 pub struct PromoteArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.
     #[arg(add = ArgValueCompleter::new(complete_keys))]
     key: String,
     #[command(flatten)]
     waiter: WaiterArgs,
-    /// Remove the requests that have joined the queue before this one, as `cancel` does, so that no older deployment
-    /// runs after it.
+    /// Remove the requests that have joined the queue before this one, as `cancel` does.
     #[arg(long)]
     skip_overtaken: bool,
     /// Reason, which the other waiting clients see and the server writes to its audit log.
@@ -189,38 +192,61 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
         "overtaken": Vec::from_iter(promoted.overtaken.iter().map(waiter_json)),
         "overtaken_total": promoted.overtaken_total,
         "skipped_total": promoted.skipped_total,
+        "queue": promoted.queue.as_ref().map(followers::json),
+        "key_freeze": promoted.key_freeze.as_ref().map(freeze_json),
     });
     let code = print_result(args.output, key, &message, &object, 0)?;
 
-    report_overtaken(key, &promoted);
+    report_other_requests(&promoted);
+    report_protection(key, &promoted);
     if !promoted.is_held {
         report_stalled_holders(&args.connection, key).await;
     }
     Ok(code)
 }
 
-/// Names the requests that a promotion has overtaken, and says what becomes of them.
-fn report_overtaken(key: &str, promoted: &Promoted) {
-    let remaining = promoted.overtaken_total.saturating_sub(promoted.skipped_total);
-    let mut names = String::new();
+/// Names the requests that a promotion has removed, and those that follow it.
+fn report_other_requests(promoted: &Promoted) {
     if promoted.skipped_total > 0 {
         print_message(&format!(
             "cancelled {}: {}",
             counted(promoted.skipped_total, "overtaken request"),
             name_waiters(&promoted.overtaken, promoted.skipped_total)
         ));
-    } else {
-        names = format!(": {}", name_waiters(&promoted.overtaken, remaining));
     }
 
-    if remaining > 0 {
+    let following = match &promoted.queue {
+        Some(queue) => followers::lines(queue, Some(promoted.promotion.ticket)),
+        // The server is older, or hides the queue from this user.
+        None if promoted.overtaken_total > promoted.skipped_total => {
+            let remaining = promoted.overtaken.iter().skip(promoted.skipped_total as usize);
+            let names = name_waiters(remaining, promoted.overtaken_total - promoted.skipped_total);
+            format!(" {names}, and any later requests")
+        }
+        None => String::new(),
+    };
+    if !following.is_empty() {
         print_message(&format!(
-            "warning: it overtakes {}{names}. Each of them still runs after it, as soon as no freeze applies, so an older deployment \
-             would replace this one.\n  To skip them while this one waits or runs: {}\n  To remove one of them later: {}",
-            counted(remaining, "waiting request"),
-            commands::skip_overtaken(key, promoted.promotion.ticket),
-            commands::cancel(key, "TICKET")
+            "these run after it, as soon as no freeze stops them:{following}"
         ));
+    }
+}
+
+/// Says how long a hotfix stays deployed, or offers the freeze that keeps it.
+fn report_protection(key: &str, promoted: &Promoted) {
+    let has_pool = promoted.queue.as_ref().is_some_and(|queue| queue.details.has_pool);
+    match &promoted.key_freeze {
+        _ if has_pool => {}
+        Some(freeze) => print_message(&format!(
+            "the key itself stays {}\n  When other deployments may replace this one: {}",
+            describe_freeze(freeze),
+            commands::thaw_key(key)
+        )),
+        None => print_message(&format!(
+            "if this is a hotfix or a rollback, the next deployment replaces it.\n  \
+             To keep it until the main branch has it: {}",
+            commands::freeze_key(key)
+        )),
     }
 }
 

@@ -6,11 +6,6 @@ pub fn force_unlock(key: &str, token: u64) -> String {
     for_key("force-unlock", key, &format!("--token {token} --reason REASON"))
 }
 
-/// `ticket` is a number, or a placeholder.
-pub fn cancel(key: &str, ticket: &str) -> String {
-    for_key("cancel", key, &format!("--ticket {ticket} --reason REASON"))
-}
-
 pub fn release(key: &str, ticket: u64) -> String {
     for_key("release", key, &format!("--ticket {ticket} --reason REASON"))
 }
@@ -19,12 +14,16 @@ pub fn promote(key: &str, ticket: u64) -> String {
     for_key("promote", key, &format!("--ticket {ticket} --reason REASON"))
 }
 
-pub fn skip_overtaken(key: &str, ticket: u64) -> String {
-    for_key(
-        "promote",
-        key,
-        &format!("--ticket {ticket} --skip-overtaken --reason REASON"),
+/// Freezes one key for as long as the server allows.
+pub fn freeze_key(key: &str) -> String {
+    format!(
+        "ticketlock freeze {} --at-least --for 30d --reason REASON",
+        option("key", key)
     )
+}
+
+pub fn thaw_key(key: &str) -> String {
+    format!("ticketlock thaw {}", option("key", key))
 }
 
 pub fn forget_once(key: &str, id: &str) -> String {
@@ -40,7 +39,7 @@ pub fn forget_lower_to(key: &str, number: &str) -> String {
 pub fn thaw(prefix: &str, is_exact: bool, endpoints: &str) -> String {
     let endpoint = option("endpoint", endpoints);
     if is_exact {
-        format!("ticketlock thaw {} {endpoint}", option("key", prefix))
+        format!("{} {endpoint}", thaw_key(prefix))
     } else if prefix.is_empty() {
         format!("ticketlock thaw --all {endpoint}")
     } else {

@@ -169,6 +169,12 @@ async fn freezes_and_promotions_respect_other_permissions() {
     assert_eq!(site.get("webs").await.promotions, []);
     let hidden = control.promote(promote_as("blind", false)).await.expect("promoted");
     assert_eq!(hidden.get_ref().overtaken[0].owner, "");
+    assert_eq!(hidden.get_ref().lock, None);
+    let thawed = control.thaw(with_token(Some("blind"), thaw("web"))).await;
+    let thawed = thawed.expect("thawed").into_inner();
+    assert_eq!(thawed.waiters_total, 1);
+    assert_eq!(thawed.queues, []);
+
     let skipped = control.promote(promote_as("ops", true)).await.expect("promoted");
     assert_eq!(skipped.get_ref().skipped_total, 1);
 }

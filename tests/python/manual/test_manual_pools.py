@@ -15,9 +15,10 @@ from manual.examples import ManualTest, Terminal, blocks, zone_at_noon
     THAW,
     FREEZE_UNTIL,
     LET_THROUGH,
+    FREEZE_KEY,
     HOTFIX,
     PROMOTE,
-    CANCEL,
+    THAW_KEY,
 ) = blocks("docs/pools.md", "sh")
 (CRON_LINE,) = blocks("docs/pools.md", "text")
 TRY_MEMBER = (
@@ -152,24 +153,42 @@ class PoolsPageTest(ManualTest):
         self.assertIn("ticketlock promote deploy/db", self.output_of(LET_THROUGH))
         self.check_success(job, "migrated")
 
-    def test_the_hotfix_is_deployed_last(self) -> None:
-        """Two deployments wait before the hotfix, and one starts after it."""
+    def start_deployment(self, number: int) -> Terminal:
+        return self.start_waiting(
+            f"ticketlock lock deploy/web --owner ci/{number} --sequence {number} -- ./deploy.sh {number}"
+        )
+
+    def check_that_the_hotfix_stays(self, faulty: Terminal) -> None:
+        """Ends the release freeze, and then merges the fix as commit 50."""
+        self.assertIn("main lacks the fix", self.output_of(THAW))
+        merged = self.start_deployment(50)
+        status, output = faulty.finish()
+        self.assertEqual(status, 75, output)
+
+        self.assertRegex(self.output_of(THAW_KEY), r"ci/50 .*sequence=50")
+        self.check_success(merged, "deploying")
+        self.assertEqual((self.folder / "deployed").read_text(), "hotfix\n50\n")
+
+    def test_a_hotfix_outlasts_a_commit_just_before_its_promotion(self) -> None:
         release = self.take("deploy/web")
         self.output_of(FREEZE)
-        earlier = [self.start_frozen("deploy/web", f"ci/{n}") for n in (1041, 1042)]
+        self.start_deployment(41)
+        self.output_of(FREEZE_KEY)
         hotfix = self.start_waiting(HOTFIX)
-        later = self.start_frozen("deploy/web", "ci/1043")
+        later = self.start_deployment(42)
 
-        self.assertRegex(self.output_of(PROMOTE), r"(?s)ci/1041.*ci/1042")
-        self.assertRegex(
-            self.output_of("ticketlock show deploy/web"), r"(?m)^holding +other "
-        )
+        self.assertRegex(self.output_of(PROMOTE), r"(?s)is next.*ci/42 .*sequence=42")
         self.output_of(release)
         self.check_success(hotfix, "deploying")
+        self.check_that_the_hotfix_stays(later)
 
-        self.output_of(CANCEL)
-        self.output_of(THAW)
-        for job in (*earlier, later):
-            status, output = job.finish()
-            self.assertEqual(status, 75, output)
-        self.assertEqual((self.folder / "deployed").read_text(), "hotfix\n")
+    def test_a_hotfix_outlasts_the_retry_of_a_cancelled_job(self) -> None:
+        self.output_of(FREEZE)
+        self.start_deployment(41)
+        self.output_of(FREEZE_KEY)
+        hotfix = self.start_waiting(HOTFIX)
+        self.output_of("ticketlock cancel deploy/web --waiter ci/41 --reason test")
+        self.output_of(PROMOTE)
+        self.check_success(hotfix, "deploying")
+
+        self.check_that_the_hotfix_stays(self.start_deployment(41))

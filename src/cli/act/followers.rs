@@ -1,0 +1,30 @@
+//! Names the requests that follow a promotion or a thaw, because each of them can replace what is deployed.
+
+use ticketlock_client::KeyQueue;
+
+use crate::cli::output::jobs::ticket_version_pairs;
+use crate::cli::output::json::detailed_info_json;
+use crate::cli::output::printable;
+
+/// Returns an indented line for each waiter with its version, in the order of the queue. Each line begins with its line
+/// break. If the `promoted` ticket waits, it is left out.
+pub fn lines(queue: &KeyQueue, promoted: Option<u64>) -> String {
+    let waiters = &queue.info.waiters;
+    let mut text = String::new();
+    for waiter in waiters.iter().filter(|waiter| Some(waiter.ticket) != promoted) {
+        let mut words = vec![format!("{} (ticket {})", waiter.owner, waiter.ticket)];
+        words.extend(ticket_version_pairs(waiter.ticket, &waiter.metadata, &queue.details));
+        text += &format!("\n  {}", printable(&words.join(" ")));
+    }
+
+    let unlisted = queue.info.waiters_total.saturating_sub(waiters.len() as u64);
+    if unlisted > 0 {
+        text += &format!("\n  and {unlisted} more");
+    }
+    text
+}
+
+/// Returns the key as `show -o json` prints it.
+pub fn json(queue: &KeyQueue) -> serde_json::Value {
+    detailed_info_json(&queue.info, &queue.details)
+}
