@@ -248,15 +248,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="TicketlockJobFailed"}', value: 1}
           - {labels: '{alertname="TicketlockJobsForgotten"}', value: 1}
-  - name: skipped jobs, stopped commands, forgotten ids and freezes are no faults
+  - name: skipped jobs, forgotten ids and freezes are no faults
     interval: 15s
     input_series:
       - series: 'up{job="ticketlock", instance="a"}'
         values: "1x80"
       - series: 'ticketlock_acquisitions_total{job="ticketlock", instance="a", mode="exclusive", outcome="already_done"}'
         values: "0+100x80"
-      - series: 'ticketlock_runs_total{job="ticketlock", instance="a", outcome="stopped"}'
-        values: "0+1x80"
+      - series: 'ticketlock_last_stopped_run_timestamp_seconds{job="ticketlock", instance="a"}'
+        values: "0x80"
       - series: 'ticketlock_last_failed_run_timestamp_seconds{job="ticketlock", instance="a"}'
         values: "0x80"
       - series: 'ticketlock_forgotten_job_ids_total{job="ticketlock", instance="a"}'
@@ -316,64 +316,66 @@ tests:
           - {labels: '{instance="twice"}', value: 1}
       - expr: count by (instance) (ALERTS{alertname="TicketlockJobFailed"})
         eval_time: 48m
-  # Unless a comment says otherwise, a job succeeds after 1 hour (second 3600) and after 25 hours (second 90000).
-  - name: a job is overdue after 25 hours without a success
-    interval: 5m
+  - name: an overdue job fires one alert, also through a take-over, until it succeeds or is removed
+    interval: 1m
     input_series:
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="daily"}'
-        values: "0x11 3600x287 90000x60"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="restarted"}'
-        values: "0x11 3600x287 90000x11 stale _x3 90000x44"
-      # The server keeps its data in memory, so it forgets the success in a restart.
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="forgotten"}'
-        values: "0x11 3600x287 90000x11 stale 0x47"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="taken-over"}'
-        values: "0x11 3600x280 stale"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="b", job_key="taken-over"}'
-        values: "_x294 3600x5 90000x60"
-      # These have no second success. The alert stays the same during a take-over.
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="missed"}'
-        values: "0x11 3600x323 stale"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="b", job_key="missed"}'
-        values: "_x337 3600x23"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="late"}'
-        values: "0x11 3600x311 97200x36"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="unnamed"}'
-        values: "0x11 3600x200 stale"
-      # This key is named after 27 hours, and its only success is 26 hours old then.
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="named-overdue"}'
-        values: "_x324 3600x36"
-      # These never succeed. The second one is named after 4 hours.
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="never"}'
-        values: "0x360"
-      - series: 'ticketlock_job_last_success_timestamp_seconds{job="ticketlock", instance="a", job_key="named-later"}'
-        values: "_x48 0x312"
+      - series: 'ticketlock_job_overdue{job="ticketlock", instance="a", job_key="punctual"}'
+        values: "0x10 stale _ 0x20"
+      - series: 'ticketlock_job_overdue{job="ticketlock", instance="a", job_key="missed"}'
+        values: "1x10 stale"
+      - series: 'ticketlock_job_overdue{job="ticketlock", instance="b", job_key="missed"}'
+        values: "_x13 1x20"
+      - series: 'ticketlock_job_overdue{job="ticketlock", instance="a", job_key="late"}'
+        values: "1x10 0x20"
+      - series: 'ticketlock_job_overdue{job="ticketlock", instance="a", job_key="removed"}'
+        values: "1x10 stale"
     promql_expr_test:
       - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
-        eval_time: 24h55m
-      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
-        eval_time: 25h30m
+        eval_time: 5m
         exp_samples:
-          - {labels: '{job_key="never"}', value: 1}
-      - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
-        eval_time: 26h30m
-        exp_samples:
-          - {labels: '{job_key="never"}', value: 1}
           - {labels: '{job_key="missed"}', value: 1}
           - {labels: '{job_key="late"}', value: 1}
+          - {labels: '{job_key="removed"}', value: 1}
       - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
-        eval_time: 28h4m
+        eval_time: 12m
         exp_samples:
-          - {labels: '{job_key="never"}', value: 1}
           - {labels: '{job_key="missed"}', value: 1}
-          - {labels: '{job_key="named-overdue"}', value: 1}
+          - {labels: '{job_key="removed"}', value: 1}
       - expr: count by (job_key) (ALERTS{alertname="TicketlockJobOverdue", alertstate="firing"})
-        eval_time: 29h30m
+        eval_time: 20m
         exp_samples:
-          - {labels: '{job_key="never"}', value: 1}
           - {labels: '{job_key="missed"}', value: 1}
-          - {labels: '{job_key="named-overdue"}', value: 1}
-          - {labels: '{job_key="named-later"}', value: 1}
+  - name: each lasting warning has its alert, and a short one has none
+    interval: 15s
+    input_series:
+      - series: 'ticketlock_warning{job="ticketlock", instance="hanging_commit", kind="hanging_commit"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="slow_commits", kind="slow_commits"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="cannot_take_over", kind="cannot_take_over"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="certificate_expiring", kind="certificate_expiring"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="certificate_expired", kind="certificate_expired"}'
+        values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="slow_commits"}'
+        values: "0x54 1x5 0x20"
+      - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="cannot_take_over"}'
+        values: "0x54 1x5 0x20"
+      - series: 'ticketlock_grants_paused_seconds{job="ticketlock", instance="paused"}'
+        values: "0x59 20 5 0x20"
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", instance!=""})
+        eval_time: 4m
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", instance!=""})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="TicketlockHangingCommit", instance="hanging_commit"}', value: 1}
+          - {labels: '{alertname="TicketlockSlowCommits", instance="slow_commits"}', value: 1}
+          - {labels: '{alertname="TicketlockStandbyCannotTakeOver", instance="cannot_take_over"}', value: 1}
+          - {labels: '{alertname="TicketlockCertificateExpiring", instance="certificate_expiring"}', value: 1}
+          - {labels: '{alertname="TicketlockCertificateExpired", instance="certificate_expired"}', value: 1}
+          - {labels: '{alertname="TicketlockGrantsPaused", instance="paused"}', value: 1}
   - name: no server is monitored
     interval: 15s
     input_series:

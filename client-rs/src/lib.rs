@@ -70,7 +70,7 @@ pub use types::control::{
     PoolSize, Promoted, Promotion, Thawed, WaitDetails,
 };
 pub use types::explanation::{Explanation, WaitStep};
-pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary};
+pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, JobSummary, MonitoredJob};
 pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use types::watch_events::*;
 pub use types::*;

@@ -4873,8 +4873,8 @@ pub struct ListJobsRequest {
 /// A page of jobs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListJobsResponse {
-    /// At most 50 jobs. Those whose latest run has failed come first, then those with an earlier failure. Within each group, the latest is
-    /// the first.
+    /// At most 50 jobs. Those whose latest run has failed, or was stopped outside of `permanent-prefixes`, come first, then those with an
+    /// earlier failure. Within each group, the latest is the first.
     #[prost(message, repeated, tag = "1")]
     pub jobs: ::prost::alloc::vec::Vec<JobRuns>,
     /// The number of jobs on all pages.

@@ -66,7 +66,8 @@ pub struct ServerOptions {
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
     /// leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
-    /// The keys that get metrics with the times of their last success and failure. Default: none.
+    /// The jobs that have to succeed regularly, when the server starts. Each entry is a key, which is overdue after 25
+    /// hours without a success, or has its own time, as in `jobs/weekly=8d`. Default: none.
     pub monitored_jobs: Vec<String>,
 }
 

@@ -35,4 +35,9 @@ impl Reloader {
         self.service.set_limits(limits);
         Ok(())
     }
+
+    /// Replaces the list of [`ServerOptions::monitored_jobs`](crate::config::ServerOptions::monitored_jobs).
+    pub fn set_monitored_jobs(&self, entries: &[String]) {
+        self.service.set_monitored_jobs(entries);
+    }
 }

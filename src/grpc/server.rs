@@ -36,6 +36,7 @@ use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
 use crate::store::{BoxFuture, Role, Store};
 use crate::sync::watch;
 use crate::telemetry::Telemetry;
+use crate::telemetry::warning_log::WarningLog;
 
 /// The interval at which the health service is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
@@ -147,6 +148,7 @@ impl Server {
         let observer = Arc::clone(&telemetry);
         let started = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await;
         let service = started.map_err(|error| ServiceError::from(&error))?;
+        service.set_certificate_expiry(tls.as_ref().and_then(Tls::expiry));
 
         let totals = service.totals();
         let holders: u64 = totals.iter().map(|shard| shard.holders).sum();
@@ -465,8 +467,20 @@ impl Server {
             reload_certificate,
             reload_access,
             report_access,
+            self.follow_warnings(),
             self.maintain_statistics()
         );
+    }
+
+    /// Tells the service about a replaced certificate, and logs the changes of its warnings. Never ends.
+    async fn follow_warnings(&self) {
+        let mut log = WarningLog::default();
+        loop {
+            let expiry = self.tls.as_deref().and_then(Tls::expiry);
+            self.service.set_certificate_expiry(expiry);
+            log.update(&self.service);
+            self.service.clock().sleep(HEALTH_INTERVAL).await;
+        }
     }
 
     /// Lets time pass for the statistics, and adds the history of the store whenever this server has become active.

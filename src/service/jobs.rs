@@ -1,4 +1,4 @@
-//! Summaries of the recorded runs: the list of jobs for the web page, and the times for the metrics.
+//! Summaries of the recorded runs: the list of jobs for the web page, overdue jobs, and the times for the metrics.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -8,34 +8,36 @@ use ticketlock_core::job::Run;
 use ticketlock_core::types::Token;
 
 use super::Service;
+use super::context::monitored_jobs::MonitoredJob;
 use super::history::{History, Recorded};
+use crate::config::ServerOptions;
 use crate::status::ApiError;
-
-/// The times of the wall clock at which the job of a key has last succeeded and failed, in seconds since 1970. Zero if
-/// that is unknown.
-#[derive(Default)]
-pub(crate) struct JobTimes {
-    pub success: u64,
-    pub failure: u64,
-}
+use crate::system::clock::unix_seconds;
 
 impl Service {
-    /// Returns when the job of a key has last succeeded and failed, or `None` if this server does not have the runs of
-    /// the key now.
-    pub(crate) fn job_times(&self, key: &str) -> Option<JobTimes> {
-        if !self.owns_key(key) || self.lacks_runs(key) {
-            return None;
-        }
-        let times = self.shards.for_key(key).peek(|rules| {
-            let runs = rules.runs_of(key);
-            let success = runs.iter().rfind(|run| run.has_finished_its_work());
-            let failure = runs.iter().rfind(|run| run.is_failure());
-            JobTimes {
-                success: success.map_or(0, |run| run.unix_seconds),
-                failure: failure.map_or(0, |run| run.unix_seconds),
-            }
-        });
-        times.ok()
+    /// Returns the state of a job, or `None` if it is not monitored, or if this server does not have its runs now.
+    pub(crate) fn monitored_job(&self, key: &str) -> Option<MonitoredJob> {
+        let context = &self.shards.context;
+        let job = self.shards.for_key(key).peek(|rules| context.monitored_job(rules, key));
+        job.ok()?
+    }
+
+    /// Returns the monitored jobs whose runs this server has now.
+    pub(crate) fn monitored_jobs(&self) -> Vec<MonitoredJob> {
+        let keys = self.shards.context.monitored_jobs.keys();
+        keys.iter().filter_map(|key| self.monitored_job(key)).collect()
+    }
+
+    /// Returns the overdue jobs below a prefix, in the order in which they were due.
+    pub(crate) fn overdue_jobs(&self, prefix: &str) -> Vec<MonitoredJob> {
+        let mut jobs = self.monitored_jobs();
+        jobs.retain(|job| job.is_overdue && job.key.starts_with(prefix));
+        jobs.sort_by_key(|job| job.due);
+        jobs
+    }
+
+    pub(crate) fn set_monitored_jobs(&self, entries: &[String]) {
+        self.shards.context.monitored_jobs.replace(entries, unix_seconds());
     }
 
     /// Returns the time of the latest failed run of any key in seconds since 1970, or zero. Permanent keys do not
@@ -44,9 +46,14 @@ impl Service {
         *self.shards.context.last_failure.lock()
     }
 
+    /// As [`last_job_failure`](Self::last_job_failure), for runs that were stopped.
+    pub(crate) fn last_job_stop(&self) -> u64 {
+        *self.shards.context.last_stop.lock()
+    }
+
     /// Returns the first `limit` keys with recorded runs, and the number of all of them. Those whose latest run has
-    /// failed come first, then those with an earlier failure, and within each group the latest. Each has up to
-    /// `runs_max` runs, the latest first.
+    /// failed or was stopped come first, then those with an earlier failure, and within each group the latest. Each has
+    /// up to `runs_max` runs, the latest first.
     pub(crate) async fn jobs(
         &self,
         prefix: &str,
@@ -78,7 +85,9 @@ impl Service {
     /// Returns the part of one shard in the result of [`jobs`](Self::jobs).
     fn find_jobs(&self, rules: &Rules, prefix: &str, limit: usize, runs_max: usize) -> FoundJobs {
         let keys = self.own_runs(rules.runs_below(prefix));
-        let mut ranked: Vec<_> = keys.map(|runs| (JobRank::of(runs, runs_max), runs)).collect();
+        let mut ranked: Vec<_> = keys
+            .map(|runs| (JobRank::of(runs, runs_max, self.options()), runs))
+            .collect();
         let total = ranked.len();
         ranked.sort_unstable_by_key(|(rank, _)| *rank);
         let first = ranked.into_iter().take(limit).map(|(rank, runs)| RankedJob {
@@ -114,6 +123,7 @@ struct JobRank {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum JobFailure {
+    /// Also if that run was stopped, unless the key is permanent.
     InLatestRun,
     InEarlierRun,
     None,
@@ -121,10 +131,14 @@ enum JobFailure {
 
 impl JobRank {
     /// `runs` are those of one key, the oldest first. Only the latest `runs_max` count.
-    fn of(runs: &[Arc<Run>], runs_max: usize) -> Self {
+    fn of(runs: &[Arc<Run>], runs_max: usize, options: &ServerOptions) -> Self {
+        let is_stopped = runs
+            .last()
+            .is_some_and(|run| run.is_stopped && !options.is_permanent(&run.spec.key));
         let mut latest_first = runs.iter().rev().take(runs_max);
         let failure = match latest_first.position(|run| run.is_failure()) {
             Some(0) => JobFailure::InLatestRun,
+            _ if is_stopped => JobFailure::InLatestRun,
             Some(_) => JobFailure::InEarlierRun,
             None => JobFailure::None,
         };

@@ -12,6 +12,7 @@
 //! | the locks and runs that have ended | `history`, `jobs` |
 //! | how a prefix is moved to another partition | `partition` |
 //! | the pause after a power loss or a rollback | `pause` |
+//! | what the server warns of | `warnings` |
 //! | how a server stops | `shutdown` |
 //! | what happens if another server is active | `standby` |
 //! | the calls and types that only applications use | `released` |
@@ -37,6 +38,7 @@ mod shard;
 mod shutdown;
 mod standby;
 mod streams;
+pub(crate) mod warnings;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +61,7 @@ use crate::sync::{Notify, oneshot};
 pub use crate::system::clock::{Clock, unix_seconds};
 pub use crate::system::random::IdSource;
 pub(crate) use context::KeyState;
+pub(crate) use context::monitored_jobs::MonitoredJob;
 pub(crate) use context::observer::EndDetails;
 pub use context::observer::{NoObserver, Observer};
 pub(crate) use history::{History, HistoryEvent, HistoryFilter, Recorded};

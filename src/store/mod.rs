@@ -22,6 +22,8 @@ use crate::sync::watch;
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
 pub(crate) use shard_records::shrink_if_sparse;
+#[doc(hidden)]
+pub use types::StoreCondition;
 pub(crate) use types::WakeFn;
 pub(crate) use types::extra_bytes;
 pub use types::{
@@ -92,6 +94,12 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the present reason why a standby server cannot use the store, if there is one.
     fn problem(&self) -> Option<String> {
         None
+    }
+
+    /// Returns what the warnings of the server are based on. It must not wait for the disk or the database.
+    #[doc(hidden)]
+    fn condition(&self) -> StoreCondition {
+        StoreCondition::default()
     }
 
     /// Tells the store the digest of this server's access file, so that a standby can warn if that of the active server

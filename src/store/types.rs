@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ticketlock_core::cause::Cause;
 use ticketlock_core::control::{Freeze, Notice};
@@ -24,6 +25,27 @@ pub struct StoreUsage {
     pub used_bytes: u64,
     /// The number of writes that were repeated because their result was unknown.
     pub repeated_writes: u64,
+}
+
+/// What a store has observed about itself, for the warnings of the server.
+#[derive(Clone, Debug, Default)]
+pub struct StoreCondition {
+    /// The duration so far of a write that hangs.
+    pub(crate) hanging_write: Option<Duration>,
+    /// The duration of the latest slow write, if writes are slow again and again.
+    pub(crate) slow_write: Option<Duration>,
+    /// The reason why a standby could not write to its database.
+    pub(crate) write_obstacle: Option<String>,
+    pub(crate) activation: Option<Activation>,
+}
+
+/// What this server has found in the store when it last became active.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Activation {
+    /// The time of the wall clock in seconds since 1970, less the time for which servers had been active until then.
+    pub in_use_since: u64,
+    /// True if the previous server of a shared store had another address.
+    pub is_take_over: bool,
 }
 
 /// A hold or a wait that has ended.

@@ -14,6 +14,7 @@ mod prefixes;
 mod recorder;
 mod released;
 pub(crate) mod statistics;
+pub(crate) mod warning_log;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use ticketlock_core::command::UnlockReply;
 use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
 
+use crate::service::warnings::WarningKind;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::sync::{AtomicU64, DashMap, Mutex, Ordering};
@@ -333,15 +335,24 @@ impl Telemetry {
             .gauge(&names::STORE_INFO, &[store.name(), store.durability()])
             .set(1.0);
 
-        for key in &service.options().monitored_jobs {
-            if let Some(times) = service.job_times(key) {
-                recorder
-                    .gauge(&names::JOB_SUCCESS, &[key])
-                    .set(gauge_value(times.success));
-                recorder
-                    .gauge(&names::JOB_FAILURE, &[key])
-                    .set(gauge_value(times.failure));
-            }
+        for job in service.monitored_jobs() {
+            let labels = [&*job.key];
+            let success = gauge_value(job.last_success.unwrap_or_default());
+            let failure = gauge_value(job.last_failure.unwrap_or_default());
+            recorder.gauge(&names::JOB_SUCCESS, &labels).set(success);
+            recorder.gauge(&names::JOB_FAILURE, &labels).set(failure);
+            recorder
+                .gauge(&names::JOB_OVERDUE, &labels)
+                .set(f64::from(job.is_overdue));
+        }
+
+        let warnings = service.warnings();
+        for kind in WarningKind::ALL {
+            let applies = warnings.iter().any(|warning| warning.kind == kind);
+            recorder.gauge(&names::WARNING, &[kind.name()]).set(f64::from(applies));
+        }
+        if let Some(expiry) = service.certificate_expiry() {
+            recorder.gauge(&names::CERTIFICATE_EXPIRY, &[]).set(expiry as f64);
         }
 
         if let Some(url) = &service.options().page_url
@@ -413,6 +424,8 @@ impl Telemetry {
         self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(census.oldest_wait);
         let last_failure = gauge_value(service.last_job_failure());
         self.recorder.gauge(&names::LAST_FAILED_RUN, &[]).set(last_failure);
+        let last_stop = gauge_value(service.last_job_stop());
+        self.recorder.gauge(&names::LAST_STOPPED_RUN, &[]).set(last_stop);
         let freezes = service.freeze_count();
         self.recorder
             .gauge(&names::FREEZES, &[])

@@ -115,10 +115,16 @@ metrics! {
     LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
         "Time of the latest recorded run that has failed or lost its lock, for all keys together, also before a restart. 0 if there is none. \
          Keys below permanent-prefixes do not count.";
+    LAST_STOPPED_RUN = Gauge, "ticketlock_last_stopped_run_timestamp_seconds", [],
+        "Time of the latest recorded run that was stopped, for all keys together, also before a restart. 0 if there \
+         is none. Keys below permanent-prefixes do not count.";
     JOB_SUCCESS = Gauge, "ticketlock_job_last_success_timestamp_seconds", ["job_key"],
         "Time of the last success of each key in monitored-jobs, or 0. Missing on a standby, and for keys of other partitions.";
     JOB_FAILURE = Gauge, "ticketlock_job_last_failure_timestamp_seconds", ["job_key"],
         "For each key in monitored-jobs, the time of the last remembered run that has failed or lost its lock, or 0.";
+    JOB_OVERDUE = Gauge, "ticketlock_job_overdue", ["job_key"],
+        "1 if a key in monitored-jobs has had no success for longer than its time, otherwise 0. Missing on a standby, \
+         and for keys of other partitions.";
     FREEZES = Gauge, "ticketlock_freezes", [],
         "Freezes that apply now.";
     FROZEN_WAITERS = Gauge, "ticketlock_frozen_waiters", [],
@@ -154,6 +160,11 @@ metrics! {
         "Failed requests and failed calls on sessions, by the reason of the error.";
     READY = Gauge, "ticketlock_ready", [],
         "1 if all shards respond and the server accepts requests, otherwise 0.";
+    WARNING = Gauge, "ticketlock_warning", ["kind"],
+        "1 while a warning applies, otherwise 0, by kind: hanging_commit, slow_commits, cannot_take_over, \
+         certificate_expired, certificate_expiring, grants_paused.";
+    CERTIFICATE_EXPIRY = Gauge, "ticketlock_certificate_expiry_timestamp_seconds", [],
+        "Earliest time at which a certificate in tls-cert expires. Missing without TLS.";
     ACTIVE = Gauge, "ticketlock_active", [],
         "1 if this server is the active one, 0 if it is a standby. Always 1 if the store is not shared.";
     TAKEOVERS = Counter, "ticketlock_takeovers_total", [],

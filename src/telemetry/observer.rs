@@ -60,7 +60,12 @@ impl Observer for Telemetry {
         };
         self.recorder.counter(&names::RUNS, &[outcome]).increment(1);
 
-        if outcome == "failure" && self.losses_log.admits(self.clock.now()) {
+        let message = match outcome {
+            "failure" => "job failed",
+            "stopped" => "job stopped",
+            _ => return,
+        };
+        if self.losses_log.admits(self.clock.now()) {
             let key = &*run.spec.key;
             let owner = &*run.spec.owner;
             let note = &*run.end.outcome.note;
@@ -72,7 +77,7 @@ impl Observer for Telemetry {
                 metadata,
                 once = run.job.once.as_deref(),
                 note,
-                "job failed"
+                "{message}"
             );
         }
     }

@@ -54,7 +54,7 @@ async fn metrics_are_those_of_the_table() {
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .filter(|name| !name.starts_with("process_"))
         .collect();
-    // The memory store has no disk and no partitions, and this server monitors no jobs.
+    // The memory store has no disk and no partitions, and this server monitors no jobs and has no TLS.
     let missing = [
         // Only the command knows the address of its page.
         names::PAGE_INFO,
@@ -63,6 +63,8 @@ async fn metrics_are_those_of_the_table() {
         names::PARTITION_PREFIXES,
         names::JOB_SUCCESS,
         names::JOB_FAILURE,
+        names::JOB_OVERDUE,
+        names::CERTIFICATE_EXPIRY,
     ]
     .map(|metric| metric.name);
     let table = names::ALL

@@ -18,6 +18,7 @@ mod logs;
 mod members;
 mod mistakes;
 mod options;
+mod overdue;
 mod periods;
 mod permissions;
 mod pools;

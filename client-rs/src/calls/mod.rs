@@ -29,7 +29,8 @@ use crate::types::control::LockDetails;
 use crate::types::explanation::Explanation;
 use crate::types::watch_events::{EventDetails, WatchEvent};
 use crate::types::{
-    Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, TokenCheck, UnlockResult,
+    Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, ServerWarning, TokenCheck,
+    UnlockResult,
 };
 use crate::{Error, convert};
 
@@ -410,6 +411,16 @@ impl Client {
     pub async fn paused_for(&self) -> Result<Option<Duration>, Error> {
         let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
         Ok(info.paused_for.and_then(|left| left.try_into().ok()))
+    }
+
+    /// Returns what the server warns of now, such as slow commits. Servers up to version 0.4.0 have no warnings.
+    ///
+    /// # Errors
+    /// An error if the server does not respond.
+    pub async fn warnings(&self) -> Result<Vec<ServerWarning>, Error> {
+        let info = self.run(|inner| async move { inner.get_server_info().await }).await?;
+        let from_wire = |v1::ServerWarning { kind, message }| ServerWarning { kind, message };
+        Ok(info.warnings.into_iter().map(from_wire).collect())
     }
 
     /// Returns a copy of the server's store at one point in time. Its parts form a file for `ticketlock restore`.

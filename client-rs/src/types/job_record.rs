@@ -1,6 +1,6 @@
 //! What the server remembers of the jobs of a key: their successes and skips, and the corrections of operators.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
 
@@ -21,6 +21,8 @@ pub struct JobRecord {
     pub latest_skip: Option<JobSummary>,
     /// The number of skipped requests that the history has, at most 10.
     pub skips_total: u32,
+    /// Set in the details of a key if the server's setting `monitored-jobs` names it.
+    pub monitoring: Option<MonitoredJob>,
 }
 
 impl JobRecord {
@@ -31,6 +33,32 @@ impl JobRecord {
             ids_total: wire.ids_total,
             latest_skip: wire.latest_skip.map(JobSummary::new),
             skips_total: wire.skips_total,
+            monitoring: wire.monitoring.as_ref().map(MonitoredJob::new),
+        }
+    }
+}
+
+/// A job that has to succeed regularly. Its times are according to the clock of the server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MonitoredJob {
+    /// The longest time that may pass without a success.
+    pub success_within: Duration,
+    /// The latest success that was neither stopped nor removed by an operator.
+    pub last_success: Option<SystemTime>,
+    /// The time by which the job has to succeed next.
+    pub due: SystemTime,
+    /// True if `due` has passed.
+    pub is_overdue: bool,
+}
+
+impl MonitoredJob {
+    fn new(wire: &v1::MonitoredJob) -> Self {
+        Self {
+            success_within: wire.success_within.map(convert::duration).unwrap_or_default(),
+            last_success: wire.last_success.map(|time| convert::time(Some(time))),
+            due: convert::time(wire.due),
+            is_overdue: wire.is_overdue,
         }
     }
 }

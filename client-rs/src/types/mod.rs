@@ -438,3 +438,13 @@ pub struct PartitionScope {
     /// The other partitions that own keys with the requested prefix.
     pub other_partitions: Vec<String>,
 }
+
+/// A state of a server that delays its clients, or can lead to an outage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerWarning {
+    /// A fixed name for programs, such as `slow_commits`.
+    pub kind: String,
+    /// Whole sentences for people.
+    pub message: String,
+}

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
-use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
+use ticketlock::config::values::{
+    StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl, split_monitored_job,
+};
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
 
 use super::limits::LimitArgs;
@@ -149,12 +151,12 @@ pub struct ServeArgs {
     #[arg(value_delimiter = ',', value_parser = parse_prefix)]
     pub monitored_prefixes: Vec<String>,
     /// Prefixes of keys that are meant to be held for ever, such as those of leaders, separated by commas. They do not
-    /// count for the alerts about long holds, long waits and failed jobs.
+    /// count for the alerts about long holds, long waits, and failed or stopped jobs.
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
-    /// Keys of jobs that get metrics with the times of their last success and failure, separated by commas. With them,
-    /// Prometheus can report a job that has not run.
-    #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY", value_delimiter = ',', value_parser = parse_job_key)]
+    /// Keys of jobs that have to succeed regularly, separated by commas. A job is overdue after 25 hours without a
+    /// success, or after its own time, as in `jobs/weekly=8d`. The metrics, the web page and `show` report that.
+    #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY[=DURATION]", value_delimiter = ',', value_parser = parse_monitored_job)]
     pub monitored_jobs: Vec<String>,
     /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or
     /// `--sequence` have a second budget of this size. Beyond it, the identity with the most keys loses the one whose
@@ -231,14 +233,23 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_job_key(text: &str) -> Result<String, String> {
-    match text.trim() {
-        "" => Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned()),
-        key if key.ends_with(['*', '/']) => Err(
-            "must be a whole key, such as jobs/nightly, because a job that has never run is noticed, too".to_owned(),
-        ),
-        key => Ok(key.to_owned()),
+fn parse_monitored_job(text: &str) -> Result<String, String> {
+    let entry = text.trim();
+    let (key, time) = split_monitored_job(entry);
+    if key.is_empty() {
+        return Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned());
     }
+    if key.ends_with(['*', '/']) {
+        return Err(
+            "must be a whole key, such as jobs/nightly, because a job that has never run is noticed, too".to_owned(),
+        );
+    }
+
+    let limits = Duration::from_secs(1)..=Duration::from_secs(3_650 * 24 * 60 * 60);
+    if time.is_some_and(|time| !limits.contains(&time)) {
+        return Err("the time without a success must be 1s to 3650d, as in jobs/weekly=8d".to_owned());
+    }
+    Ok(entry.to_owned())
 }
 
 fn parse_shards(text: &str) -> Result<u32, String> {

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use ticketlock_client::{
-    Correction, EventEnd, Explanation, JobRecord, JobSummary, LockDetails, OutcomeStatus, PastEvent,
+    Correction, EventEnd, Explanation, JobRecord, JobSummary, LockDetails, MonitoredJob, OutcomeStatus, PastEvent,
 };
 
-use super::{commands, counted, or_another_client, or_operator, pair, printable, shown_key, time_text, words};
+use super::{
+    commands, counted, or_another_client, or_operator, pair, printable, short_duration, shown_key, time_text, words,
+};
 
 /// The metadata that tells which version a job deploys, and where its log is.
 pub const VERSION_METADATA: [&str; 3] = ["commit", "ref", "url"];
@@ -50,6 +52,9 @@ pub fn past_version_pairs(past: &PastEvent) -> Vec<String> {
 /// Returns one line for each thing that a key remembers. Only its `history` has the commit of the latest success.
 pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> Vec<String> {
     let mut lines = Vec::new();
+    if let Some(job) = &record.monitoring {
+        lines.push(describe_monitoring(job));
+    }
     if let Some(success) = &record.latest_success {
         lines.push(describe_success(success, history));
     }
@@ -123,6 +128,18 @@ fn is_successful_run(past: &PastEvent) -> bool {
 /// Returns true if a lower number was skipped after the highest one had succeeded, as happens after a mistyped number.
 fn is_skipped_by(skip: &JobSummary, highest: &JobSummary) -> bool {
     skip.sequence.is_some() && skip.sequence < highest.sequence && skip.time >= highest.time
+}
+
+/// Says whether a monitored job is overdue.
+fn describe_monitoring(job: &MonitoredJob) -> String {
+    let rule = format!("it must succeed every {}", short_duration(job.success_within));
+    if !job.is_overdue {
+        return format!("monitored: {rule}, next by {}", time_text(job.due));
+    }
+    match job.last_success {
+        Some(time) => format!("overdue: no success since {}; {rule}", time_text(time)),
+        None => format!("overdue: no success is recorded; {rule}"),
+    }
 }
 
 /// Describes a run or a skip, for example "sequence 7 by ann@ci at 2026-03-01T12:00:00Z".

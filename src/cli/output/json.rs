@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use ticketlock_client::{
-    Correction, Freeze, FreezeScope, Holder, JobRecord, JobSummary, LockDetails, LockInfo, Mode, Outcome, Promotion,
-    Waiter,
+    Correction, Freeze, FreezeScope, Holder, JobRecord, JobSummary, LockDetails, LockInfo, Mode, MonitoredJob, Outcome,
+    Promotion, Waiter,
 };
 
 use super::{time_text, with_field};
@@ -131,6 +131,16 @@ pub fn job_record_json(record: &JobRecord) -> Value {
         "ids_total": record.ids_total,
         "latest_skip": record.latest_skip.as_ref().map(job_json),
         "skips_total": record.skips_total,
+        "monitoring": record.monitoring.as_ref().map(monitoring_json),
+    })
+}
+
+fn monitoring_json(job: &MonitoredJob) -> Value {
+    json!({
+        "overdue": job.is_overdue,
+        "success_within_ms": ms(job.success_within),
+        "last_success": job.last_success.map(time_text),
+        "due": time_text(job.due),
     })
 }
 

@@ -1,11 +1,12 @@
-//! The subcommand `ticketlock health`, which checks the active server, and tells the role of each further address.
+//! The subcommand `ticketlock health`, which checks the active server, and tells the role of each further address, and
+//! the warnings of all.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use ticketlock_client::{Error, ServerInfo};
+use ticketlock_client::{Error, ServerInfo, ServerWarning};
 use ticketlock_input::without_secrets;
 
 use crate::cli::args::HealthArgs;
@@ -28,6 +29,7 @@ struct ActiveServer {
     partition: Option<String>,
     /// The time for which it still grants nothing after a crash.
     paused_for: Option<Duration>,
+    warnings: Vec<ServerWarning>,
 }
 
 /// What one of the named addresses says about itself.
@@ -35,6 +37,7 @@ struct Report {
     url: String,
     /// The error describes why there is no answer.
     answer: Result<ServerInfo, String>,
+    warnings: Vec<ServerWarning>,
 }
 
 impl Report {
@@ -47,7 +50,7 @@ impl Report {
     }
 }
 
-/// Prints the state of the active server, and then a line for each other address.
+/// Prints the state of the active server, a line for each other address, and then the warnings.
 pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
     let active = find_active(&args).await?;
     let reports = ask_all(&args.connection.server, &active).await;
@@ -62,8 +65,14 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
                     "PAUSED for {left}: a crash may have made the server forget locks, so it only renews and releases"
                 ))?;
             }
-            for report in reports.iter().filter(|report| report.url != active.url) {
+            let others = Vec::from_iter(reports.iter().filter(|report| report.url != active.url));
+            for report in &others {
                 print_line(&report_line(report))?;
+            }
+
+            print_warnings(&active.url, &active.warnings)?;
+            for report in others {
+                print_warnings(&report.url, &report.warnings)?;
             }
         }
     }
@@ -75,13 +84,22 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// Leaves out a pause, which has its own line.
+fn print_warnings(url: &str, warnings: &[ServerWarning]) -> anyhow::Result<()> {
+    for warning in warnings.iter().filter(|warning| warning.kind != "grants_paused") {
+        print_line(&printable(&format!("WARNING {url} {}", warning.message)))?;
+    }
+    Ok(())
+}
+
 async fn find_active(args: &HealthArgs) -> anyhow::Result<ActiveServer> {
     let client = connect(&args.connection).await?;
     let is_serving = client.health().await?;
-    let answers = tokio::try_join!(biased; client.server_info(), client.partition(), client.paused_for());
-    let (info, partition, paused_for) = match answers {
-        Ok((info, partition, paused_for)) => (Some(info), partition, paused_for),
-        Err(error) if error.is_unavailable() => (None, None, None),
+    let answers =
+        tokio::try_join!(biased; client.server_info(), client.partition(), client.paused_for(), client.warnings());
+    let (info, partition, paused_for, warnings) = match answers {
+        Ok((info, partition, paused_for, warnings)) => (Some(info), partition, paused_for, warnings),
+        Err(error) if error.is_unavailable() => (None, None, None, Vec::new()),
         Err(error) => return Err(Error::into(error)),
     };
     Ok(ActiveServer {
@@ -90,6 +108,7 @@ async fn find_active(args: &HealthArgs) -> anyhow::Result<ActiveServer> {
         info,
         partition,
         paused_for,
+        warnings,
     })
 }
 
@@ -106,21 +125,25 @@ async fn ask_all(server: &ServerArgs, active: &ActiveServer) -> Vec<Report> {
 
 async fn report_of(endpoint: &str, credentials: &CredentialArgs, active: &ActiveServer) -> Report {
     let url = without_secrets(endpoint);
-    let answer = match &active.info {
-        Some(info) if url == active.url => Ok(info.clone()),
-        _ => ask(endpoint, credentials).await.map_err(describe_error),
+    let asked = match &active.info {
+        Some(info) if url == active.url => Ok((info.clone(), active.warnings.clone())),
+        _ => ask(endpoint, credentials).await,
     };
-    Report { url, answer }
+    let (answer, warnings) = match asked {
+        Ok((info, warnings)) => (Ok(info), warnings),
+        Err(error) => (Err(describe_error(error)), Vec::new()),
+    };
+    Report { url, answer, warnings }
 }
 
 /// Asks the server at exactly this address, even if it is a standby.
-async fn ask(endpoint: &str, credentials: &CredentialArgs) -> Result<ServerInfo, Error> {
+async fn ask(endpoint: &str, credentials: &CredentialArgs) -> Result<(ServerInfo, Vec<ServerWarning>), Error> {
     let builder = builder_for(&[endpoint.to_owned()])
         .accept_standby(true)
         .connect_timeout(ANSWER_TIMEOUT)
         .call_timeout(ANSWER_TIMEOUT);
     let client = credentials.apply(builder)?.connect().await?;
-    client.server_info().await
+    tokio::try_join!(biased; client.server_info(), client.warnings())
 }
 
 /// Describes an error without the address, which the line already has.
@@ -181,6 +204,7 @@ fn health_json(active: &ActiveServer, reports: &[Report]) -> Value {
         "paused_ms": active.paused_for.map(ms),
         "shards": info.map(|info| info.shards),
         "uptime_ms": info.map(|info| ms(info.uptime)),
+        "warnings": warnings_json(&active.warnings),
         "endpoints": reports.iter().map(report_json).collect::<Vec<_>>(),
     })
 }
@@ -193,5 +217,11 @@ fn report_json(report: &Report) -> Value {
         "version": info.map(|info| &info.version),
         "uptime_ms": info.map(|info| ms(info.uptime)),
         "error": report.answer.as_ref().err(),
+        "warnings": warnings_json(&report.warnings),
     })
+}
+
+fn warnings_json(warnings: &[ServerWarning]) -> Vec<Value> {
+    let to_json = |warning: &ServerWarning| json!({ "kind": warning.kind, "message": warning.message });
+    warnings.iter().map(to_json).collect()
 }

@@ -209,7 +209,7 @@ fn is_unused(info: &LockInfo) -> bool {
 
 /// Returns true if the server has no trace of a key, so that it may be mistyped.
 async fn is_unknown(client: &Client, key: &str, info: &LockInfo, details: &LockDetails) -> bool {
-    if !is_unused(info) || details.has_pool {
+    if !is_unused(info) || details.has_pool || details.jobs.monitoring.is_some() {
         return false;
     }
     let history = client.search_history(HistoryQuery::key(key).limit(1)).await;

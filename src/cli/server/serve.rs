@@ -197,6 +197,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
         };
         check(&args, settings.problems).await?;
         reloader.reload(limits(&args))?;
+        reloader.set_monitored_jobs(&args.monitored_jobs);
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
@@ -219,11 +220,12 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
     }
 }
 
-/// Returns true if a running server can change the option with this name: the log filter, and most limits.
+/// Returns true if a running server can change the option with this name: the log filter, the monitored jobs, and most
+/// limits.
 fn is_reloadable(option: &str) -> bool {
     let name = option.replace('-', "_");
     let is_limit = Limits::default().get(&name).is_some();
-    name == "log" || (is_limit && !Limits::FIXED.contains(&name.as_str()))
+    name == "log" || name == "monitored_jobs" || (is_limit && !Limits::FIXED.contains(&name.as_str()))
 }
 
 /// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error

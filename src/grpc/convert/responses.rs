@@ -16,6 +16,7 @@ use ticketlock_core::output::TokenView;
 use ticketlock_proto::v1;
 
 use crate::service::WaitChain;
+use crate::service::warnings::Warning;
 use fields::lost_reason;
 
 pub use changes::history;
@@ -29,6 +30,19 @@ pub use keys::lock_info;
 pub(in crate::grpc) use keys::{holder_with_job, key_state, member, pool, waiter, waiter_with_job};
 pub(in crate::grpc) use refusals::refusal;
 pub use released::{explanation, granted, lock_event, queued, refused, watch_response};
+
+/// Converts the warnings of the server. Their reasons are only for clients that may inspect all keys.
+pub(in crate::grpc) fn warnings(warnings: Vec<Warning>, may_know_reasons: bool) -> Vec<v1::ServerWarning> {
+    let convert = |Warning { kind, message, reason }| v1::ServerWarning {
+        kind: kind.name().to_owned(),
+        message: match reason {
+            Some(reason) if may_know_reasons => format!("{message} The reason: {reason}"),
+            Some(_) => format!("{message} Its log has the reason."),
+            None => message,
+        },
+    };
+    warnings.into_iter().map(convert).collect()
+}
 
 #[must_use]
 pub fn unlock_response(reply: &UnlockReply) -> v1::UnlockResponse {

@@ -355,7 +355,11 @@ impl LockApi {
             Some(path) if connection.is_local() || is_own_address(connection.address()) => Some(path),
             _ => None,
         };
-        Ok(server_info(&self.service, admin_socket))
+        let may_know_reasons = caller_of(request).check(Permission::Inspect, "").is_ok();
+        Ok(v1::GetServerInfoResponse {
+            warnings: responses::warnings(self.service.warnings(), may_know_reasons),
+            ..server_info(&self.service, admin_socket)
+        })
     }
 
     fn open_session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Result<SessionResponses, ApiError> {

@@ -16,6 +16,7 @@ use crate::store::Role;
 pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetServerInfoResponse {
     let uptime = service.clock().uptime();
     let store = service.store();
+    let may_know_reasons = false;
     let active_server = match service.role() {
         Some(Role::Standby { active_address }) => Some(active_address.to_string()),
         _ => None,
@@ -34,7 +35,7 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
         limits: limits(&service.limits()),
         admin_socket: admin_socket.map(|path| path.display().to_string()).unwrap_or_default(),
         paused_for: service.paused_for().map(responses::proto_duration),
-        warnings: Vec::new(),
+        warnings: responses::warnings(service.warnings(), may_know_reasons),
         knows_reservations: true,
         boot_id: service.boot_id().to_vec(),
         partition: store

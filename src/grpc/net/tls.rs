@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::Error;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
@@ -18,6 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
 
 use super::connection::{RequestConnection, TrackedIo};
 use crate::config::TlsFiles;
@@ -46,7 +49,14 @@ pub struct Tls {
     files: TlsFiles,
     /// The files as they were before they were first loaded.
     watched: WatchedFiles,
-    current: Mutex<Arc<ServerConfig>>,
+    current: Mutex<LoadedFiles>,
+}
+
+/// The content of valid files.
+pub(in crate::grpc) struct LoadedFiles {
+    config: Arc<ServerConfig>,
+    /// The earliest end of the validity of a certificate in the chain, in seconds since 1970.
+    expiry: Option<u64>,
 }
 
 impl Tls {
@@ -59,7 +69,7 @@ impl Tls {
         } = files.clone();
         let watched = WatchedFiles::new([certificate, key].into_iter().chain(client_ca));
         Ok(Self {
-            current: Mutex::new(server_config(&files)?),
+            current: Mutex::new(load_files(&files)?),
             files,
             watched,
         })
@@ -72,8 +82,8 @@ impl Tls {
         loop {
             files.changed(clock).await;
             match self.read() {
-                Ok(config) => {
-                    self.replace(config);
+                Ok(loaded) => {
+                    self.replace(loaded);
                     tracing::info!("new connections use the new certificate");
                 }
                 Err(error) => {
@@ -84,19 +94,24 @@ impl Tls {
     }
 
     /// Reads the files again.
-    pub(in crate::grpc) fn read(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        server_config(&self.files)
+    pub(in crate::grpc) fn read(&self) -> Result<LoadedFiles, TlsError> {
+        load_files(&self.files)
     }
 
     /// Uses what [`Self::read`] has returned for new connections.
-    pub(in crate::grpc) fn replace(&self, config: Arc<ServerConfig>) {
-        *self.current.lock() = config;
+    pub(in crate::grpc) fn replace(&self, loaded: LoadedFiles) {
+        *self.current.lock() = loaded;
+    }
+
+    /// Returns when the certificate in use expires, in seconds since 1970.
+    pub(in crate::grpc) fn expiry(&self) -> Option<u64> {
+        self.current.lock().expiry
     }
 
     /// Performs the handshake. Returns `None` if it fails.
     pub async fn accept(self: Arc<Self>, io: TrackedIo, clock: Clock) -> Option<TlsStream<TrackedIo>> {
         let RequestConnection(client) = io.connect_info();
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.current.lock()));
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.current.lock().config));
         let mut accepted = Err(io::ErrorKind::TimedOut.into());
         let accept = async { accepted = acceptor.accept(io).await };
         clock.run_until(clock.now().after(HANDSHAKE_TIMEOUT), accept).await;
@@ -110,7 +125,7 @@ impl Tls {
     deprecated,
     reason = "the alternative, aws-lc, cannot be built without additional programs"
 )]
-fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
+fn load_files(files: &TlsFiles) -> Result<LoadedFiles, TlsError> {
     // Explicit, because the process of an embedding program may have no default, or another one.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let identity = pem::identity(&files.certificate, &files.key, &provider);
@@ -134,9 +149,21 @@ fn server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
         }
     };
 
+    let expiry = certificates.iter().filter_map(expiry_of).min();
     let mut config = config.with_single_cert(certificates, key)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(LoadedFiles {
+        config: Arc::new(config),
+        expiry,
+    })
+}
+
+/// Returns the end of a certificate's validity in seconds since 1970.
+fn expiry_of(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let parsed = Certificate::from_der(certificate)
+        .inspect_err(|error| tracing::warn!(%error, "cannot tell when a certificate expires"))
+        .ok()?;
+    Some(parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
 }
 
 fn file_error(path: &Path, error: io::Error) -> TlsError {

@@ -35,7 +35,8 @@ impl OperatorApi {
     fn server_summary<T>(&self, request: &Request<T>) -> v1::GetServerSummaryResponse {
         let service = &self.admin.service;
         let caller = caller_of(request);
-        let may_know_address = service.config().metrics && caller.check(Permission::Inspect, "").is_ok();
+        let may_inspect_all = caller.check(Permission::Inspect, "").is_ok();
+        let may_know_address = service.config().metrics && may_inspect_all;
         let metrics_address = match self.monitoring {
             Some(address) if may_know_address => address.to_string(),
             _ => String::new(),
@@ -53,8 +54,8 @@ impl OperatorApi {
                 .map(|partition| partition.name().to_owned())
                 .unwrap_or_default(),
             paused_for: service.paused_for().map(responses::proto_duration),
-            warnings: Vec::new(),
-            since_take_over: None,
+            warnings: responses::warnings(service.warnings(), may_inspect_all),
+            since_take_over: service.since_take_over().map(responses::proto_duration),
             metrics_address,
             identity: caller.identity().unwrap_or_default().to_owned(),
             has_access_file: !caller.is_unrestricted(),
@@ -143,7 +144,7 @@ impl OperatorApi {
     }
 
     /// Reads a page of the keys with recorded runs, each with its latest runs. The first page also has the jobs that
-    /// run or wait now, and those that have never run.
+    /// are overdue, that run or wait now, and that have never run.
     async fn read_jobs(&self, request: &Request<v1::ListJobsRequest>) -> Result<v1::ListJobsResponse, ApiError> {
         let fields = request.get_ref();
         let service = &self.admin.service;
@@ -158,7 +159,7 @@ impl OperatorApi {
             service.jobs_in_use(&prefix),
         )?;
         let jobs = histories.into_iter().skip(offset).map(job_runs);
-        let jobs = try_join_all(Vec::from_iter(jobs.map(|job| self.with_skips(job)))).await?;
+        let jobs = try_join_all(Vec::from_iter(jobs.map(|job| self.completed(job)))).await?;
         let jobs = with_present_state(jobs, &in_use, &sources).await?;
 
         let mut response = v1::ListJobsResponse {
@@ -171,6 +172,11 @@ impl OperatorApi {
         };
 
         if offset == 0 {
+            let overdue = service.overdue_jobs(&prefix);
+            let reads = Vec::from_iter(overdue.iter().take(ROWS_MAX).map(|job| self.read_runs(&job.key)));
+            let overdue_runs = try_join_all(reads).await?;
+            response.overdue = with_present_state(overdue_runs, &in_use, &sources).await?;
+
             let reads = Vec::from_iter(in_use.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
             let current = try_join_all(reads).await?;
             response.current = with_present_state(current, &in_use, &sources).await?;
@@ -186,6 +192,9 @@ impl OperatorApi {
         }
         while !self.fits(&response) && !response.current.is_empty() {
             response.current.pop();
+        }
+        while !self.fits(&response) && !response.overdue.is_empty() {
+            response.overdue.pop();
         }
         Ok(response)
     }
@@ -204,12 +213,15 @@ impl OperatorApi {
             key: key.to_string(),
             ..job_runs(history)
         };
-        self.with_skips(job).await
+        self.completed(job).await
     }
 
-    async fn with_skips(&self, mut job: v1::JobRuns) -> Result<v1::JobRuns, ApiError> {
+    /// Adds the skips of a job, and whether it is overdue.
+    async fn completed(&self, mut job: v1::JobRuns) -> Result<v1::JobRuns, ApiError> {
         let skips = self.admin.service.latest_skips(&job.key, RUNS_MAX).await?;
         job.skips = responses::full_history(skips, usize::MAX).events;
+        let monitored = self.admin.service.monitored_job(&job.key);
+        job.monitoring = monitored.as_ref().map(responses::jobs::monitored);
         Ok(job)
     }
 

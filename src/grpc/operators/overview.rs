@@ -33,7 +33,7 @@ const TICKETS_MAX: usize = 100;
 const KEYS_MAX: usize = 8_192;
 /// Lost locks are shown for this time.
 const LOSS_SECONDS: u64 = 15 * 60;
-/// Failed and skipped jobs are shown for this time.
+/// Failed, stopped and skipped jobs are shown for this time.
 const JOB_SECONDS: u64 = 24 * 60 * 60;
 
 /// Builds the reports for one client, from the state of the shards and from the statistics.
@@ -51,6 +51,13 @@ struct ShardSurvey {
     survey: Survey,
     /// The keys that are held for longer than usual.
     unusual: Vec<TimedKey>,
+}
+
+/// The latest runs of the jobs that have not finished their work.
+#[derive(Default)]
+struct UnfinishedJobs {
+    failed: Vec<v1::PastEvent>,
+    stopped: Vec<v1::PastEvent>,
 }
 
 impl ReportSources<'_> {
@@ -76,10 +83,10 @@ impl ReportSources<'_> {
             self.summaries(longest(surveys().flat_map(|survey| &survey.waits))),
             self.page(&prefix, after.as_deref()),
         )?;
-        let (deadlocks, failed_jobs, skipped_jobs) = tokio::try_join!(
+        let (deadlocks, unfinished, skipped_jobs) = tokio::try_join!(
             biased;
             self.deadlocks(&prefix),
-            self.failed_jobs(&prefix),
+            self.unfinished_jobs(&prefix),
             self.skipped_jobs(&prefix),
         )?;
         // The freezes are unknown for a moment after a prefix was moved. The other lists are still useful then.
@@ -97,6 +104,7 @@ impl ReportSources<'_> {
         let losses_since = unix_seconds().saturating_sub(LOSS_SECONDS);
         let mut losses = self.telemetry.statistics.losses(&prefix, losses_since);
         losses.truncate(ROWS_MAX);
+        let overdue = self.service.overdue_jobs(&prefix);
 
         let response = v1::GetOverviewResponse {
             viewer: Some(self.viewer(&prefix)),
@@ -111,9 +119,9 @@ impl ReportSources<'_> {
             losses: responses::history(losses, usize::MAX).events,
             keys: page,
             deadlocks,
-            overdue_jobs: Vec::new(),
-            failed_jobs,
-            stopped_jobs: Vec::new(),
+            overdue_jobs: overdue.iter().map(responses::jobs::monitored).collect(),
+            failed_jobs: unfinished.failed,
+            stopped_jobs: unfinished.stopped,
             skipped_jobs,
             freezes: freezes.iter().take(ROWS_MAX).map(responses::freeze).collect(),
             activity,
@@ -170,22 +178,28 @@ impl ReportSources<'_> {
         Ok(cycles.collect())
     }
 
-    /// Returns the latest run of each job if it has failed recently. Leaves out permanent keys.
-    async fn failed_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ApiError> {
+    /// Returns the latest run of each job if it has failed or was stopped recently. Leaves out permanent keys.
+    async fn unfinished_jobs(&self, prefix: &str) -> Result<UnfinishedJobs, ApiError> {
         let (jobs, _total) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
-        let mut failed = Vec::new();
+        let mut unfinished = UnfinishedJobs::default();
         for job in jobs {
-            let is_shown = job.events.iter().all(|event| {
-                let run = &event.past;
-                let is_permanent = self.service.options().is_permanent(&run.spec.key);
-                !is_permanent && event.is_failure() && run.unix_seconds >= since
-            });
-            if is_shown {
-                failed.extend(responses::full_history(job, usize::MAX).events);
+            let Some(run) = job.events.first() else { continue };
+            if run.past.unix_seconds < since || self.service.options().is_permanent(&run.past.spec.key) {
+                continue;
+            }
+
+            if run.is_failure() {
+                unfinished
+                    .failed
+                    .extend(responses::full_history(job, usize::MAX).events);
+            } else if run.details.is_stopped {
+                unfinished
+                    .stopped
+                    .extend(responses::full_history(job, usize::MAX).events);
             }
         }
-        Ok(failed)
+        Ok(unfinished)
     }
 
     /// Returns the latest job of each key that has recently given way to another request.
@@ -340,7 +354,9 @@ fn shorten(mut response: v1::GetOverviewResponse, bytes_max: usize) -> v1::GetOv
         response.keys.truncate(rows);
         response.losses.truncate(rows);
         response.deadlocks.truncate(rows);
+        response.overdue_jobs.truncate(rows);
         response.failed_jobs.truncate(rows);
+        response.stopped_jobs.truncate(rows);
         response.skipped_jobs.truncate(rows);
         response.freezes.truncate(rows);
         if rows == 1 || response.encoded_len() + REPLY_OVERHEAD_BYTES <= bytes_max {

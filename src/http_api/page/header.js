@@ -3,8 +3,11 @@
 import { base } from "./api.js";
 import { $, element, patch } from "./elements.js";
 import { currentPlace, link, rootOf, state } from "./state.js";
-import { age, seconds, shownKey, visible } from "./text.js";
+import { counted, seconds, shownKey, visible } from "./text.js";
 import { exactTime } from "./times.js";
+
+/** A take-over is mentioned for this time. */
+const RECENT_TAKE_OVER_MINUTES = 60;
 
 const TABS = {
   "": "Overview",
@@ -50,21 +53,28 @@ function serverFacts({
 }
 
 /** Returns a banner for each state of the whole server that the user has to know in every view. */
-function serverNotices({ is_active, paused_for }) {
+function serverNotices({ is_active, warnings, since_take_over }) {
   const texts = [];
   if (!is_active)
     texts.push(
       "This server is a standby. The page of the active server shows the locks.",
     );
-  if (paused_for)
+  // Screen readers repeat a notice whenever it changes, so this one has no seconds.
+  const minutes = Math.floor(seconds(since_take_over) / 60) + 1;
+  if (since_take_over && minutes <= RECENT_TAKE_OVER_MINUTES)
     texts.push(
-      `This server grants nothing for another ${age(seconds(paused_for))}, because a crash may have made it forget locks.`,
+      `This server took over from another one less than ${counted(minutes, "minute")} ago.`,
     );
   if (state.isPaused)
     texts.push(
       `This page is paused, and shows the state of ${exactTime(state.loadedAt)}. Locks and jobs go on.`,
     );
-  return texts.map((text) => element("p", { class: "banner waiting" }, text));
+  return [
+    ...warnings.map(({ message }) =>
+      element("p", { class: "banner bad" }, message),
+    ),
+    ...texts.map((text) => element("p", { class: "banner waiting" }, text)),
+  ];
 }
 
 export function renderHeader() {

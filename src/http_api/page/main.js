@@ -61,6 +61,8 @@ async function load() {
     if (number !== requests) return;
     state.server = server;
     const place = allowedPlace();
+    // The view may have to wait for the very commits of which the server warns.
+    if (server.warnings.length) renderHeader();
     const start = performance.now();
     const data = await viewOf(place).load(place);
     if (number !== requests) return;

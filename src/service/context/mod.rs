@@ -2,6 +2,7 @@
 //! tasks.
 
 pub(in crate::service) mod latest_requests;
+pub(in crate::service) mod monitored_jobs;
 pub mod observer;
 
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use latest_requests::LatestRequests;
+use monitored_jobs::{MonitoredJob, MonitoredJobs};
 use observer::Observer;
 
 use ticketlock_core::Shard as Rules;
@@ -40,6 +42,7 @@ pub(in crate::service) struct Pause {
 /// All that a read tells about one key. Only [`Context::read_key`] creates it.
 pub(crate) struct KeyState {
     pub view: KeyView,
+    pub monitoring: Option<Box<MonitoredJob>>,
     details: KeyDetails,
 }
 
@@ -83,6 +86,11 @@ pub(in crate::service) struct Context {
     /// The end of the latest run that has failed, in seconds since 1970. Stored runs count, so a restart does not reset
     /// it.
     pub(in crate::service) last_failure: Mutex<u64>,
+    /// The same for runs that were stopped.
+    pub(in crate::service) last_stop: Mutex<u64>,
+    pub(in crate::service) monitored_jobs: MonitoredJobs,
+    /// The end of the validity of the server's certificate, in seconds since 1970.
+    pub(in crate::service) certificate_expiry: Mutex<Option<u64>>,
     last_id: AtomicU64,
     /// The time until which the server has read for pages and snapshots, if each key and ticket takes [`READ_TIME`].
     reading_until: Mutex<Time>,
@@ -115,6 +123,7 @@ impl Context {
             active_since: Mutex::new(active_since),
             store,
             limits: ArcSwap::from_pointee(config.limits.clone()),
+            monitored_jobs: MonitoredJobs::new(&options.monitored_jobs),
             config,
             options,
             clock,
@@ -128,16 +137,26 @@ impl Context {
             closed: watch::Sender::new(false),
             latest_requests: Arc::default(),
             last_failure: Mutex::default(),
+            last_stop: Mutex::default(),
+            certificate_expiry: Mutex::default(),
             last_id: AtomicU64::new(0),
             reading_until: Mutex::default(),
             tasks: Handle::current(),
         }
     }
 
-    /// Updates `last_failure` with a new or a stored run. Keys below the permanent prefixes do not count.
+    /// Updates `last_failure` or `last_stop` with a new or a stored run. Keys below the permanent prefixes do not
+    /// count.
     pub(in crate::service) fn note_run(&self, run: &Run) {
-        if run.is_failure() && !self.options.is_permanent(&run.spec.key) {
-            let mut last = self.last_failure.lock();
+        let last = if run.is_failure() {
+            &self.last_failure
+        } else if run.is_stopped {
+            &self.last_stop
+        } else {
+            return;
+        };
+        if !self.options.is_permanent(&run.spec.key) {
+            let mut last = last.lock();
             *last = run.unix_seconds.max(*last);
         }
     }
@@ -154,7 +173,23 @@ impl Context {
         let view = rules.get(key, waiters_limit, caller, now);
         let mut details = rules.details_of_view(&view);
         details.availability = self.availability(key, details.availability);
-        KeyState { view, details }
+        let monitoring = self.monitored_job(rules, key).map(Box::new);
+        KeyState {
+            view,
+            monitoring,
+            details,
+        }
+    }
+
+    /// Returns the state of a monitored job, unless its runs are in another partition.
+    pub(in crate::service) fn monitored_job(&self, rules: &Rules, key: &str) -> Option<MonitoredJob> {
+        if let Some(partition) = self.store.partition() {
+            let assignment = &partition.known().assignment;
+            if !assignment.owns(partition.name(), key) || assignment.lacks_runs(partition.name(), key) {
+                return None;
+            }
+        }
+        self.monitored_jobs.read(key, rules, &*self.store)
     }
 
     /// Adds to what the rules say about a key that its move to another partition keeps new requests out.

@@ -9,7 +9,8 @@ use ticketlock_core::types::{TicketId, Time};
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
 use super::encode::EncodedChanges;
-use crate::store::types::{AcquiredShard, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
+use super::write_times::WriteTimes;
+use crate::store::types::{AcquiredShard, Activation, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
@@ -57,6 +58,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
+    pub(super) write_times: Mutex<WriteTimes>,
+    pub(super) activation: Mutex<Option<Activation>>,
     /// The digest of this server's access file. It is `None` until the server reports it, and if the journal is not
     /// shared.
     pub(super) access_digest: Mutex<Option<u64>>,
@@ -98,6 +101,8 @@ impl Inbox {
                 active_address: "".into(),
             }),
             problem: Mutex::default(),
+            write_times: Mutex::default(),
+            activation: Mutex::default(),
             access_digest: Mutex::default(),
             ages: Mutex::default(),
             extras: Mutex::default(),

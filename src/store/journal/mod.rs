@@ -23,6 +23,7 @@ mod partition;
 mod record_format;
 mod rollback;
 mod take_over;
+mod write_times;
 mod writer;
 
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
     StoreUsage,
 };
-use crate::store::types::{ExplainedTicket, without_causes};
+use crate::store::types::{ExplainedTicket, StoreCondition, without_causes};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Handle, Mutex, Ordering, block_on, oneshot, watch};
 use crate::system::clock::{Clock, unix_seconds};
@@ -62,6 +63,8 @@ pub struct JournalStore {
     options: JournalOptions,
     /// The text for operators. It starts as that of the options, and changes if the database gains or loses replicas.
     pub(super) durability: Arc<Mutex<&'static str>>,
+    /// The reason why this standby could not write, for a database that needs a check of its own for that.
+    pub(super) write_obstacle: Arc<Mutex<Option<String>>>,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     /// The clock of the writer.
@@ -148,6 +151,7 @@ impl JournalStore {
         let driver = Arc::downgrade(&driver);
         Ok(Self {
             durability: Arc::new(Mutex::new(options.durability)),
+            write_obstacle: Arc::default(),
             options,
             identity,
             inbox,
@@ -336,6 +340,19 @@ impl Store for JournalStore {
 
     fn problem(&self) -> Option<String> {
         self.inbox.problem.lock().clone()
+    }
+
+    fn condition(&self) -> StoreCondition {
+        let write_obstacle = self.write_obstacle.lock().clone();
+        let activation = *self.inbox.activation.lock();
+        let now = self.clock.now();
+        let times = self.inbox.write_times.lock();
+        StoreCondition {
+            hanging_write: times.hanging(now),
+            slow_write: times.slow(now),
+            write_obstacle,
+            activation,
+        }
     }
 
     fn set_access_digest(&self, digest: u64) {

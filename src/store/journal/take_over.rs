@@ -15,7 +15,7 @@ use super::entry::{EntryHeader, EntryId};
 use super::inbox::WriterRequest;
 use super::live::LiveRecords;
 use super::writer::{JournalWriter, SILENCE_MAX, Stop, name_of};
-use crate::store::types::{Role, StoreError};
+use crate::store::types::{Activation, Role, StoreError};
 use crate::system::clock::unix_time;
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
@@ -192,6 +192,12 @@ impl<D: JournalDriver> JournalWriter<D> {
             *epoch += 1;
         }
         self.epochs.resize(self.newest.store.shards.get() as usize, 0);
+
+        let follows_another = !before.address.is_empty() && before.address != self.address;
+        *self.inbox.activation.lock() = Some(Activation {
+            in_use_since: wall_clock.saturating_sub(before.active_time).as_secs(),
+            is_take_over: self.driver.is_shared() && follows_another,
+        });
 
         let has_reserve = self.driver.reserve_space();
         self.inbox.set_full(!has_reserve);

@@ -228,7 +228,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             let later = requests.split_off(count);
 
+            self.inbox.write_times.lock().busy_since = Some(self.clock.now());
             let written = self.write_entry(&mut requests, !is_open).await;
+            self.inbox.write_times.lock().busy_since = None;
             self.inbox.finish(bytes);
             requests.extend(later);
 
@@ -294,7 +296,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             self.fail_replies(replies);
             return Err(stop);
         }
-        self.update_capacity(bytes, self.clock.now().since(started));
+        let took = self.confirmed_at.since(started);
+        self.update_capacity(bytes, took);
+        self.inbox.write_times.lock().record(took, self.confirmed_at);
 
         self.send_replies(replies);
         self.trim_if_due(earlier_low, id).await;

@@ -20,7 +20,8 @@ use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
     Journals, Partition, StoreIdentity, first_entry,
 };
-use crate::sync::{AtomicBool, Handle, Mutex, Ordering};
+use crate::store::{Role, Store as _};
+use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning};
@@ -40,6 +41,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which the server asks the database for its replicas.
 const DURABILITY_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which a standby checks that it could write.
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for reading [`READ_COUNT`] entries.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -64,6 +67,10 @@ pub async fn open(
     let properties = ("postgres", observer.durability().await?);
     let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
     Handle::current().spawn(observer.follow_durability(Arc::downgrade(&store.durability), clock));
+    if let Some(role) = store.role() {
+        let obstacle = Arc::downgrade(&store.write_obstacle);
+        Handle::current().spawn(PostgresDriver::new(url)?.follow_write_access(obstacle, role, clock));
+    }
     Ok(store)
 }
 
@@ -228,6 +235,45 @@ impl PostgresDriver {
                 tracing::warn!(durability, "the durability of the store has changed");
             }
         }
+    }
+
+    /// Reports why a standby could not write, as long as its store exists. Its reads do not show that: their connection
+    /// stays open after a change of the password, but a take-over needs a new one.
+    async fn follow_write_access(
+        self,
+        reported: Weak<Mutex<Option<String>>>,
+        role: watch::Receiver<Role>,
+        clock: Clock,
+    ) {
+        loop {
+            clock.sleep(WRITE_CHECK_INTERVAL).await;
+            let Some(reported) = reported.upgrade() else { return };
+
+            let is_active = *role.borrow() == Role::Active;
+            let checked = if is_active {
+                Ok(())
+            } else {
+                self.check_write_access().await
+            };
+            *reported.lock() = checked.err().map(|error| error.to_string());
+        }
+    }
+
+    /// Logs in, and checks the privileges that an append needs. Its lock of a row needs UPDATE.
+    async fn check_write_access(&self) -> Result<(), DriverError> {
+        let connection = self.database.connect(CONNECT_TIMEOUT).await?;
+        let table = &self.table;
+        let query = "select has_any_column_privilege($1::text, 'insert') \
+                     and has_any_column_privilege($1::text, 'update')";
+        let row = tokio::time::timeout(HEADER_TIMEOUT, connection.client.query_one(query, &[table])).await;
+        let row = row.map_err(|_| DriverError::Unknown("PostgreSQL has not responded in time".to_owned()))?;
+        let may_write: bool = row.map_err(|error| driver_error(&error))?.get(0);
+
+        if !may_write {
+            let problem = format!("its user needs the privileges INSERT and UPDATE for the table {table}");
+            return Err(DriverError::Failed(problem));
+        }
+        Ok(())
     }
 
     /// Returns the start of the newest entry.

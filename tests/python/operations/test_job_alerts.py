@@ -4,13 +4,11 @@ import json
 import re
 import subprocess
 import tempfile
-import textwrap
 import time
 import unittest
 from pathlib import Path
 
 import dashboard
-from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server, binary
 from support.commands import run
 from support.paths import ROOT
@@ -26,7 +24,9 @@ Scrape = dict[str, float]
 def scrape(server: Server) -> Scrape:
     """Returns the values of the metrics about runs, by their series."""
     text = dashboard.get(f"http://{server.http}/metrics")
-    samples = re.findall(r"(?m)^(ticketlock_(?:runs|job|last_failed)_.*) (\S+)$", text)
+    samples = re.findall(
+        r"(?m)^(ticketlock_(?:runs|job|last_failed|last_stopped)_.*) (\S+)$", text
+    )
     return {series: float(value) for series, value in samples}
 
 
@@ -45,7 +45,8 @@ class JobAlertsTest(unittest.TestCase):
 
     def start_server(self, address: str) -> Server:
         server = Server(
-            "--monitored-jobs=jobs/daily,jobs/weekly,jobs/never",
+            "--monitored-jobs=jobs/daily,jobs/late=1s,jobs/never=1s",
+            "--permanent-prefixes=leader/",
             listen=address,
             store=f"file:{self.folder}/store",
         )
@@ -66,27 +67,26 @@ class JobAlertsTest(unittest.TestCase):
 
     def check(
         self,
-        rules: Path,
-        interval: str,
+        names: str,
         values: dict[str, str],
         expected: dict[str, list[str]],
     ) -> None:
-        """Replays the values of each series. `expected` has the labels of the alerts about jobs that fire at each time."""
-        query = 'count by (alertname, job_key) (ALERTS{alertname=~"TicketlockJob.*", alertstate="firing"})'
+        """Replays the values of each series. `expected` has the labels of the alerts with these names that fire at each time."""
+        query = f'count by (alertname, job_key) (ALERTS{{alertname=~"{names}", alertstate="firing"}})'
         checks = []
         for at, alerts in expected.items():
             samples = [{"labels": labels, "value": 1} for labels in alerts]
             checks.append({"expr": query, "eval_time": at, "exp_samples": samples})
         test = {
-            "interval": interval,
+            "interval": "1m",
             "input_series": [
                 {"series": series, "values": text} for series, text in values.items()
             ],
             "promql_expr_test": checks,
         }
         tests = {
-            "rule_files": [str(rules)],
-            "evaluation_interval": interval,
+            "rule_files": [str(ALERTS)],
+            "evaluation_interval": "1m",
             "tests": [test],
         }
         path = self.folder / "test.yml"
@@ -130,41 +130,47 @@ class JobAlertsTest(unittest.TestCase):
             values[series] = " stale ".join(f"{value}x58" for value in hours)
         failed = ['{alertname="TicketlockJobFailed"}']
         self.check(
-            ALERTS, "1m", values, {"55m": [], "62m": failed, "80m": [], "122m": []}
+            "TicketlockJob(Failed|Stopped)",
+            values,
+            {"55m": [], "62m": failed, "80m": [], "122m": []},
         )
 
-    def test_the_rules_of_the_manual_report_daily_and_weekly_jobs(self) -> None:
-        """Two jobs succeed in the first hour and never again, and one only fails. The values are those after a restart."""
-        (shown,) = blocks("docs/jobs.md", "yaml")
-        self.assertIn(textwrap.indent(shown, " " * 6), ALERTS.read_text())
-        all_keys = 'job_key=~".+"'
-        daily = shown.replace(all_keys, 'job_key!="jobs/weekly"')
-        weekly = shown.replace("25", "169").replace(all_keys, 'job_key="jobs/weekly"')
-        rules = self.folder / "rules.yml"
-        indented = textwrap.indent(daily + weekly, "    ")
-        rules.write_text(f"groups:\n- name: jobs\n  rules:\n{indented}")
-
+    def test_one_rule_reports_each_job_after_its_own_time(self) -> None:
         self.run_job("jobs/daily", 0)
-        self.run_job("jobs/weekly", 0)
+        self.run_job("jobs/late", 0)
         self.run_job("jobs/never", 1)
-        origin = time.time() - HOUR
+        late = 'ticketlock_job_overdue{job_key="jobs/late"}'
+        wait_for("an overdue job", lambda: scrape(self.server)[late] == 1)
+        self.server.expect("job overdue.*jobs/never")
+
+        overdue = [
+            f'{{alertname="TicketlockJobOverdue", job_key="jobs/{name}"}}'
+            for name in ("late", "never")
+        ]
+        self.check("TicketlockJobOverdue", self.steady_values(), {"5m": overdue})
+
+    def test_a_stopped_job_fires_also_after_a_restart_but_a_leader_does_not(
+        self,
+    ) -> None:
+        names = "TicketlockJob(Failed|Stopped)"
+        self.stop_job("leader/scheduler")
+        self.check(names, self.steady_values(), {"5m": []})
+
+        self.stop_job("other/report")
+        self.server.expect("job stopped.*other/report")
         self.server.stop()
         self.server = self.start_server(self.server.grpc)
-        self.run_job("other/report", 0)
-        scraped = scrape(self.server)
+        stopped = ['{alertname="TicketlockJobStopped"}']
+        self.check(names, self.steady_values(), {"5m": stopped, "25m": []})
 
-        values = {
-            series: f"{replayed(scraped, series, origin)}x1030" for series in scraped
-        }
-        never, late_daily, late_weekly = (
-            f'{{alertname="TicketlockJobOverdue", job_key="jobs/{name}"}}'
-            for name in ("never", "daily", "weekly")
-        )
-        expected = {
-            "24h50m": [],
-            "25h30m": [never],
-            "26h30m": [never, late_daily],
-            "169h30m": [never, late_daily],
-            "170h30m": [never, late_daily, late_weekly],
-        }
-        self.check(rules, "10m", values, expected)
+    def stop_job(self, key: str) -> None:
+        """Ends a job with SIGTERM, as `timeout` does."""
+        job = self.start_job(key, "echo started; exec cat")
+        job.expect("started")
+        job.stop()
+
+    def steady_values(self) -> dict[str, str]:
+        """Returns the present values for half an hour, in which the present is the fifth minute."""
+        scraped = scrape(self.server)
+        origin = time.time() - 300
+        return {series: f"{replayed(scraped, series, origin)}x30" for series in scraped}

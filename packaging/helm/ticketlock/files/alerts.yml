@@ -37,6 +37,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no standby any more"
           description: "If the active server fails, no other one takes over. `ticketlock health` shows the role of each address."
+      - alert: TicketlockStandbyCannotTakeOver
+        expr: max by (job, instance) (ticketlock_warning{kind="cannot_take_over"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.instance }} could not take over"
+          description: "It cannot reach its database, log in, or write. Its log and `ticketlock health` name the reason."
       # Each active server reports all partitions that own keys. A partition is served if a server in any job reports itself. The label
       # `server` distinguishes partitions with the same name in different installations.
       - alert: TicketlockPartitionDown
@@ -50,6 +58,44 @@ groups:
         annotations:
           summary: "The partition {{ $labels.partition }} has no active server"
           description: "No lock of its keys can be acquired, renewed or released. The label `server` names its latest active server."
+      - alert: TicketlockCertificateExpiring
+        expr: max by (job, instance) (ticketlock_warning{kind="certificate_expiring"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          description: "Clients cannot connect after that. `ticketlock health` shows the time."
+      - alert: TicketlockCertificateExpired
+        expr: max by (job, instance) (ticketlock_warning{kind="certificate_expired"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has expired"
+          description: "Clients cannot connect. Replace its files, and the server loads them within seconds."
+      - alert: TicketlockGrantsPaused
+        expr: max by (job, instance) (ticketlock_grants_paused_seconds) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} grants no locks for another {{ $value | humanizeDuration }}"
+          description: "Its store may have forgotten locks in a crash, so it waits until their leases have ended."
+      - alert: TicketlockHangingCommit
+        expr: max by (job, instance) (ticketlock_warning{kind="hanging_commit"}) == 1
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A commit of {{ $labels.instance }} hangs"
+          description: "The disk of its store does not respond, so no lock can be granted."
+      - alert: TicketlockSlowCommits
+        expr: max by (job, instance) (ticketlock_warning{kind="slow_commits"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The commits of {{ $labels.instance }} are slow"
+          description: "Its disk or its database needs more than 250 ms for a write again and again, which delays locks."
       - alert: TicketlockDiskFull
         expr: min by (job, instance) (ticketlock_accepts_new_locks) == 0
         for: 1m
@@ -142,19 +188,23 @@ groups:
         annotations:
           summary: "A job with a lock of {{ $labels.instance }} has failed"
           description: "`ticketlock history --runs --failed` shows which one."
-      # The first line is the latest success that any server has reported, so a restart or a take-over does not reset it. The second line
-      # adds the keys without a success, once they have been monitored for 25 hours. The last line drops those that are no longer monitored.
-      - alert: TicketlockJobOverdue
+      - alert: TicketlockJobStopped
         expr: >-
-          (max by (job, job_key) (max_over_time(ticketlock_job_last_success_timestamp_seconds[25h])) > 0
-          or max by (job, job_key) (last_over_time(ticketlock_job_last_success_timestamp_seconds[1d] offset 25h)))
-          < time() - 25 * 3600
-          and on (job, job_key) last_over_time(ticketlock_job_last_success_timestamp_seconds{job_key=~".+"}[15m])
-        for: 5m
+          sum by (job, instance) (increase(ticketlock_runs_total{outcome="stopped"}[15m])) > 0
+          or max by (job, instance) (max_over_time(ticketlock_last_stopped_run_timestamp_seconds[15m]) > 0) > time() - 15 * 60
         labels:
           severity: warning
         annotations:
-          summary: "The job {{ $labels.job_key }} has not succeeded for 25 hours"
+          summary: "A job with a lock of {{ $labels.instance }} was stopped, for example by a timeout"
+          description: "The web page and `ticketlock history --runs` show which one. Add keys of leaders to permanent-prefixes."
+      # The last value bridges a restart or a take-over, in which no server reports the job.
+      - alert: TicketlockJobOverdue
+        expr: max by (job, job_key) (last_over_time(ticketlock_job_overdue[5m])) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The job {{ $labels.job_key }} has not succeeded in time"
           description: "`ticketlock history {{ $labels.job_key }}` shows whether it has failed, was skipped, or has not started."
       # Forgotten ids raise no alert, because each regular job reaches ids-per-key-max in the end.
       - alert: TicketlockJobsForgotten
@@ -179,7 +229,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} needs {{ $value | humanizeDuration }} (p99) to pass a lock to the next client"
-          description: "The server or its store is overloaded. Check the commit latency and the busiest shards on the dashboard."
+          description: "The server or its store is overloaded. Check the commit latency on the dashboard."
       - alert: TicketlockConnectionsRefused
         expr: sum by (job, instance) (rate(ticketlock_connections_refused_total[5m])) > 0
         for: 2m

@@ -4,7 +4,8 @@ use ticketlock_core::cause::{Winner, WinnerState};
 use ticketlock_core::job::{Correction, Job, JobRecord, Run, Skip};
 use ticketlock_proto::v1;
 
-use super::fields::timestamp;
+use super::fields::{duration_field, timestamp};
+use crate::service::MonitoredJob;
 use crate::system::clock::rfc3339;
 
 /// Returns `None` if the key remembers nothing.
@@ -21,6 +22,16 @@ pub(in crate::grpc) fn record(record: &JobRecord) -> Option<v1::JobRecord> {
         skips_total: count(record.skips),
         monitoring: None,
     })
+}
+
+pub(in crate::grpc) fn monitored(job: &MonitoredJob) -> v1::MonitoredJob {
+    v1::MonitoredJob {
+        key: job.key.to_string(),
+        success_within: duration_field(job.success_within),
+        last_success: job.last_success.map(timestamp),
+        due: Some(timestamp(job.due)),
+        is_overdue: job.is_overdue,
+    }
 }
 
 pub(in crate::grpc) fn success(run: &Run) -> v1::JobSummary {

@@ -32,12 +32,17 @@ pub(in crate::grpc) fn key_state(state: &KeyState, bytes_max: usize) -> v1::Lock
         promotions.truncate(promotions.len() / 2);
     }
 
+    let mut record = jobs::record(&details.jobs);
+    if let Some(job) = &state.monitoring {
+        record.get_or_insert_default().monitoring = Some(jobs::monitored(job));
+    }
+
     let info = v1::LockInfo {
         freeze: details.freeze.as_ref().map(freeze).map(Box::new),
         promotions,
         has_pool: details.pool.is_some(),
         availability: availability(details.availability).into(),
-        jobs: jobs::record(&details.jobs).map(Box::new),
+        jobs: record.map(Box::new),
         ..tickets_of_key(&state.view, holders, waiters.collect())
     };
     shortened(info, bytes_max)

@@ -4,7 +4,13 @@ import { element, moment, note } from "../elements.js";
 import { endText } from "../endings.js";
 import { age, count, isManual, obstacleText, seconds } from "../text.js";
 import { pastJob, versionNote } from "../versions.js";
-import { clientName, keyLink, manualPurpose, startTime } from "./parts.js";
+import {
+  clientName,
+  keyLink,
+  manualPurpose,
+  overdueText,
+  startTime,
+} from "./parts.js";
 
 /** A shorter wait needs no attention. */
 const LONG_WAIT_SECONDS = 60;
@@ -26,6 +32,14 @@ const deadlockFinding = ({ keys, is_guessed, lasted }) => ({
     ? "This is a guess: the holders of these keys have the same names as their waiters, but can be independent programs."
     : `The holders of these keys have waited for each other for ${age(seconds(lasted))}.`,
   when: startTime(lasted),
+});
+
+const overdueFinding = (job) => ({
+  keys: [job.key],
+  what: "Overdue job",
+  kind: "bad",
+  text: overdueText(job),
+  when: moment(job.due),
 });
 
 const endedFinding = (what, { event, run, time }) => ({
@@ -99,13 +113,15 @@ export function findings(overview) {
     ...deadlocks.filter((cycle) => !cycle.is_guessed).map(deadlockFinding),
     ...unusual.filter((row) => row.holder).map(unusualFinding),
     ...failed_jobs.map((run) => endedFinding("Failed job", run)),
+    ...overview.stopped_jobs.map((run) => endedFinding("Stopped job", run)),
     ...losses.map((loss) => endedFinding("Lost lock", loss)),
     ...manual.map(manualFinding),
     // A guess comes late, so that it hides no fact about the same keys.
     ...deadlocks.filter((cycle) => cycle.is_guessed).map(deadlockFinding),
     ...longest_waits.filter(isLongWait).map(longWaitFinding),
   ];
-  const found = [];
+  // An overdue job hides no other finding for its key, because that is likely to be the cause.
+  const found = overview.overdue_jobs.map(overdueFinding);
   const seen = new Set();
   for (const finding of all) {
     if (!finding.keys.some((key) => seen.has(key))) found.push(finding);

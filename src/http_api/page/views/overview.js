@@ -130,7 +130,10 @@ function attention(found, { are_lists_exact }, blockers) {
     return element(
       "p",
       { class: "banner good" },
-      "Nothing needs attention: no deadlock, unusual hold, failed job or lost lock. ",
+      state.server.warnings.length
+        ? "No key needs attention"
+        : "Nothing needs attention",
+      ": no deadlock, unusual hold, lost lock, or failed or overdue job. ",
       partial,
     );
   return table("Needs attention", findingColumns(blockers), found, {
@@ -165,6 +168,7 @@ export const overviewView = {
     const found = findings(data);
     const isUnused =
       !found.length &&
+      !state.server.warnings.length &&
       !data.keys.length &&
       data.activity.every((interval) => interval.grants === "0");
     return [

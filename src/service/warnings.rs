@@ -1,0 +1,153 @@
+//! The states that delay clients or come before an outage. The metrics, the log, `health` and the web page all take
+//! them from here, so they say the same.
+
+use std::time::Duration;
+
+use super::Service;
+use crate::system::clock::{rfc3339, unix_seconds};
+
+/// The server warns this long before its certificate expires.
+const CERTIFICATE_NOTICE_SECONDS: u64 = 14 * 24 * 60 * 60;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WarningKind {
+    HangingCommit,
+    SlowCommits,
+    CannotTakeOver,
+    CertificateExpired,
+    CertificateExpiring,
+    GrantsPaused,
+}
+
+impl WarningKind {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::HangingCommit,
+        Self::SlowCommits,
+        Self::CannotTakeOver,
+        Self::CertificateExpired,
+        Self::CertificateExpiring,
+        Self::GrantsPaused,
+    ];
+
+    /// Returns the name in the API, the metrics and the log.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::HangingCommit => "hanging_commit",
+            Self::SlowCommits => "slow_commits",
+            Self::CannotTakeOver => "cannot_take_over",
+            Self::CertificateExpired => "certificate_expired",
+            Self::CertificateExpiring => "certificate_expiring",
+            Self::GrantsPaused => "grants_paused",
+        }
+    }
+}
+
+pub(crate) struct Warning {
+    pub kind: WarningKind,
+    /// Whole sentences, which every client may see.
+    pub message: String,
+    /// The error behind the warning. It can name the host and the user of the database.
+    pub reason: Option<String>,
+}
+
+impl Warning {
+    fn new(kind: WarningKind, message: String) -> Self {
+        Self {
+            kind,
+            message,
+            reason: None,
+        }
+    }
+}
+
+impl Service {
+    /// Returns the warnings that apply now. It does not wait for the store.
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        if self.active_for().is_some() {
+            warnings.extend(self.commit_warnings());
+        } else {
+            warnings.extend(self.standby_warning());
+        }
+        warnings.extend(self.certificate_warning());
+        warnings.extend(self.pause_warning());
+        warnings
+    }
+
+    /// Returns the time for which this server has been active, if it has taken over from another one.
+    pub(crate) fn since_take_over(&self) -> Option<Duration> {
+        let activation = self.store().condition().activation?;
+        self.active_for().filter(|_| activation.is_take_over)
+    }
+
+    /// Returns the end of the validity of the server's certificate, in seconds since 1970.
+    pub(crate) fn certificate_expiry(&self) -> Option<u64> {
+        *self.shards.context.certificate_expiry.lock()
+    }
+
+    pub(crate) fn set_certificate_expiry(&self, expiry: Option<u64>) {
+        *self.shards.context.certificate_expiry.lock() = expiry;
+    }
+
+    fn commit_warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        // Writes then wait for free space, which has its own alert.
+        if self.store().is_full() {
+            return warnings;
+        }
+
+        let condition = self.store().condition();
+        if let Some(lasted) = condition.hanging_write {
+            let message = format!(
+                "A commit has been hanging for {}, so no lock can be granted. Check the disk of the store.",
+                whole_seconds(lasted)
+            );
+            warnings.push(Warning::new(WarningKind::HangingCommit, message));
+        }
+        if let Some(took) = condition.slow_write {
+            let message = format!(
+                "Commits are slow: a recent one took {}ms. Check the disk or the database of the store.",
+                took.as_millis()
+            );
+            warnings.push(Warning::new(WarningKind::SlowCommits, message));
+        }
+        warnings
+    }
+
+    fn standby_warning(&self) -> Option<Warning> {
+        let store = self.store();
+        let reason = store.problem().or(store.condition().write_obstacle)?;
+        Some(Warning {
+            kind: WarningKind::CannotTakeOver,
+            message: "This standby could not take over, because it cannot use its database.".to_owned(),
+            reason: Some(reason),
+        })
+    }
+
+    fn certificate_warning(&self) -> Option<Warning> {
+        let expiry = self.certificate_expiry()?;
+        let time = rfc3339(expiry);
+        match expiry.checked_sub(unix_seconds()) {
+            None => Some(Warning::new(
+                WarningKind::CertificateExpired,
+                format!("The certificate of this server has expired at {time}, so clients cannot connect. Renew it."),
+            )),
+            Some(left) if left < CERTIFICATE_NOTICE_SECONDS => Some(Warning::new(
+                WarningKind::CertificateExpiring,
+                format!("The certificate of this server expires at {time}. Renew it before then."),
+            )),
+            Some(_) => None,
+        }
+    }
+
+    fn pause_warning(&self) -> Option<Warning> {
+        let left = whole_seconds(self.paused_for()?);
+        let message =
+            format!("This server grants nothing for another {left}, because a crash may have made it forget locks.");
+        Some(Warning::new(WarningKind::GrantsPaused, message))
+    }
+}
+
+fn whole_seconds(duration: Duration) -> String {
+    humantime::format_duration(Duration::from_secs(duration.as_secs().max(1))).to_string()
+}

@@ -1,0 +1,99 @@
+//! Decides whether the writes of the journal are slow, or one of them hangs. All times are on the writer's clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ticketlock_core::types::Time;
+
+const HANGING: Duration = Duration::from_secs(5);
+const SLOW: Duration = Duration::from_millis(250);
+/// This many recent writes must be slow, because a healthy disk has single slow ones, too.
+const SLOW_WRITES_MIN: usize = 3;
+/// A slow write counts for this time.
+const RECENT: Duration = Duration::from_secs(60);
+/// The same if no fast write has followed, so that the result for a server with few requests does not come and go.
+const RECENT_WITHOUT_FAST_WRITE: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct WriteTimes {
+    /// The start of the writer's work on the current entry.
+    pub(super) busy_since: Option<Time>,
+    /// The latest slow writes, the oldest first.
+    slow: VecDeque<SlowWrite>,
+    is_latest_slow: bool,
+}
+
+struct SlowWrite {
+    ended: Time,
+    took: Duration,
+}
+
+impl WriteTimes {
+    /// Call this when an entry is confirmed.
+    pub(super) fn record(&mut self, took: Duration, ended: Time) {
+        self.is_latest_slow = took >= SLOW;
+        if !self.is_latest_slow {
+            self.slow.retain(|write| ended.since(write.ended) < RECENT);
+            return;
+        }
+
+        if self.slow.len() == SLOW_WRITES_MIN {
+            self.slow.pop_front();
+        }
+        self.slow.push_back(SlowWrite { ended, took });
+    }
+
+    /// Returns the duration so far of a write that hangs.
+    pub(super) fn hanging(&self, now: Time) -> Option<Duration> {
+        let lasted = now.since(self.busy_since?);
+        (lasted >= HANGING).then_some(lasted)
+    }
+
+    /// Returns the duration of the latest slow write, if enough recent ones were slow.
+    pub(super) fn slow(&self, now: Time) -> Option<Duration> {
+        let recent = if self.is_latest_slow {
+            RECENT_WITHOUT_FAST_WRITE
+        } else {
+            RECENT
+        };
+        let oldest = self.slow.front()?;
+        let latest = self.slow.back()?;
+        let is_slow = self.slow.len() == SLOW_WRITES_MIN && now.since(oldest.ended) < recent;
+        is_slow.then_some(latest.took)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each write has the second of its end, and its duration in milliseconds.
+    fn is_slow_at(second: u64, writes: &[(u64, u64)]) -> bool {
+        let at = |second| Time::default().after(Duration::from_secs(second));
+        let mut times = WriteTimes::default();
+        for &(ended, took_ms) in writes {
+            times.record(Duration::from_millis(took_ms), at(ended));
+        }
+        times.slow(at(second)).is_some()
+    }
+
+    #[test]
+    fn single_slow_writes_are_ignored() {
+        assert!(!is_slow_at(9, &[(1, 600), (8, 4_000)]));
+        assert!(!is_slow_at(200, &[(1, 600), (99, 1), (100, 600), (199, 1), (200, 600)]));
+    }
+
+    #[test]
+    fn slow_writes_between_fast_ones_count_for_a_minute() {
+        let writes = [(1, 600), (2, 1), (3, 600), (4, 1), (5, 600), (6, 1)];
+        assert!(is_slow_at(60, &writes));
+        assert!(!is_slow_at(61, &writes));
+    }
+
+    #[test]
+    fn rare_writes_that_are_all_slow_count_for_longer() {
+        let writes = [(1, 600), (120, 600), (240, 600)];
+        assert!(is_slow_at(600, &writes));
+        assert!(!is_slow_at(601, &writes));
+    }
+}

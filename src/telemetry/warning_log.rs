@@ -1,0 +1,55 @@
+//! Logs when a warning of the server begins and ends, and when a job becomes overdue.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::service::Service;
+use crate::service::warnings::WarningKind;
+use crate::system::clock::rfc3339;
+
+/// What applied at the last update.
+#[derive(Default)]
+pub(crate) struct WarningLog {
+    kinds: Vec<WarningKind>,
+    overdue_keys: BTreeSet<Arc<str>>,
+}
+
+impl WarningLog {
+    /// Logs what has changed since the last call.
+    pub(crate) fn update(&mut self, service: &Service) {
+        self.update_warnings(service);
+        self.update_jobs(service);
+    }
+
+    fn update_warnings(&mut self, service: &Service) {
+        let mut warnings = service.warnings();
+        // A pause logs its start and its end itself.
+        warnings.retain(|warning| warning.kind != WarningKind::GrantsPaused);
+
+        let earlier = std::mem::take(&mut self.kinds);
+        for warning in warnings {
+            if !earlier.contains(&warning.kind) {
+                let reason = warning.reason.as_deref();
+                tracing::warn!(warning = warning.kind.name(), reason, "{}", warning.message);
+            }
+            self.kinds.push(warning.kind);
+        }
+
+        for kind in earlier {
+            if !self.kinds.contains(&kind) {
+                tracing::info!(warning = kind.name(), "warning ended");
+            }
+        }
+    }
+
+    fn update_jobs(&mut self, service: &Service) {
+        let earlier = std::mem::take(&mut self.overdue_keys);
+        for job in service.overdue_jobs("") {
+            if !earlier.contains(&job.key) {
+                let last_success = job.last_success.map(rfc3339);
+                tracing::warn!(key = &*job.key, due = rfc3339(job.due), last_success, "job overdue");
+            }
+            self.overdue_keys.insert(job.key);
+        }
+    }
+}
