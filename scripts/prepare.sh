@@ -73,8 +73,8 @@ servers() {
 # offline_packages NAMES…: makes a copy of the minimal Debian system that can install these packages without a network.
 offline_packages() {
   local system=$tools/debian-offline
-  if [ -d "$system" ]; then return; fi
-  rm -rf --one-file-system "$system.new"
+  if grep -qsxF "$*" "$system/srv/packages/names"; then return; fi
+  rm -rf --one-file-system "$system" "$system.new"
   cp -a "$tools/debian" "$system.new"
   # The package lists and the downloads are those of this machine's sources, but the list of installed packages is that of the copy.
   local root
@@ -86,6 +86,7 @@ offline_packages() {
   (cd "$root/srv/packages" && apt-ftparchive packages . >Packages)
   echo "deb [trusted=yes] file:/srv/packages ./" >"$root/etc/apt/sources.list"
   chroot "$root" apt-get update -q
+  echo "$*" >"$root/srv/packages/names"
   mv "$system.new" "$system"
 }
 
@@ -376,7 +377,7 @@ case $goal in
       debootstrap --variant=minbase --include=systemd,dbus,procps,cron,sudo,openssl,faketime bookworm "$tools/debian.new"
       mv "$tools/debian.new" "$tools/debian"
     fi
-    offline_packages postgresql prometheus prometheus-alertmanager curl openssh-server
+    offline_packages postgresql prometheus prometheus-alertmanager curl openssh-server git
     ;;
   bench)
     need valgrind valgrind

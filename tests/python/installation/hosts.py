@@ -2,11 +2,13 @@
 
 import os
 import re
+import shlex
 import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
+from manual.examples import Terminal
 from processes import Child
 from support.commands import run
 from support.paths import ROOT, TARGET
@@ -18,6 +20,15 @@ DEBIAN_PACKAGES = f"'{PACKAGES}'/*_amd64.deb"
 def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
     done = run(*prefix, "bash", "-ec", script, cwd=folder, timeout_seconds=300)
     return done.stdout + done.stderr
+
+
+def invitations(output: str) -> list[str]:
+    return re.findall(r"(?m)^tli1_\S+$", output)
+
+
+def with_input(script: str, line: str) -> str:
+    """Returns a script that gets this line on its standard input."""
+    return f"{{\n{script}\n}} <<<{shlex.quote(line)}"
 
 
 class Host:
@@ -78,6 +89,44 @@ class Host:
 
     def run(self, script: str) -> str:
         return shell(f"cd /root\n{script}", *self.enter)
+
+
+class Account:
+    """A user of a host, who runs commands in the home directory."""
+
+    def __init__(self, test: unittest.TestCase, host: Host, user: str) -> None:
+        self.test = test
+        ids = [f"--reuid={user}", f"--regid={user}", "--init-groups"]
+        self.enter = [*host.enter, "setpriv", *ids, "--reset-env"]
+
+    def type(self, script: str) -> str:
+        """Runs commands that have to succeed."""
+        return shell(f"set -o pipefail; cd\n{script}", *self.enter)
+
+    def fail(self, status: int, command: str) -> str:
+        return self.type(f"status=0; {command} || status=$?; test $status = {status}")
+
+    def start(self, script: str) -> "Job":
+        command = [*self.enter, "bash", "-ec", f"cd\n{script}"]
+        job = self.test.enterContext(
+            Job(*command, stdin=subprocess.PIPE, start_new_session=True)
+        )
+        assert job.process.stdin is not None
+        self.test.addCleanup(job.process.stdin.close)
+        return job
+
+
+class Job(Terminal):
+    """A script that runs in a further terminal."""
+
+    def press_enter(self) -> None:
+        print(file=self.process.stdin, flush=True)
+
+    def expect_status(self, expected: int) -> str:
+        """Waits for the end, and returns the output."""
+        status, output = self.finish()
+        assert status == expected, f"status {status} instead of {expected}\n{output}"
+        return output
 
 
 class HostsTest(unittest.TestCase):

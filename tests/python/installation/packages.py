@@ -1,6 +1,7 @@
 """Tests the Debian packages and the static program that `make release` has built for x86-64."""
 
 import os
+import re
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -10,16 +11,29 @@ from processes import Child
 from support.paths import ROOT
 from support.pauses import wait_for
 
-from installation.hosts import DEBIAN_PACKAGES, PACKAGES, Host, HostsTest, shell
+from installation.guides import Guides
+from installation.hosts import (
+    DEBIAN_PACKAGES,
+    PACKAGES,
+    Account,
+    Host,
+    HostsTest,
+    invitations,
+    shell,
+    with_input,
+)
 
 NIGHTS = 20
+ON_SERVER, ON_OTHERS, JOIN, CRON_JOB = blocks(
+    "docs/jobs.md", "sh", "A job on several hosts"
+)
 
 
 class JobHost(Host):
     """Has the packages, and records its mails and the runs of its nightly job."""
 
     def __init__(self, test: HostsTest, number: int) -> None:
-        super().__init__(test, number)
+        super().__init__(test, number, "debian-offline")
         shell(f"cp {DEBIAN_PACKAGES} {self.root}/root")
         for program, script in [
             ("usr/sbin/sendmail", "cat >>/root/mail"),
@@ -44,12 +58,54 @@ class JobHost(Host):
 
 
 class PackagesTest(HostsTest):
-    def test_a_nightly_job_runs_once(self) -> None:
-        on_server, on_others, everywhere, job = blocks(
-            "docs/jobs.md", "sh", "A job on several hosts"
+    def check_exclusion(self, first: Account, second: Account, url: str) -> None:
+        holder = first.start(
+            "ticketlock lock jobs/test --verbose -- sh -c 'read -r line'"
         )
+        holder.expect(f"acquired .*from {url}")
+        second.fail(75, "ticketlock lock jobs/test --no-wait -- true")
+        waiter = second.start("ticketlock lock jobs/test --verbose -- true")
+        waiter.expect("waiting for jobs/test")
+
+        holder.press_enter()
+        holder.expect_status(0)
+        self.assertRegex(waiter.expect_status(0), f"acquired after .* from {url}")
+        second.fail(77, "ticketlock lock other -- true")
+
+    def test_three_commands_let_two_machines_exclude_each_other(self) -> None:
+        hosts = [JobHost(self, number) for number in (1, 2)]
+        server, other = (Account(self, host, "root") for host in hosts)
+        (invitation,) = invitations(server.type(ON_SERVER))
+        other.type(ON_OTHERS)
+        for account in other, server:
+            account.type(with_input(JOIN, invitation))
+        self.check_exclusion(server, other, "https://locks.example.com:8476")
+        Guides(self, server, other).follow()
+
+        server.type("""ticketlock freeze other/ --for 1h --reason holiday; ticketlock backup backup
+            systemctl stop ticketlock; rm -r /var/lib/ticketlock/store
+            ticketlock restore backup /var/lib/ticketlock/store; systemctl start ticketlock""")
+        self.assertIn("holiday", server.type("ticketlock freezes"))
+
+    def test_three_commands_work_without_root(self) -> None:
+        hosts = [JobHost(self, number) for number in (1, 2)]
+        for host in hosts:
+            host.run(ON_OTHERS + "useradd --create-home ann")
+        server, other = (Account(self, host, "ann") for host in hosts)
+
+        printed = server.type("ticketlock init 192.0.2.1 --dir locks")
+        (serve,) = re.findall(r"(?m)^ +(ticketlock serve .*)", printed)
+        server.start(serve).expect("listening")
+        (invitation,) = invitations(
+            server.type("ticketlock invite jobs --prefix jobs/ --dir locks")
+        )
+        for account in other, server:
+            account.type(with_input("ticketlock join", invitation))
+        self.check_exclusion(server, other, "https://192.0.2.1:8476")
+
+    def test_a_nightly_job_runs_once(self) -> None:
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
-        server.run(on_server)
+        (invitation,) = invitations(server.run(ON_SERVER))
         self.assertIn(
             "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
         )
@@ -60,17 +116,13 @@ class PackagesTest(HostsTest):
             ),
         )
         for host in others:
-            for name in ("server.pem", "jobs.token"):
-                shutil.copy(server.root / "root" / name, host.root / "root")
             host.run(
-                on_others
+                ON_OTHERS
                 + "test -s /usr/share/doc/ticketlock/docs/jobs.md; ! pgrep -x ticketlock"
             )
         for host in hosts:
-            self.assertIn(
-                "acquired from https://locks.example.com:8476",
-                host.run(everywhere + job),
-            )
+            host.run(with_input(JOIN, invitation))
+            host.run(CRON_JOB)
         with ThreadPoolExecutor() as threads:
             for night in range(NIGHTS):
                 seconds = [
@@ -82,9 +134,9 @@ class PackagesTest(HostsTest):
                     sum(len(host.read("runs")) for host in hosts), night + 1
                 )
                 self.assertEqual([host.read("mail") for host in hosts], [""] * 3)
-                # Only cron has the false clock, so the next night needs another id.
+                # Only cron has the false clock, so the next night needs another key.
                 for host in hosts:
-                    host.run("sed -i 's/%F/%F./' /etc/cron.d/nightly")
+                    host.run("sed -i 's,jobs/nightly,&.,' /etc/cron.d/nightly")
             server.run("systemctl stop ticketlock")
             list(threads.map(JobHost.night, hosts, [56] * 3))
         for host in hosts:

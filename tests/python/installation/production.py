@@ -1,19 +1,28 @@
 """Follows docs/production.md with the packages that `make release` has built: unchanged, in its order, and on one host for each machine."""
 
 import json
+import re
 import shlex
-import subprocess
+import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import yaml
-from manual.examples import Terminal, blocks
-from processes import BOUND_SECONDS
+from manual.examples import blocks
 from support.paths import ROOT
 from support.pauses import wait_for
 
-from installation.hosts import DEBIAN_PACKAGES, Host, HostsTest, shell
+from installation.guides import Guides
+from installation.hosts import (
+    DEBIAN_PACKAGES,
+    Account,
+    Host,
+    HostsTest,
+    invitations,
+    shell,
+    with_input,
+)
 
 PAGE = "docs/production.md"
 COMPUTER = "computer"
@@ -24,11 +33,12 @@ ALERT_SECONDS = 300.0
 
 
 class Machine(Host):
-    """A host on which the user `admin` has one terminal, and may use sudo and ssh."""
+    """A host on which the user `admin` has the packages, and may use sudo and ssh."""
 
     def __init__(self, test: HostsTest, name: str) -> None:
         super().__init__(test, MACHINES.index(name) + 1, "debian-offline")
-        self.home = self.root / "home/admin"
+        self.admin = Account(test, self, "admin")
+        self.superuser = Account(test, self, "root")
         with (self.root / "etc/hosts").open("a") as hosts:
             for number, machine in enumerate(MACHINES, start=1):
                 hosts.write(f"192.0.2.{number} {machine}.example.com\n")
@@ -38,22 +48,22 @@ class Machine(Host):
             useradd --create-home --shell /bin/bash admin
             echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin""")
         self.type(f"mkdir .ssh; echo '{public_key}' >.ssh/authorized_keys")
-
-    def terminal(self) -> list[str]:
-        return [
-            *self.enter,
-            "setpriv",
-            "--reuid=admin",
-            "--regid=admin",
-            "--init-groups",
-            "--reset-env",
-        ]
+        shell(f"cp {DEBIAN_PACKAGES} {self.root}/home/admin")
 
     def type(self, script: str) -> str:
-        """Runs commands that have to succeed. The folder and the exported variables are kept for the next call."""
-        restore = "cd; touch .terminal; . ./.terminal"
-        save = 'export -p >~/.terminal; echo "cd $PWD" >>~/.terminal'
-        return shell(f"set -o pipefail; {restore}\n{script}\n{save}", *self.terminal())
+        return self.admin.type(script)
+
+
+class LengthTest(unittest.TestCase):
+    def test_the_first_five_steps_are_short(self) -> None:
+        """A pipeline counts as one command, and a block counts once even if it is for two machines."""
+        steps = re.findall(r"(?m)^## ([1-5]\. .*)", (ROOT / PAGE).read_text())
+        self.assertEqual(len(steps), 5)
+        script = "".join(block for step in steps for block in blocks(PAGE, "sh", step))
+        self.assertNotIn("openssl", script)
+
+        script = re.sub(r"(?s)<<END\n.*?\nEND|# On [^\n]*\n|[|\\]\n", "", script)
+        self.assertLessEqual(len(re.split(r"\n|;|&&", script.strip())), 20)
 
 
 class ProductionTest(HostsTest):
@@ -62,6 +72,7 @@ class ProductionTest(HostsTest):
         self.unused = blocks(PAGE, "sh")
         self.machines = {name: Machine(self, name) for name in MACHINES}
         self.computer = self.machines[COMPUTER]
+        self.app = self.machines["app"]
         self.monitor = self.machines["monitor"]
         self.computer.run(
             "apt-get install -y openssh-client; ssh-keygen -q -t ed25519 -N '' -f /root/key"
@@ -76,7 +87,6 @@ class ProductionTest(HostsTest):
         self.computer.type(
             "sudo install -m 600 -o admin /root/key .ssh/id_ed25519; echo 'StrictHostKeyChecking accept-new' >.ssh/config"
         )
-        shell(f"cp {DEBIAN_PACKAGES} {self.computer.home}")
 
     def next_block(self, place: str) -> str:
         """Returns the next block of the page, which has to be for this place."""
@@ -84,30 +94,13 @@ class ProductionTest(HostsTest):
         self.assertEqual(block.splitlines()[0], f"# On {place}")
         return block
 
-    def on(self, name: str) -> str:
+    def on(self, name: str, pasted: str = "") -> str:
         place = "your computer" if name == COMPUTER else name
-        return self.machines[name].type(self.next_block(place))
+        return self.machines[name].type(with_input(self.next_block(place), pasted))
 
-    def on_both_servers(self) -> list[str]:
-        block = self.next_block("locks1 and locks2")
-        return [
-            self.machines[name].type(block.replace("name=locks1", f"name={name}"))
-            for name in SERVERS
-        ]
-
-    def start_on_app(self) -> Terminal:
-        command = [
-            *self.machines["app"].terminal(),
-            "bash",
-            "-c",
-            self.next_block("app"),
-        ]
-        job = self.enterContext(
-            Terminal(*command, stdin=subprocess.PIPE, start_new_session=True)
-        )
-        assert job.process.stdin is not None
-        self.addCleanup(job.process.stdin.close)
-        return job
+    def on_both_servers(self, pasted: str = "") -> list[str]:
+        block = with_input(self.next_block("locks1 and locks2"), pasted)
+        return [self.machines[name].type(block) for name in SERVERS]
 
     def wait_for_roles(self, other_role: str = "STANDBY") -> list[str]:
         """Waits until one server is active and the other has this role. Returns their names in that order."""
@@ -135,41 +128,65 @@ class ProductionTest(HostsTest):
 
         wait_for(message, lambda: any(map(has_message, SERVERS)), 0.5)
 
-    def check_no_secret_is_left(self) -> None:
-        """The page leaves no secret in a home directory, except on the computer of its reader."""
-        for name in [*SERVERS, "db"]:
-            self.machines[name].type(
-                "test -z \"$(find . -name '*.key' -o -name '*.password')\""
+    def check_secrets_are_private(self) -> None:
+        secrets = r"\( -name '*.key' -o -name '*.password' -o -name '*.token' \)"
+        for name in [*SERVERS, "app"]:
+            self.assertEqual(
+                self.machines[name].run(
+                    f"find /etc/ticketlock /home {secrets} -perm /o+r"
+                ),
+                "",
             )
+        for name in SERVERS:
+            output = self.machines[name].admin.fail(
+                1, "sudo -u ticketlock cat /etc/ticketlock/ca.key"
+            )
+            self.assertIn("Permission denied", output)
 
     def test_the_page_leads_to_servers_that_survive_the_drill(self) -> None:
-        self.install_servers()
-        self.connect_clients()
+        jobs, ann = self.install_servers()
+        self.connect_clients(jobs, ann)
+        Guides(self, self.computer.admin, self.app.superuser).follow()
         self.set_up_prometheus()
         self.provision_grafana()
         with_backup = self.take_backup()
         self.kill_the_active_server()
-        self.add_an_operator()
+        Guides(self, self.computer.admin, self.app.superuser).follow()
+        self.operate_without_a_token()
+        self.invite_the_servers()
         self.renew_certificates()
         self.restore(with_backup)
+        self.check_secrets_are_private()
         self.assertEqual(self.unused, [])
 
-    def install_servers(self) -> None:
-        for _ in range(4):
-            self.on(COMPUTER)
+    def install_servers(self) -> list[str]:
+        """Returns the invitations."""
         self.on("db")
         self.on_both_servers()
+        self.on(COMPUTER)
+        printed = self.on("locks1")
+        self.on(COMPUTER)
+        self.on("locks2")
+        self.on_both_servers()
+
         for name in SERVERS:
             self.machines[name].run("systemctl is-enabled ticketlock")
-        self.check_no_secret_is_left()
         query = "select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where usename = 'ticketlock'"
         self.assertEqual(
             self.machines["db"].type(f'sudo -iu postgres psql -Atc "{query}"'), "t\n"
         )
+        return invitations(printed)
 
-    def connect_clients(self) -> None:
+    def connect_clients(self, jobs: str, ann: str) -> None:
+        install = self.next_block("your computer and app")
+        for machine in self.computer, self.app:
+            machine.type(install)
+        self.on(COMPUTER, pasted=ann)
         self.assertRegex(
             self.on(COMPUTER), r"(?m)^SERVING https://locks\d.example.com:8476 "
+        )
+        self.computer.type(
+            "ticketlock freeze jobs/frozen --for 1h --reason 'first test'"
         )
         # Only the server that has recorded an action has this file.
         audit = "".join(
@@ -177,18 +194,12 @@ class ProductionTest(HostsTest):
             for name in SERVERS
         )
         self.assertRegex(audit, r'(?m)^(?=.*"identity":"ann").*first test')
-        self.computer.type(
-            "ticketlock freeze jobs/frozen --for 1h --reason test --token-file bob.token"
-        )
 
-        self.assertRegex(self.on("app"), "(?m)^it works$")
+        self.on("app", pasted=jobs)
         for command in ["lock other -- true", "hold jobs/other --for 1m --reason test"]:
-            self.machines["app"].type(
-                f"status=0; sudo ticketlock {command} || status=$?; test $status = 77"
-            )
-        self.machines["app"].type(
-            "sudo ticketlock lock jobs/nightly --once first -- true"
-        )
+            self.app.superuser.fail(77, f"ticketlock {command}")
+        self.app.type("sudo ticketlock lock jobs/nightly --once first -- true")
+        self.check_secrets_are_private()
 
     def set_up_prometheus(self) -> None:
         self.on("monitor")
@@ -244,9 +255,9 @@ class ProductionTest(HostsTest):
         return active
 
     def kill_the_active_server(self) -> None:
-        holder = self.start_on_app()
+        holder = self.app.admin.start(self.next_block("app"))
         holder.expect("^holding the lock")
-        waiter = self.start_on_app()
+        waiter = self.app.admin.start(self.next_block("app"))
         waiter.expect("waiting for jobs/drill")
 
         def tickets() -> list[str]:
@@ -262,11 +273,10 @@ class ProductionTest(HostsTest):
         self.assertRegex(self.on(COMPUTER), r"(?m)^holding +jobs/.*\nwaiting 1 +jobs/")
         self.assertEqual(tickets(), before)
 
-        assert holder.process.stdin is not None
-        print(file=holder.process.stdin, flush=True)
+        holder.press_enter()
         waiter.expect("^my turn")
         for job in holder, waiter:
-            self.assertEqual(job.process.wait(BOUND_SECONDS), 0, job.seen)
+            job.expect_status(0)
 
         alerts = self.next_block("monitor")
         self.wait_for_alerts(
@@ -276,43 +286,62 @@ class ProductionTest(HostsTest):
         self.assertEqual(self.wait_for_roles(), [standby, killed])
         self.wait_for_alerts(alerts, lambda text: "Ticketlock" not in text)
 
-    def add_an_operator(self) -> None:
-        self.computer.type("""ticketlock new-token eve --access access.toml >eve.token
-            printf '[[rule]]\\nidentity = "eve"\\nallow = ["inspect"]\\n' >>access.toml""")
-        self.on(COMPUTER)
-        install = self.next_block("locks1 and locks2")
-        self.machines["locks1"].type(install)
+    def operate_without_a_token(self) -> None:
+        active, standby = self.wait_for_roles()
+        for command, status in [
+            ("freeze other/ --for 1h --reason test", 77),
+            ("freezes", 77),
+            ("thaw other/", 77),
+            ("backup test.backup", 64),
+        ]:
+            output = self.machines[standby].superuser.fail(
+                status, f"ticketlock {command}"
+            )
+            self.assertRegex(output, f"this machine is a standby.*{active}")
+            self.machines[active].run(f"ticketlock {command}")
+
+    def invite_the_servers(self) -> None:
+        (invitation,) = invitations(self.on("locks1"))
         self.wait_for_log("differ from those of the active server")
-        self.machines["locks2"].type(install)
+        self.on(COMPUTER)
         self.wait_for_log("the same access tokens and rules as the active server again")
-        self.computer.type("ticketlock ls --token-file eve.token")
+        self.on_both_servers(pasted=invitation)
+
+        active, standby = self.wait_for_roles()
+        output = self.machines[standby].run(
+            "ticketlock freeze other/ --for 1h --reason test"
+        )
+        self.assertRegex(output, f"is a standby; using the access token .*{active}")
+        self.assertNotIn("standby", self.machines[active].run("ticketlock thaw other/"))
 
     def renew_certificates(self) -> None:
-        self.computer.type(blocks(PAGE, "sh", "1. Create the certificates")[1])
-        self.on(COMPUTER)
+        def has_new_certificate(name: str) -> bool:
+            return served(name) != before[name]
+
+        def served(name: str) -> str:
+            return self.computer.type(
+                f"openssl s_client -connect {name}.example.com:8476 2>/dev/null | sed -n '/BEGIN CERT/,/END CERT/p'"
+            )
+
+        before = {name: served(name) for name in SERVERS}
         self.on_both_servers()
-        self.on("db")
-        self.check_no_secret_is_left()
-        for name, port, option in [
-            ("locks1", 8476, ""),
-            ("locks2", 8476, ""),
-            ("db", 5432, "-starttls postgres"),
-        ]:
-            served = f"openssl s_client -connect {name}.example.com:{port} {option} 2>/dev/null | openssl x509"
-            compare = f"{served} | cmp -s - {name}.pem && echo same || true"
+        for name in SERVERS:
             wait_for(
                 f"the new certificate of {name}",
-                partial(self.computer.type, compare),
+                partial(has_new_certificate, name),
                 0.5,
             )
+        self.wait_for_roles()
 
     def restore(self, with_backup: str) -> None:
         self.on_both_servers()
-        self.machines["db"].type(
-            "sudo -iu postgres psql -c 'DROP DATABASE ticketlock' -c 'DROP USER ticketlock'"
+        self.on("db")
+        # A new machine would have another certificate.
+        self.machines["db"].run(
+            "make-ssl-cert generate-default-snakeoil --force-overwrite"
         )
+        self.machines["db"].type(*blocks(PAGE, "sh", "1. Set up PostgreSQL"))
         self.on(COMPUTER)
-        self.machines["db"].type(*blocks(PAGE, "sh", "3. Set up PostgreSQL"))
         self.machines[with_backup].type(
             self.next_block("the server with the newest backup")
         )
