@@ -272,6 +272,7 @@ case $goal in
     need openssl openssl
     need pgrep procps
     need chromium chromium
+    need certutil libnss3-tools
     servers
     unpack proxies . nginx haproxy
     azurite

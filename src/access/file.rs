@@ -8,6 +8,9 @@ use toml::{Spanned, Value};
 
 use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token, digest};
 
+pub(super) const INVALID_EXPIRY: &str =
+    "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AccessFile {
@@ -43,19 +46,13 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     {
         let name = identity.get_ref().as_str();
         let digits = sha256.get_ref().trim().to_ascii_lowercase();
-        if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
-            return Err(at(
-                identity.span(),
-                "identity must be a name without / and *, and not anonymous",
-            ));
-        }
+        check_identity(name).map_err(|problem| at(identity.span(), problem))?;
         if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let problem = "sha256 must have 64 hexadecimal digits: the hash that `ticketlock new-token` adds, not the token itself";
             return Err(at(sha256.span(), problem));
         }
-        let problem = "expires must be a date such as 2027-01-31, or a time in UTC such as 2027-01-31T12:00:00Z";
         let expires = match expires {
-            Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| at(stated.span(), problem))?),
+            Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| at(stated.span(), INVALID_EXPIRY))?),
             None => None,
         };
 
@@ -79,6 +76,13 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
     let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
     let digest = digest::of(&tokens, &rules);
     Ok(AccessRules { tokens, rules, digest })
+}
+
+pub(super) fn check_identity(name: &str) -> Result<(), &'static str> {
+    if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
+        return Err("identity must be a name without / and *, and not anonymous");
+    }
+    Ok(())
 }
 
 /// Warns about rules that are valid, but probably allow less than their author expects.
@@ -124,7 +128,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
 }
 
 /// Returns seconds since 1970.
-fn parse_time(value: &Value) -> Option<u64> {
+pub(super) fn parse_time(value: &Value) -> Option<u64> {
     let mut text = match value {
         Value::Datetime(time) => time.to_string(),
         other => other.as_str()?.trim().to_owned(),

@@ -19,6 +19,7 @@ pub(super) fn unwrapped(token: &str) -> &str {
 /// Returns the message for a token that is not in the access file, with the likely mistake if its form shows one.
 pub(super) fn explain_unknown(token: &str) -> &'static str {
     match token.find("tl1_") {
+        _ if token.starts_with("tli1_") => "this is an invitation: `ticketlock join` saves the token that it contains",
         None if token.is_empty() => "the token is empty: check its file or variable",
         None if token.starts_with(['$', '%']) => "the token looks like a variable that was not replaced by its value",
         None if token.starts_with(['/', '.', '~']) => {

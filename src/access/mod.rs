@@ -4,8 +4,13 @@
 //! checks the current rules. Without the file, all clients may do everything.
 
 pub(crate) mod digest;
+// The hidden modules are for the command and the fuzz targets, and no part of the API.
+#[doc(hidden)]
+pub mod edit;
 mod file;
 mod header;
+#[doc(hidden)]
+pub mod invitation;
 pub(crate) mod stream;
 
 use std::collections::{BTreeSet, HashMap};

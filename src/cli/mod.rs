@@ -8,12 +8,14 @@ mod bench;
 mod client;
 mod completions;
 mod exit;
+mod invitation;
 mod lock;
 mod output;
 mod permissions;
 mod read;
 mod server;
 mod settings;
+mod setup;
 mod signals;
 mod standby;
 mod supervisor;
@@ -29,8 +31,9 @@ use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
 use output::{Format, print_message};
 use read::{health, history, state, wait, watch, why};
-use server::{backups, new_token, partitions, serve, verify};
+use server::{backups, partitions, serve, verify};
 use settings::{Settings, list_problems};
+use setup::{init, invite, join, new_token};
 use supervisor::ipc;
 
 /// Parses the arguments, and runs the subcommand.
@@ -132,6 +135,9 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::History(history) => history::run(history).await,
         Command::Watch(watch) => watch::run(watch).await,
         Command::Drain(drain) => drain::run(drain).await,
+        Command::Init(args) => init::run(&args),
+        Command::Invite(args) => invite::run(&args),
+        Command::Join(args) => join::run(args).await,
         Command::NewToken(token) => new_token::run(&token),
         Command::Backup(backup) => backups::backup(backup).await,
         Command::Restore(restore) => backups::restore(restore).await,

@@ -5,6 +5,9 @@
 
 pub mod limits;
 #[doc(hidden)]
+// For the command, and no part of the API.
+#[doc(hidden)]
+pub mod toml_text;
 pub mod values;
 
 use std::path::PathBuf;

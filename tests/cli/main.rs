@@ -28,6 +28,7 @@ mod record;
 mod restart;
 mod revoke;
 mod running;
+mod setup;
 mod store;
 mod texts;
 mod unlock;

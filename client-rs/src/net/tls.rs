@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use ticketlock_input::{pem, shown_path};
 use tokio_rustls::TlsConnector;
@@ -28,6 +28,7 @@ use crate::platform::Io;
 #[derive(Clone, Default)]
 pub struct ClientTls {
     ca_file: Option<PathBuf>,
+    ca_certificates: Vec<CertificateDer<'static>>,
     identity: Option<IdentityFiles>,
 }
 
@@ -65,6 +66,14 @@ impl ClientTls {
         self
     }
 
+    /// Only trusts these certificate authorities, in the format DER. This has no effect if the list is empty, or
+    /// together with [`ca_file`](Self::ca_file).
+    #[must_use]
+    pub fn ca_certificates(mut self, certificates: impl IntoIterator<Item = Vec<u8>>) -> Self {
+        self.ca_certificates = certificates.into_iter().map(CertificateDer::from).collect();
+        self
+    }
+
     /// Sends a client certificate. Both arguments are PEM files.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
@@ -77,14 +86,16 @@ impl ClientTls {
 
     /// Takes the files that are not set from `defaults`.
     pub(crate) fn or(self, defaults: Self) -> Self {
+        let default_ca_file = defaults.ca_file.filter(|_| self.ca_certificates.is_empty());
         Self {
-            ca_file: self.ca_file.or(defaults.ca_file),
+            ca_file: self.ca_file.or(default_ca_file),
+            ca_certificates: self.ca_certificates,
             identity: self.identity.or(defaults.identity),
         }
     }
 
     pub(crate) fn has_files(&self) -> bool {
-        self.ca_file.is_some() || self.identity.is_some()
+        self.ca_file.is_some() || !self.ca_certificates.is_empty() || self.identity.is_some()
     }
 
     #[expect(
@@ -94,7 +105,14 @@ impl ClientTls {
     fn read(&self) -> io::Result<ClientConfig> {
         let roots = match &self.ca_file {
             Some(path) => read_authorities(path).map_err(|error| in_setting(&error, "ca or TICKETLOCK_CA"))?,
-            None => system_authorities(),
+            None if self.ca_certificates.is_empty() => system_authorities(),
+            None => {
+                let mut roots = RootCertStore::empty();
+                for certificate in &self.ca_certificates {
+                    roots.add(certificate.clone()).map_err(io::Error::other)?;
+                }
+                roots
+            }
         };
         // Explicit, because the process may have no default, or another one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -64,12 +64,13 @@ fn without_login(url: &str) -> String {
     format!("{scheme}{user}:{HIDDEN}")
 }
 
-/// Recognises PEM, our tokens, and long random texts such as Base64, unless they are a part of a URL or of a path that can exist.
+/// Recognises PEM, our tokens and invitations, and long random texts such as Base64, unless they are a part of a URL
+/// or of a path that can exist.
 fn is_key_or_token(value: &str) -> bool {
     let is_pem = value.contains("-----");
     let has_token = value
         .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
-        .any(|word| word.starts_with("tl1_"));
+        .any(|word| word.starts_with("tl1_") || word.starts_with("tli1_"));
     let is_random = |word: &str| word.len() >= 20 && word.contains(|letter: char| letter.is_ascii_digit());
     let has_random_word = value
         .split(|letter: char| !letter.is_ascii_alphanumeric())

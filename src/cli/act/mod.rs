@@ -1,7 +1,7 @@
 //! The subcommands that change a lock without running a command, those for queues, freezes, pools and the record of
 //! jobs, and `drain`.
 
-mod action;
+pub mod action;
 pub mod by_number;
 pub mod drain;
 mod followers;

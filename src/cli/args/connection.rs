@@ -1,14 +1,34 @@
 //! Options that name the server, and identify the client.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{StringValueParser, TypedValueParser as _};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use ticketlock_client::{Client, ClientBuilder, ClientTls, Error};
+
+use crate::cli::invitation;
 
 /// The default address of `ticketlock serve`.
 pub const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:8476";
 /// The settings of all commands on this host that use a server. Jobs of cron have no environment variables.
 pub const HOST_FILE: &str = "/etc/ticketlock/client.toml";
+
+/// Returns the path of this user's settings, which win over [`HOST_FILE`].
+///
+/// Root has none, because `sudo` can keep another user's HOME. XDG_CONFIG_HOME is ignored, because cron lacks it.
+pub fn user_file() -> Option<PathBuf> {
+    if rustix::process::geteuid().is_root() {
+        return None;
+    }
+    let home = std::env::home_dir().filter(|home| home.is_absolute())?;
+    Some(home.join(".config/ticketlock/client.toml"))
+}
+
+/// True if the permissions of a file do not let this user read it.
+pub fn is_forbidden(path: &Path) -> bool {
+    access(path, Access::READ_OK) == Err(Errno::ACCESS)
+}
 
 /// Returns a builder without credentials. All clients of the command begin with it.
 pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
@@ -22,8 +42,8 @@ pub fn builder_for(endpoints: &[String]) -> ClientBuilder {
 pub struct ServerArgs {
     /// URL of the server, http://HOST:PORT or https://HOST:PORT.
     ///
-    /// With https, the default port is 443. Several URLs, separated by commas, are tried in order. To set it for the
-    /// whole host, write endpoint = "URL" into /etc/ticketlock/client.toml.
+    /// With https, the default port is 443. Several URLs, separated by commas, are tried in order. The default comes
+    /// from TICKETLOCK_INVITATION, or from the client.toml that `ticketlock join` writes.
     #[arg(
         long,
         env = "TICKETLOCK_ENDPOINT",
@@ -59,16 +79,23 @@ impl CredentialArgs {
     pub fn apply(&self, builder: ClientBuilder) -> Result<ClientBuilder, Error> {
         let builder = self.apply_tls(builder);
         match (&self.token_file, std::env::var_os(TOKEN_VARIABLE)) {
-            (Some(path), _) => builder.token_file(path),
+            (Some(path), _) => builder
+                .token_file(path)
+                .map_err(|error| explain_token_file(path, error)),
             (None, Some(token)) if !token.is_empty() => builder
                 .token(&token.to_string_lossy())
                 .map_err(|error| Error::Argument(format!("{TOKEN_VARIABLE}: {error}"))),
-            (None, _) => Ok(builder),
+            (None, _) => match invitation::from_variable() {
+                Some(invitation) => builder.token(&invitation.token),
+                None => Ok(builder),
+            },
         }
     }
 
     pub fn has_token(&self) -> bool {
-        self.token_file.is_some() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty())
+        self.token_file.is_some()
+            || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty())
+            || invitation::from_variable().is_some()
     }
 
     /// Adds only the settings for encrypted connections.
@@ -76,12 +103,22 @@ impl CredentialArgs {
         let mut tls = ClientTls::new();
         if let Some(ca) = &self.ca {
             tls = tls.ca_file(ca);
+        } else if let Some(invitation) = invitation::from_variable() {
+            tls = tls.ca_certificates(invitation.authorities());
         }
         if let (Some(certificate), Some(key)) = (&self.cert, &self.cert_key) {
             tls = tls.certificate(certificate, key);
         }
         builder.tls(tls)
     }
+}
+
+/// After `sudo ticketlock join`, all users find the machine's settings, but only root can read the access token.
+fn explain_token_file(path: &Path, error: Error) -> Error {
+    if !is_forbidden(path) {
+        return error;
+    }
+    Error::Argument(format!("{error}; use sudo, or run `ticketlock join` as this user"))
 }
 
 /// The variable with the token of the client. `ticketlock lock` does not pass it on to its command.

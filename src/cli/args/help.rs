@@ -14,8 +14,9 @@ Example:
   $ ticketlock lock deploy -- ./deploy.sh  # wait for the lock, run the script, release the lock";
 
 /// The title of each group, and its subcommands. Subcommands that are in none of these groups come last.
-const GROUPS: [(&str, &str); 5] = [
+const GROUPS: [(&str, &str); 6] = [
     ("Most used", "lock ls show why history serve"),
+    ("For several machines", "init invite join"),
     ("For scripts", "renew unlock wait watch"),
     (
         "For operators",

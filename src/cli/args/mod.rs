@@ -10,6 +10,7 @@ mod lock;
 pub mod mix_ups;
 pub mod period;
 mod serve;
+pub mod setup;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -101,8 +102,14 @@ pub enum Command {
     ///
     /// With the file store, its locks and queues are kept for the next start.
     Drain(DrainArgs),
+    /// Create the certificates and settings of a server for several machines.
+    Init(setup::InitArgs),
+    /// Print one secret line with which a client can use this server.
+    Invite(setup::InviteArgs),
+    /// Connect this machine or this user to the server of an invitation.
+    Join(setup::JoinArgs),
     /// Create a token for a client of a server with `--access`.
-    NewToken(super::server::new_token::NewTokenArgs),
+    NewToken(super::setup::new_token::NewTokenArgs),
     /// Copy the store of a running server into a file.
     Backup(BackupArgs),
     /// Create a new store from a backup.

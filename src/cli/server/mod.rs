@@ -1,7 +1,6 @@
-//! The subcommands that run, set up and check a server and its store.
+//! The subcommands that run and check a server and its store.
 
 pub mod backups;
-pub mod new_token;
 pub mod partitions;
 pub mod serve;
 mod store_owner;

@@ -7,6 +7,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::value::{FILE_VARIABLE, accept, without_variable};
 use crate::cli::args::connection::TOKEN_VARIABLE;
+use crate::cli::invitation::INVITATION_VARIABLE;
 
 /// The defaults of these settings mean other locks or less protection, so an empty variable must not select them.
 const NEVER_EMPTY: [&str; 9] = [
@@ -21,7 +22,8 @@ const NEVER_EMPTY: [&str; 9] = [
     "audit-log",
 ];
 /// Names that people guess, and the variables that they mean.
-const OTHER_NAMES: [(&[&str], &str); 3] = [
+const OTHER_NAMES: [(&[&str], &str); 4] = [
+    (&["INVITE"], INVITATION_VARIABLE),
     (&["CLIENT_CA", "TLS_CA"], "TICKETLOCK_TLS_CLIENT_CA"),
     (&["SERVER", "URL", "ADDR", "ADDRESS", "HOST"], "TICKETLOCK_ENDPOINT"),
     (&["CA_CERT", "CACERT"], "TICKETLOCK_CA"),
@@ -85,7 +87,9 @@ pub fn prefer_token(command: &mut Command) {
 /// Returns a warning for each unknown variable whose name is close to that of a setting.
 pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
     let known = settings.iter().filter_map(|setting| setting.get_env()?.to_str());
-    let mut known: Vec<&str> = known.chain([FILE_VARIABLE, TOKEN_VARIABLE]).collect();
+    let mut known: Vec<&str> = known
+        .chain([FILE_VARIABLE, TOKEN_VARIABLE, INVITATION_VARIABLE])
+        .collect();
     known.sort_unstable();
     known.dedup();
     let mut warnings = Vec::new();

@@ -73,7 +73,7 @@ pub fn apply(
 }
 
 /// Returns a value as it would be written on the command line.
-fn text_of(value: &DeValue<'_>) -> Option<String> {
+pub fn text_of(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => Some(number.to_string()),

@@ -1,5 +1,5 @@
 //! Reads the options of all commands. They override environment variables, which override the configuration file, which
-//! overrides the file of the host and the defaults.
+//! overrides an invitation or else the file of the user or the host, and the defaults.
 
 mod environment;
 mod file;
@@ -14,10 +14,13 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
-use super::args::connection::HOST_FILE;
+use super::args::connection::{HOST_FILE, user_file};
 use super::args::mix_ups::with_tip;
 use super::args::{Args, help};
-use value::{FILE_VARIABLE, change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
+use super::invitation::{self, INVITATION_VARIABLE};
+pub use file::text_of;
+pub use value::FILE_VARIABLE;
+use value::{change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
 
 /// The settings of a subcommand, and where they come from.
 #[derive(Default)]
@@ -39,39 +42,80 @@ struct OptionValue {
     value: Option<String>,
 }
 
+/// The source of the values that no option, variable or configuration file sets.
+#[derive(Clone, Copy)]
+enum Defaults<'a> {
+    BuiltIn,
+    /// The file of the user or the host.
+    ClientFile(&'a Path),
+    /// The addresses of an invitation.
+    Endpoints(&'a [String]),
+}
+
 impl Settings {
     /// Reads the file and the environment, and parses `arguments`. Returns an error for problems that other values
     /// cannot replace.
     pub fn read(arguments: Vec<OsString>) -> Result<(Args, Self), clap::Error> {
-        let (args, settings) = Self::read_with(arguments.clone(), None)?;
-        let host_file = Path::new(HOST_FILE);
-        // The token and the certificates in that file are not meant for other servers.
-        if host_file.exists() && settings.uses_servers_of(host_file) {
-            return Self::read_with(arguments, Some(host_file));
+        let (args, mut settings) = Self::read_with(arguments.clone(), Defaults::BuiltIn)?;
+        if settings.endpoints().is_none() {
+            return Ok((args, settings));
+        }
+
+        let problem = match invitation::check_variable() {
+            Ok(None) => None,
+            Ok(Some(invitation)) => {
+                let read = Self::read_with(arguments.clone(), Defaults::Endpoints(&invitation.endpoints))?;
+                let (_, invited) = &read;
+                if invited.only_uses(invitation.endpoints.iter().map(String::as_str)) {
+                    return Ok(read);
+                }
+                let urls = invitation.endpoints.join(",");
+                Some(format!(
+                    "it is for {urls}, but another endpoint is set; remove one of the two"
+                ))
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(problem) = problem {
+            settings.problems.push(format!("{INVITATION_VARIABLE}: {problem}"));
+            return Ok((args, settings));
+        }
+
+        for file in user_file().into_iter().chain([PathBuf::from(HOST_FILE)]) {
+            // The token and the certificates in that file are not meant for other servers.
+            if file.exists() && settings.uses_servers_of(&file) {
+                return Self::read_with(arguments, Defaults::ClientFile(&file));
+            }
         }
         Ok((args, settings))
     }
 
+    /// Returns the URLs of a subcommand that connects to a server.
+    fn endpoints(&self) -> Option<&str> {
+        let entry = self.values.iter().find(|entry| is_endpoint(&entry.option))?;
+        entry.value.as_deref()
+    }
+
+    /// Returns true if all endpoints are among these URLs.
+    fn only_uses<'a>(&self, urls: impl Iterator<Item = &'a str>) -> bool {
+        let known: Vec<&str> = urls.map(comparable_url).collect();
+        let endpoints = self.endpoints().unwrap_or_default();
+        endpoints.split(',').all(|url| known.contains(&comparable_url(url)))
+    }
+
     /// Returns true if the subcommand connects to a server, and its endpoints are either not set, or all named in the
-    /// file of the host.
-    fn uses_servers_of(&self, host_file: &Path) -> bool {
-        let Some(endpoint) = self.values.iter().find(|entry| entry.option.get_id() == "endpoint") else {
+    /// file.
+    fn uses_servers_of(&self, file: &Path) -> bool {
+        if !self.values.iter().any(|entry| entry.option.get_id() == "endpoint") {
             return false;
-        };
-        if self.is_default("endpoint") {
-            return true;
         }
-        let Some(urls) = &endpoint.value else {
-            return true;
-        };
-        let text = read_text(host_file).unwrap_or_default();
-        let words: Vec<&str> = text.split(['"', '\'', ',', ' ']).map(comparable_url).collect();
-        urls.split(',').all(|url| words.contains(&comparable_url(url)))
+        let text = read_text(file).unwrap_or_default();
+        self.is_default("endpoint") || self.only_uses(text.split(['"', '\'', ',', ' ']))
     }
 
     /// Parses the arguments twice. The first pass only finds the subcommand and the configuration file. The values of
     /// the files and the environment then become the defaults of that subcommand for the second pass.
-    fn read_with(arguments: Vec<OsString>, host_file: Option<&Path>) -> Result<(Args, Self), clap::Error> {
+    fn read_with(arguments: Vec<OsString>, defaults: Defaults<'_>) -> Result<(Args, Self), clap::Error> {
         let mut command = change_all(help::arrange(Args::command()), value::prepare);
         let all_options = command.get_subcommands().flat_map(Command::get_arguments);
         let known: Vec<Arg> = all_options.filter(|option| is_setting(option)).cloned().collect();
@@ -91,9 +135,22 @@ impl Settings {
             command = command.mut_arg("config", without_variable);
             command = command.mut_subcommand(name, |mut subcommand| {
                 let Self { problems, sources, .. } = &mut settings;
-                if let Some(path) = host_file {
-                    *sources = file::apply(&mut subcommand, &known, path, problems);
-                    environment::prefer_token(&mut subcommand);
+                match defaults {
+                    Defaults::BuiltIn => {}
+                    Defaults::ClientFile(path) => {
+                        *sources = file::apply(&mut subcommand, &known, path, problems);
+                        environment::prefer_token(&mut subcommand);
+                    }
+                    Defaults::Endpoints(urls) => {
+                        sources.insert("endpoint".to_owned(), INVITATION_VARIABLE.to_owned());
+                        subcommand = subcommand.mut_args(|option| {
+                            if is_endpoint(&option) {
+                                option.default_value(urls.join(","))
+                            } else {
+                                option
+                            }
+                        });
+                    }
                 }
                 match file {
                     Some(path) if path.as_os_str().is_empty() => {
@@ -224,8 +281,12 @@ impl Settings {
     }
 }
 
+fn is_endpoint(option: &Arg) -> bool {
+    matches!(option.get_long(), Some("endpoint" | "against"))
+}
+
 /// Removes the parts of a URL that do not change its server: a final slash, and the default port of https.
-fn comparable_url(url: &str) -> &str {
+pub fn comparable_url(url: &str) -> &str {
     let url = url.trim().trim_end_matches('/');
     match url.strip_suffix(":443") {
         Some(without_port) if url.starts_with("https://") => without_port,

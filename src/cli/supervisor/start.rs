@@ -11,6 +11,7 @@ use rustix::process::Pid;
 use super::ipc::Job;
 use crate::cli::args::connection::TOKEN_VARIABLE;
 use crate::cli::exit;
+use crate::cli::invitation::{self, INVITATION_VARIABLE};
 use crate::cli::output::print_message;
 
 /// Starts the command, or prints why that is not possible and returns an exit code.
@@ -18,9 +19,14 @@ pub fn start_command(job: &Job, input: Option<OwnedFd>) -> Result<Pid, u8> {
     let (program, arguments) = job.command.split_first().ok_or(exit::USAGE)?;
     let spawn = move |command: &mut Command| {
         let input = input.as_ref().map(OwnedFd::try_clone).transpose()?;
+        if let Some(invitation) = invitation::from_variable() {
+            // Without the addresses, a nested command would take its lock on another server.
+            command.env("TICKETLOCK_ENDPOINT", invitation.endpoints.join(","));
+        }
         command
             .args(arguments)
             .env_remove(TOKEN_VARIABLE)
+            .env_remove(INVITATION_VARIABLE)
             .envs(job.variables.iter().cloned())
             .stdin(input.map_or_else(Stdio::null, Stdio::from))
             .spawn()

@@ -59,6 +59,11 @@ class Agent:
         self._send(self.client, f"unlock {name}")
         self.expect(name, "unlocked")
 
+    def probe(self, key: str, endpoint: str, **settings: str) -> None:
+        """Lets a running agent lock and unlock with a new client. The key is also the name of the request."""
+        pairs = [f"{name}={value.encode().hex()}" for name, value in settings.items()]
+        self._send(self.client, " ".join(["probe", key, endpoint, *pairs]))
+
     def is_held(self, name: str) -> bool:
         answered = len(self.events(name, "held"))
         self._send(self.client, f"held {name}")

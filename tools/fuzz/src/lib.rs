@@ -10,6 +10,7 @@
 //! ```
 
 mod configuration;
+mod invitations;
 mod requests;
 pub mod seeds;
 
@@ -53,4 +54,12 @@ pub fn requests(bytes: &[u8]) {
 /// Panics if the invariant is violated.
 pub fn configuration(bytes: &[u8]) {
     configuration::run(&String::from_utf8_lossy(bytes));
+}
+
+/// Invariant: every text is refused, or is an invitation to `https` addresses that survives printing and parsing.
+///
+/// # Panics
+/// Panics if the invariant is violated.
+pub fn invitations(bytes: &[u8]) {
+    invitations::run(bytes);
 }

@@ -44,6 +44,12 @@ fn configuration() {
     replay("configuration", ticketlock_fuzz::configuration);
 }
 
+/// Goal: no text violates the invariant of the parser of invitations.
+#[test]
+fn invitations() {
+    replay("invitations", ticketlock_fuzz::invitations);
+}
+
 fn replay(target: &str, run: fn(&[u8])) {
     let seed = seed();
     eprintln!("{target}: seed {seed}");

@@ -1,6 +1,7 @@
 //! The first inputs of each fuzz target. They are the same in each run, and the name of a seed describes its content.
 
 mod configuration;
+mod invitations;
 mod records;
 mod requests;
 
@@ -12,6 +13,7 @@ pub fn files() -> Vec<(PathBuf, Vec<u8>)> {
         ("records", records::seeds()),
         ("requests", requests::seeds()),
         ("configuration", configuration::seeds()),
+        ("invitations", invitations::seeds()),
     ];
     let files = targets.into_iter().flat_map(|(target, seeds)| {
         let folder = Path::new("corpus").join(target);

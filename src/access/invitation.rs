@@ -1,0 +1,147 @@
+//! The line that `ticketlock invite` prints: `tli1_`, a JSON object in Base64 for URLs, a dot, and a checksum.
+//!
+//! GitLab can mask all these characters. `pipelines/github/src/invitation.ts` reads the same format.
+//!
+//! Invariant: no error contains a part of the line.
+
+use base64::Engine as _;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
+
+use super::hash;
+
+/// Bound: the size of a line, with all that a mail program has added.
+pub const BYTES_MAX: usize = 64 << 10;
+/// The digit is the version. Readers ignore unknown fields, so only an incompatible change needs a new one.
+const START: &str = "tli1_";
+const CHECKSUM_DIGITS: usize = 8;
+
+/// All that a client needs to use a server. It has no `Debug`, because it contains a secret.
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Invitation {
+    pub endpoints: Vec<String>,
+    /// Certificates as DER in Base64. Without any, the client trusts the authorities of its system.
+    authorities: Vec<String>,
+    pub token: String,
+    pub identity: String,
+    /// What the identity was allowed when it was invited, as texts for people.
+    pub rights: Vec<String>,
+    /// The end of the access token, in seconds since 1970.
+    pub expires: Option<u64>,
+}
+
+/// The reason why a text cannot be used as an invitation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvitationError {
+    #[error("the invitation is empty; use the line that `ticketlock invite` prints on the server")]
+    Empty,
+    #[error("the invitation is larger than the limit of {} KiB", BYTES_MAX >> 10)]
+    TooLarge,
+    #[error("this is no invitation, or its start is cut off; `ticketlock invite` prints a line that starts with tli1_")]
+    NoStart,
+    #[error("the invitation has a newer format; update ticketlock on this machine")]
+    NewerVersion,
+    #[error("the invitation is cut off; copy the whole line again")]
+    CutOff,
+    #[error("the invitation is damaged, because a part is cut out or changed; copy the whole line again")]
+    Damaged,
+    #[error("there are several invitations; use only one")]
+    Several,
+    #[error("the invitation has expired; create a new one with `ticketlock invite` on the server")]
+    Expired,
+}
+
+impl Invitation {
+    /// Finds the invitation in a text, which may be wrapped or quoted.
+    pub fn parse(text: &str) -> Result<Self, InvitationError> {
+        if text.len() > BYTES_MAX {
+            return Err(InvitationError::TooLarge);
+        }
+        let mut line = text.to_owned();
+        line.retain(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
+
+        let (_, rest) = line.split_once(START).ok_or_else(|| explain_missing_start(&line))?;
+        let (content, rest) = rest.split_once('.').ok_or(InvitationError::CutOff)?;
+        let (stated, rest) = rest.split_at_checked(CHECKSUM_DIGITS).ok_or(InvitationError::CutOff)?;
+        if stated != checksum(content) {
+            return Err(InvitationError::Damaged);
+        }
+        if rest.contains(START) {
+            return Err(InvitationError::Several);
+        }
+
+        let json = BASE64_URL_SAFE_NO_PAD
+            .decode(content)
+            .map_err(|_| InvitationError::Damaged)?;
+        match serde_json::from_slice::<Self>(&json) {
+            Ok(invitation) if invitation.is_well_formed() => Ok(invitation),
+            _ => Err(InvitationError::Damaged),
+        }
+    }
+
+    /// Anybody can calculate a checksum, and these values end up in files that a shell reads.
+    fn is_well_formed(&self) -> bool {
+        !self.endpoints.is_empty()
+            && self.endpoints.iter().all(|url| is_endpoint(url))
+            && self.authorities().len() == self.authorities.len()
+            && !self.token.is_empty()
+            && self.token.bytes().all(|byte| byte.is_ascii_graphic())
+    }
+
+    /// Fails if the access token has ended at this time, in seconds since 1970.
+    pub fn check_expiry(&self, now_seconds: u64) -> Result<(), InvitationError> {
+        match self.expires {
+            Some(end) if end <= now_seconds => Err(InvitationError::Expired),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the text that [`parse`](Self::parse) reads.
+    #[must_use]
+    pub fn to_line(&self) -> String {
+        line_of(serde_json::json!(self).to_string().as_bytes())
+    }
+
+    /// Returns the certificates to trust, as DER.
+    #[must_use]
+    pub fn authorities(&self) -> Vec<Vec<u8>> {
+        self.authorities
+            .iter()
+            .filter_map(|text| BASE64_STANDARD.decode(text).ok())
+            .collect()
+    }
+
+    /// Adds a certificate to trust.
+    pub fn add_authority(&mut self, der: &[u8]) {
+        self.authorities.push(BASE64_STANDARD.encode(der));
+    }
+}
+
+/// Encodes the content of an invitation, and adds the version and the checksum.
+#[must_use]
+pub fn line_of(json: &[u8]) -> String {
+    let content = BASE64_URL_SAFE_NO_PAD.encode(json);
+    format!("{START}{content}.{}", checksum(&content))
+}
+
+/// True for `https://HOST` with an optional port.
+#[must_use]
+pub fn is_endpoint(url: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]".contains(letter);
+    let address = url.strip_prefix("https://").unwrap_or_default();
+    !address.is_empty() && address.chars().all(is_allowed)
+}
+
+fn checksum(content: &str) -> String {
+    hash(content).chars().take(CHECKSUM_DIGITS).collect()
+}
+
+fn explain_missing_start(line: &str) -> InvitationError {
+    match line.strip_prefix("tli").and_then(|rest| rest.split_once('_')) {
+        Some((version, _)) if version.parse::<u32>().is_ok() => InvitationError::NewerVersion,
+        _ if line.is_empty() => InvitationError::Empty,
+        _ => InvitationError::NoStart,
+    }
+}

@@ -1,0 +1,181 @@
+//! Creates and checks the certificates of an authority and of its servers.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use rcgen::{
+    BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, NameConstraints, SerialNumber,
+};
+use rustls::RootCertStore;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use ticketlock::clock::unix_seconds;
+use ticketlock_client::platform::{OsRandom, Random as _};
+use x509_cert::der::Decode as _;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
+
+pub type Certificate = CertificateDer<'static>;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const AUTHORITY_DAYS: u32 = 20 * 365;
+/// Apple's systems refuse a server's certificate that is valid for longer.
+const SERVER_DAYS: u32 = 825;
+const PEM_LINE_LENGTH: usize = 64;
+
+/// Creates an authority that is only valid for these hosts, and for the names below them.
+pub fn new_authority(key: &KeyPair, hosts: &[String]) -> anyhow::Result<Certificate> {
+    let mut parameters = authority_parameters(key);
+    parameters.name_constraints = Some(constraints(hosts));
+    Ok(parameters.self_signed(key)?.der().clone())
+}
+
+pub fn new_for_server(key: &KeyPair, hosts: &[String], authority_key: &KeyPair) -> anyhow::Result<Certificate> {
+    let mut parameters = basic_parameters("Ticketlock server", SERVER_DAYS);
+    parameters.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
+    parameters.is_ca = IsCa::ExplicitNoCa;
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    // Python's strict checks require it.
+    parameters.use_authority_key_identifier_extension = true;
+
+    let issuer = Issuer::new(authority_parameters(authority_key), authority_key);
+    Ok(parameters.signed_by(key, &issuer)?.der().clone())
+}
+
+/// Invariant: all releases derive the same name from a key, because a renewal has to repeat that name.
+fn authority_parameters(key: &KeyPair) -> CertificateParams {
+    let name = format!("Ticketlock authority {:08x}", crc32fast::hash(key.public_key_raw()));
+    let mut parameters = basic_parameters(&name, AUTHORITY_DAYS);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    parameters
+}
+
+fn basic_parameters(name: &str, days: u32) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
+    // The clock of a client can be behind. The last second counts as a part of the period.
+    parameters.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()) - DAY;
+    parameters.not_after = parameters.not_before + DAY * days - Duration::from_secs(1);
+
+    // The default depends on the key, so a renewal would repeat it.
+    let mut serial_number = [0; 16];
+    OsRandom.fill(&mut serial_number);
+    parameters.serial_number = Some(SerialNumber::from_slice(&serial_number));
+    parameters
+}
+
+fn constraints(hosts: &[String]) -> NameConstraints {
+    let subnet = |address: IpAddr, bits: u8| GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(address, bits));
+    let mut names = Vec::new();
+    let mut addresses = Vec::new();
+    for host in hosts {
+        match host.parse::<IpAddr>() {
+            Ok(address) if address.is_ipv4() => addresses.push(subnet(address, 32)),
+            Ok(address) => addresses.push(subnet(address, 128)),
+            Err(_) => names.push(GeneralSubtree::DnsName(host.clone())),
+        }
+    }
+
+    // A kind of name that the constraints do not mention would be unlimited. No host has the domain `invalid`.
+    if names.is_empty() {
+        names.push(GeneralSubtree::DnsName("invalid".to_owned()));
+    }
+    let mut excluded_subtrees = Vec::new();
+    if addresses.is_empty() {
+        excluded_subtrees.push(subnet(Ipv4Addr::UNSPECIFIED.into(), 0));
+        excluded_subtrees.push(subnet(Ipv6Addr::UNSPECIFIED.into(), 0));
+    }
+    NameConstraints {
+        permitted_subtrees: [names, addresses].concat(),
+        excluded_subtrees,
+    }
+}
+
+/// True if a client that trusts these authorities accepts the chain now.
+pub fn is_trusted(chain: &[Certificate], authorities: &[Certificate]) -> bool {
+    let Some((first, intermediates)) = chain.split_first() else {
+        return false;
+    };
+    let Ok(parsed) = ParsedCertificate::try_from(first) else {
+        return false;
+    };
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities.iter().cloned());
+    let algorithms = crypto_provider().signature_verification_algorithms;
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms.all).is_ok()
+}
+
+pub fn is_valid_for(chain: &[Certificate], host: &str) -> bool {
+    match (
+        chain.first().map(ParsedCertificate::try_from),
+        ServerName::try_from(host),
+    ) {
+        (Some(Ok(parsed)), Ok(name)) => verify_server_name(&parsed, &name).is_ok(),
+        _ => false,
+    }
+}
+
+pub fn is_self_signed(certificate: &Certificate) -> bool {
+    fields(certificate).is_some_and(|fields| fields.subject == fields.issuer)
+}
+
+/// True if [`new_for_server`] has made the first certificate.
+pub fn is_from_init(chain: &[Certificate]) -> bool {
+    let issuer = chain.first().and_then(fields).map(|fields| fields.issuer.to_string());
+    issuer.is_some_and(|name| name.starts_with("CN=Ticketlock authority "))
+}
+
+/// Returns the names and addresses in the first certificate, without wildcards.
+pub fn hosts(chain: &[Certificate]) -> Vec<String> {
+    match chain
+        .first()
+        .and_then(fields)
+        .map(|fields| fields.get::<SubjectAltName>())
+    {
+        Some(Ok(Some((_, SubjectAltName(names))))) => names.iter().filter_map(host_of).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn host_of(name: &GeneralName) -> Option<String> {
+    match name {
+        GeneralName::DnsName(name) if !name.as_str().contains('*') => Some(name.as_str().to_ascii_lowercase()),
+        GeneralName::IpAddress(octets) => {
+            let short = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
+            let long = <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from);
+            Some(short.or(long).ok()?.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn fields(certificate: &Certificate) -> Option<x509_cert::TbsCertificate> {
+    Some(x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate)
+}
+
+pub fn to_pem(certificates: &[impl AsRef<[u8]>]) -> String {
+    let mut text = String::new();
+    for certificate in certificates {
+        text += "-----BEGIN CERTIFICATE-----\n";
+        for line in BASE64_STANDARD.encode(certificate).as_bytes().chunks(PEM_LINE_LENGTH) {
+            text += &String::from_utf8_lossy(line);
+            text.push('\n');
+        }
+        text += "-----END CERTIFICATE-----\n";
+    }
+    text
+}
+
+#[expect(deprecated, reason = "the alternative, aws-lc-rs, needs more build tools")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}

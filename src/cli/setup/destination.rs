@@ -1,0 +1,143 @@
+//! Finds the addresses and the authority for an invitation, also if the server was set up by hand.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use ticketlock_input::pem;
+
+use super::certificates::{self, Certificate, is_trusted};
+use super::layout::{AUTHORITY, CLIENT_SETTINGS, DEFAULT_PORT, Layout};
+use super::settings_file::SettingsFile;
+use crate::cli::args::ServeArgs;
+use crate::cli::args::setup::{InviteArgs, ServerAddress};
+use crate::cli::invitation::is_endpoint;
+
+/// A file with more certificates is a general bundle, of which an invitation only takes what the server needs.
+const AUTHORITIES_MAX: usize = 4;
+
+/// Where a client connects, and whom it trusts there.
+pub struct Destination {
+    pub endpoints: Vec<String>,
+    /// Empty for a public authority, which can change with each renewal.
+    pub authorities: Vec<Certificate>,
+}
+
+pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::Result<Destination> {
+    // These addresses can be those of a proxy, whose certificate is not on this machine.
+    if !args.address.is_empty() && (args.ca.is_some() || server.tls_cert.is_none()) {
+        let authorities = args.ca.as_deref().map(pem::certificates).transpose()?;
+        return Ok(Destination {
+            endpoints: args.address.clone(),
+            authorities: authorities.unwrap_or_default(),
+        });
+    }
+
+    let Some(path) = &server.tls_cert else {
+        bail!("the server has no tls-cert; run `ticketlock init NAME`, or name a proxy with TLS with --address");
+    };
+    let chain = pem::certificates(path)?;
+    if let Some(problem) = pem::find_expired(path, &chain) {
+        bail!(problem);
+    }
+    let beside = path.with_file_name(CLIENT_SETTINGS);
+    let client = SettingsFile::read(&if beside.exists() {
+        beside
+    } else {
+        layout.file(CLIENT_SETTINGS)
+    })?;
+
+    let endpoints = if args.address.is_empty() {
+        find_endpoints(server, &client, &chain)
+    } else {
+        args.address.clone()
+    };
+    ensure!(
+        endpoints
+            .iter()
+            .any(|url| certificates::is_valid_for(&chain, &host_of(url))),
+        "{} is valid for no known address; name one with --address https://HOST:PORT, and add --ca for a proxy",
+        path.display()
+    );
+    let authorities = find_authorities(args, &client, path, &chain)?;
+    Ok(Destination { endpoints, authorities })
+}
+
+fn find_endpoints(server: &ServeArgs, client: &SettingsFile, chain: &[Certificate]) -> Vec<String> {
+    let port = server.listen.first().map_or(DEFAULT_PORT, |address| address.port);
+    let hosts = certificates::hosts(chain).into_iter();
+    let certified: Vec<String> = hosts.map(|host| ServerAddress { host, port: None }.url(port)).collect();
+    let mut endpoints = match &server.advertise {
+        Some(url) => vec![url.trim_end_matches('/').to_owned()],
+        None => certified.clone(),
+    };
+
+    // The local client also knows the standbys, unless it only takes a shortcut to its own server.
+    let is_shortcut = server.advertise.is_none() && client.endpoints().iter().all(|url| is_loopback(url));
+    if client.names_any(&endpoints) && !is_shortcut {
+        endpoints = client.endpoints();
+    }
+    // Other certificates can also name unrelated servers.
+    if certificates::is_from_init(chain) {
+        for url in certified {
+            if endpoints.iter().all(|known| host_of(known) != host_of(&url)) {
+                endpoints.push(url);
+            }
+        }
+    }
+
+    // On another machine, a loopback address leads to another server.
+    let is_local = endpoints.iter().all(|url| is_loopback(url));
+    endpoints.retain(|url| is_endpoint(url) && (is_local || !is_loopback(url)));
+    endpoints
+}
+
+fn find_authorities(
+    args: &InviteArgs,
+    client: &SettingsFile,
+    path: &Path,
+    chain: &[Certificate],
+) -> anyhow::Result<Vec<Certificate>> {
+    let mut candidates = Vec::new();
+    if let Some(file) = &args.ca {
+        candidates.push(pem::certificates(file)?);
+    } else {
+        let files = [
+            Some(path.with_file_name(AUTHORITY)),
+            client.get("ca").map(PathBuf::from),
+        ];
+        candidates.extend(files.iter().flatten().filter_map(|file| pem::certificates(file).ok()));
+        candidates.push(
+            chain
+                .iter()
+                .filter(|one| certificates::is_self_signed(one))
+                .cloned()
+                .collect(),
+        );
+    }
+
+    if let Some(mut found) = candidates.into_iter().find(|candidate| is_trusted(chain, candidate)) {
+        if found.len() > AUTHORITIES_MAX {
+            found.retain(|one| is_trusted(chain, std::slice::from_ref(one)));
+        }
+        return Ok(found);
+    }
+    ensure!(
+        args.ca.is_none() && is_trusted(chain, &rustls_native_certs::load_native_certs().certs),
+        "clients would not accept {}; name the authority that has signed it with --ca FILE. \
+         A self-signed certificate needs CA:FALSE",
+        path.display()
+    );
+    Ok(Vec::new())
+}
+
+fn host_of(url: &str) -> String {
+    url.parse::<ServerAddress>()
+        .map(|address| address.host)
+        .unwrap_or_default()
+}
+
+fn is_loopback(url: &str) -> bool {
+    let host = host_of(url);
+    host.rsplit('.').next() == Some("localhost") || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}

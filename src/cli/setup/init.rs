@@ -1,0 +1,336 @@
+//! The subcommand `ticketlock init`, which adds the files and settings that a server lacks for other machines.
+//!
+//! Order: each file is written after those that it depends on, so the next run completes an interrupted one.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context as _, bail, ensure};
+use rcgen::KeyPair;
+use rustix::process::geteuid;
+use ticketlock_input::pem;
+
+use super::certificates::{self, Certificate};
+use super::files::{self, Ownership, PRIVATE, PUBLIC};
+use super::layout::{ACCESS, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT_SETTINGS, DEFAULT_PORT, KEY, Layout};
+use super::settings_file::SettingsFile;
+use crate::cli::args::ListenAddress;
+use crate::cli::args::setup::InitArgs;
+use crate::cli::output::{print_line, print_message, shell_word};
+
+const EMPTY_ACCESS: &str = "# Who may use which keys. `ticketlock invite` adds entries, and keeps your comments.\n";
+const MADE_BY_HAND: &str = "`ticketlock invite` also works with your own certificate, without `init`";
+
+/// The content of the files that have to be written, by their names.
+type NewFiles = BTreeMap<&'static str, String>;
+
+pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
+    ensure!(
+        args.config.is_none(),
+        "--config: `init` chooses the file itself; name its folder with --dir"
+    );
+    let layout = Layout::new(args.dir.as_deref())?;
+    let service_group = if args.dir.is_none() {
+        Some(service_group()?)
+    } else {
+        None
+    };
+    ensure!(
+        !args.renew || layout.file(CERTIFICATE).exists(),
+        "--renew: there is no {}; check --dir, or run `ticketlock init NAME` first",
+        layout.file(CERTIFICATE).display()
+    );
+    let _lock = files::lock_folder(&layout.folder, if args.dir.is_some() { 0o700 } else { 0o755 })?;
+
+    let mut server = SettingsFile::read(&layout.settings)?;
+    let mut client = SettingsFile::read(&layout.file(CLIENT_SETTINGS))?;
+    check_tls_settings(&layout, &server)?;
+    let mut new_files = plan_certificates(&layout, args)?;
+    if !args.renew {
+        add_server_settings(&layout, args, &mut server);
+        let uses_access = server
+            .get("access")
+            .is_none_or(|path| is_same_file(&path, &layout.file(ACCESS)));
+        if uses_access && files::read(&layout.file(ACCESS))?.is_none() {
+            new_files.insert(ACCESS, EMPTY_ACCESS.to_owned());
+        }
+    }
+    add_client_settings(&layout, args, &server, &mut client);
+
+    // If root prepares a volume, its files belong to the volume's user.
+    let mut owner = Ownership::of(&layout.folder)?.with_mode(PRIVATE);
+    let mut for_server = owner;
+    if let Some(group) = service_group {
+        owner = Ownership {
+            user: 0,
+            group: 0,
+            mode: PRIVATE,
+        };
+        for_server = Ownership {
+            user: 0,
+            group,
+            mode: 0o640,
+        };
+        files::set_ownership(&layout.folder, owner.with_mode(0o755))?;
+    }
+    write_files(&layout, &new_files, owner, for_server)?;
+    if !args.names.is_empty() {
+        client.save(owner.with_mode(PUBLIC))?;
+    }
+    if !args.renew {
+        warn_about_separate_store(&layout, args, &server)?;
+        server.save(for_server)?;
+    }
+
+    print_line(&next_steps(&layout, args))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the group of the packaged service, which may read its key and the access file, but not change them.
+fn service_group() -> anyhow::Result<u32> {
+    ensure!(
+        geteuid().is_root(),
+        "only root can set up the service; use sudo, or name a folder of your own with --dir"
+    );
+    let output = Command::new("id").args(["-g", "ticketlock"]).output().ok();
+    let group = output.and_then(|output| String::from_utf8_lossy(&output.stdout).trim().parse::<u32>().ok());
+    group.context("the service's user ticketlock is missing; install the server's package, or name a folder with --dir")
+}
+
+/// Fails if the server would not use the certificate in the folder.
+fn check_tls_settings(layout: &Layout, server: &SettingsFile) -> anyhow::Result<()> {
+    for (setting, name) in [("tls-cert", CERTIFICATE), ("tls-key", KEY)] {
+        let file = layout.file(name);
+        ensure!(
+            server.get(setting).is_none_or(|path| is_same_file(&path, &file)),
+            "{}: {setting} names another file than {}; remove that setting to use this file. {MADE_BY_HAND}",
+            server.path.display(),
+            file.display()
+        );
+    }
+    Ok(())
+}
+
+fn is_same_file(setting: &str, file: &Path) -> bool {
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    resolve(Path::new(setting)) == resolve(file)
+}
+
+/// Creates the missing keys and certificates in memory, and checks that they fit the existing ones.
+fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFiles> {
+    let mut new_files = NewFiles::new();
+    let chain = read_certificates(&layout.file(CERTIFICATE))?;
+    let mut authorities = read_certificates(&layout.file(AUTHORITY))?;
+    ensure!(
+        chain.is_empty() || certificates::is_from_init(&chain),
+        "{} was not made by `init`, and stays as it is. {MADE_BY_HAND}",
+        layout.file(CERTIFICATE).display()
+    );
+    let must_keep = !chain.is_empty() && !args.renew;
+    let new_name = args
+        .names
+        .iter()
+        .find(|name| !certificates::is_valid_for(&chain, &name.host));
+    if must_keep && new_name.is_none() {
+        check_existing(layout)?;
+        return Ok(new_files);
+    }
+
+    let mut hosts = certificates::hosts(&chain);
+    for name in &args.names {
+        if !hosts.contains(&name.host) {
+            hosts.push(name.host.clone());
+        }
+    }
+
+    let is_new = chain.is_empty() && authorities.is_empty();
+    for path in [layout.file(AUTHORITY_KEY), layout.file(AUTHORITY)] {
+        ensure!(
+            is_new || path.exists(),
+            "{} is missing; copy it from the machine that has created the authority",
+            path.display()
+        );
+    }
+    let authority_key = read_or_create_key(layout, AUTHORITY_KEY, &mut new_files)?;
+    if is_new {
+        authorities.push(certificates::new_authority(&authority_key, &hosts)?);
+        new_files.insert(AUTHORITY, certificates::to_pem(&authorities));
+    }
+
+    // A renewal keeps the key, because two files cannot be replaced at once.
+    let key = read_or_create_key(layout, KEY, &mut new_files)?;
+    let chain = [certificates::new_for_server(&key, &hosts, &authority_key)?];
+    ensure!(
+        certificates::is_trusted(&chain, &authorities),
+        "{} cannot sign for all of {}: it is limited to the names of the first `init` and the names below them, \
+         such as standby.NAME. For other names, create a new authority: see docs/setup.md",
+        layout.file(AUTHORITY).display(),
+        hosts.join(", ")
+    );
+    // Order: only advise a renewal that would succeed.
+    if must_keep && let Some(name) = new_name {
+        bail!(
+            "{} exists, and is not for {}; to add that name, use --renew",
+            layout.file(CERTIFICATE).display(),
+            name.host
+        );
+    }
+    new_files.insert(CERTIFICATE, certificates::to_pem(&chain));
+    Ok(new_files)
+}
+
+/// Checks that clients would accept the existing certificate.
+fn check_existing(layout: &Layout) -> anyhow::Result<()> {
+    let path = layout.file(CERTIFICATE);
+    let (chain, _) = pem::identity(&path, &layout.file(KEY), &certificates::crypto_provider())?;
+    let authorities = pem::certificates(&layout.file(AUTHORITY))?;
+    ensure!(
+        certificates::is_trusted(&chain, &authorities),
+        "{} has expired, or does not belong to {AUTHORITY}; replace it with --renew",
+        path.display()
+    );
+    Ok(())
+}
+
+fn read_certificates(path: &Path) -> anyhow::Result<Vec<Certificate>> {
+    if !path.exists() && !path.is_symlink() {
+        return Ok(Vec::new());
+    }
+    Ok(pem::certificates(path)?)
+}
+
+fn read_or_create_key(layout: &Layout, name: &'static str, new_files: &mut NewFiles) -> anyhow::Result<KeyPair> {
+    let path = layout.file(name);
+    if let Some(text) = files::read(&path)? {
+        // The parser's error can quote the key.
+        let key = KeyPair::from_pem(&text).ok();
+        return key.with_context(|| format!("{} is not a key of `init`; restore it, or move it away", path.display()));
+    }
+    let key = KeyPair::generate()?;
+    new_files.insert(name, key.serialize_pem());
+    Ok(key)
+}
+
+fn listen_addresses(server: &SettingsFile) -> Vec<ListenAddress> {
+    let list = server.get("listen").unwrap_or_default();
+    list.split(',').filter_map(|address| address.parse().ok()).collect()
+}
+
+/// Returns the port for the names that have none.
+fn default_port(args: &InitArgs, server: &SettingsFile) -> u16 {
+    let of_first_name = args.names.first().and_then(|name| name.port);
+    let configured = listen_addresses(server).first().map(|address| address.port);
+    of_first_name.or(configured).unwrap_or(DEFAULT_PORT)
+}
+
+fn add_server_settings(layout: &Layout, args: &InitArgs, server: &mut SettingsFile) {
+    let Some(own_name) = args.names.first() else { return };
+    let port = default_port(args, server);
+    for (setting, value) in [("listen", format!(":{port}")), ("advertise", own_name.url(port))] {
+        if server.get(setting).is_some_and(|existing| existing != value) {
+            warn_about_kept(server, setting, &value);
+        }
+        server.set_if_missing(setting, &value);
+    }
+
+    for (setting, name) in [("tls-cert", CERTIFICATE), ("tls-key", KEY), ("access", ACCESS)] {
+        server.set_if_missing(setting, &layout.file(name).to_string_lossy());
+    }
+    // A server with existing settings can have locks in the default store.
+    if args.dir.is_some() && !layout.settings.exists() {
+        server.set("store", &format!("file:{}", layout.file("store").display()));
+    }
+}
+
+fn add_client_settings(layout: &Layout, args: &InitArgs, server: &SettingsFile, client: &mut SettingsFile) {
+    if args.names.is_empty() {
+        return;
+    }
+    let port = default_port(args, server);
+    let urls: Vec<String> = args.names.iter().map(|name| name.url(port)).collect();
+    let mut endpoints = client.endpoints();
+    let is_for_this_server = client.names_any(&urls) || client.names_any(server.get("advertise").as_slice());
+    if !endpoints.is_empty() && !is_for_this_server {
+        warn_about_kept(client, "endpoint", &urls.join(","));
+        return;
+    }
+
+    if endpoints.is_empty() || args.renew {
+        for url in urls {
+            if !endpoints.contains(&url) {
+                endpoints.push(url);
+            }
+        }
+        client.set("endpoint", &endpoints.join(","));
+    }
+    client.set_if_missing("ca", &layout.file(AUTHORITY).to_string_lossy());
+}
+
+fn warn_about_kept(file: &SettingsFile, setting: &str, expected: &str) {
+    let path = file.path.display();
+    print_message(&format!(
+        "warning: {path} keeps its own value of {setting}. For these names, it would be {expected:?}"
+    ));
+}
+
+/// Warns if a standby would be a second active server. This is no error, because a variable can name the store.
+fn warn_about_separate_store(layout: &Layout, args: &InitArgs, server: &SettingsFile) -> anyhow::Result<()> {
+    let hosts = certificates::hosts(&read_certificates(&layout.file(CERTIFICATE))?);
+    let is_separate = server
+        .get("store")
+        .is_none_or(|store| store.starts_with("file:") || store == "memory");
+    if is_separate
+        && let (Some(first), Some(own_name)) = (hosts.first(), args.names.first())
+        && *first != own_name.host
+    {
+        print_message(&format!(
+            "warning: this server has a store of its own, so its locks do not exclude those of {first}. \
+             For a standby, set store in {} to their shared database before you start it",
+            server.path.display()
+        ));
+    }
+    Ok(())
+}
+
+fn write_files(layout: &Layout, new_files: &NewFiles, owner: Ownership, for_server: Ownership) -> anyhow::Result<()> {
+    for (name, ownership) in [
+        (AUTHORITY_KEY, owner),
+        (AUTHORITY, owner.with_mode(PUBLIC)),
+        (KEY, for_server),
+        (CERTIFICATE, owner.with_mode(PUBLIC)),
+        (ACCESS, for_server),
+    ] {
+        let path = layout.file(name);
+        match new_files.get(name) {
+            Some(text) => files::write(&path, text, ownership)?,
+            None if path.exists() => files::keep(&path, ownership)?,
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+fn next_steps(layout: &Layout, args: &InitArgs) -> String {
+    if args.renew {
+        return "\nA running server loads the certificate within 5 s. If it has a standby, run this there, too."
+            .to_owned();
+    }
+
+    let mut start = "sudo systemctl restart ticketlock".to_owned();
+    let mut invite = "sudo ticketlock invite".to_owned();
+    let folder = shell_word(&layout.folder.to_string_lossy());
+    if args.dir.is_some() {
+        start = format!(
+            "ticketlock serve --config {}",
+            shell_word(&layout.settings.to_string_lossy())
+        );
+        invite = format!("ticketlock invite --dir {folder}");
+    }
+    format!(
+        "\nStart the server:\n  {start}\n\n\
+         Then invite a client with `{invite} jobs --prefix jobs/`.\n\
+         A standby needs a shared database, a copy of {folder}, and one of these names or a name below them: \
+         see docs/setup.md."
+    )
+}

@@ -1,0 +1,225 @@
+//! The subcommand `ticketlock join`, which tries an invitation, and saves it as the settings of a machine or a user.
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rustix::process::geteuid;
+use ticketlock::clock::Clock;
+use ticketlock_client::{ClientTls, Error};
+use ticketlock_input::{pem, without_secrets};
+
+use super::certificates::to_pem;
+use super::files::{self, Ownership, PRIVATE, PUBLIC};
+use super::prompt::read_invitation;
+use super::settings_file::SettingsFile;
+use crate::cli::act::action::confirm;
+use crate::cli::args::connection::{HOST_FILE, builder_for, user_file};
+use crate::cli::args::setup::JoinArgs;
+use crate::cli::client::RETRY_PAUSE;
+use crate::cli::invitation::{Invitation, parse_unexpired};
+use crate::cli::output::{print_line, print_message, printable, shell_word};
+
+/// These names differ from those of a server, which can have its files in the same folder.
+const AUTHORITY: &str = "client-ca.pem";
+const TOKEN: &str = "client.token";
+const VARIABLES: &str = "client.env";
+/// A server reads its access file every 5 s, so it can refuse a new invitation at first.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
+    if !args.misplaced.is_empty() {
+        let problem = "`join` takes no argument, because other users can see it. Run `ticketlock join`, and paste the \
+            invitation. If this was one, end it with `ticketlock invite --remove`, and create another";
+        return Err(Error::Argument(problem.to_owned()).into());
+    }
+    let (path, folder_mode) = if geteuid().is_root() {
+        (PathBuf::from(HOST_FILE), 0o755)
+    } else {
+        (user_file().context("this user has no home directory; set HOME")?, 0o700)
+    };
+    ensure!(
+        args.config.is_none(),
+        "--config: `join` always writes {}; leave out this option",
+        path.display()
+    );
+
+    let invitation = parse_unexpired(&read_invitation()?).map_err(|error| Error::Argument(error.to_string()))?;
+    let url = try_connection(&invitation, &SettingsFile::read(&path)?).await?;
+
+    let folder = path.parent().unwrap_or(&path);
+    let _lock = files::lock_folder(folder, folder_mode)?;
+    let settings = SettingsFile::read(&path)?;
+    if !args.replace
+        && let Some(conflict) = find_conflict(&invitation, &settings)
+    {
+        let is_confirmed =
+            std::io::stdin().is_terminal() && confirm(&format!("{conflict}. Use the invitation instead?"))?;
+        ensure!(
+            is_confirmed,
+            "{conflict}; to use the invitation instead, run `ticketlock join --replace`"
+        );
+    }
+
+    save(&invitation, folder, settings)?;
+    print_line(&describe(&invitation, folder, &url))?;
+    for setting in ["endpoint", "ca", "token", "token-file", "config", "invitation"] {
+        let variable = variable_of(setting);
+        if std::env::var_os(&variable).is_some() {
+            print_message(&format!("warning: {variable} is set, and overrides these settings"));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the URL of the active server, after it has accepted the access token.
+async fn try_connection(invitation: &Invitation, settings: &SettingsFile) -> anyhow::Result<String> {
+    let mut tls = ClientTls::new().ca_certificates(invitation.authorities());
+    if let (Some(certificate), Some(key)) = (settings.get("cert"), settings.get("cert-key")) {
+        tls = tls.certificate(certificate, key);
+    }
+
+    let clock = Clock::new();
+    let end = clock.now().after(RELOAD_TIMEOUT);
+    loop {
+        let builder = builder_for(&invitation.endpoints).tls(tls.clone());
+        let error = match builder.token(&invitation.token)?.connect().await {
+            Ok(client) => return Ok(client.server_url()),
+            Err(error) => error,
+        };
+
+        let is_refused =
+            matches!(&error, Error::Connect(failures) if failures.iter().any(|failure| !failure.is_retryable));
+        if !is_refused {
+            return Err(error).context(
+                "not joined; check that the server of this invitation runs, and was restarted after `init`. \
+                 If it has a new authority, ask for a new invitation",
+            );
+        }
+        if clock.now() >= end {
+            return Err(error).context(
+                "not joined; the invitation was removed, or the access file was not copied to the active server",
+            );
+        }
+        clock.sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Describes the settings that the invitation would displace, unless they are for the same server and identity.
+fn find_conflict(invitation: &Invitation, settings: &SettingsFile) -> Option<String> {
+    if !settings.path.exists() {
+        // The file of a user hides that of the machine.
+        return find_other_server(invitation, &SettingsFile::read(Path::new(HOST_FILE)).ok()?);
+    }
+    if let Some(conflict) = find_other_server(invitation, settings) {
+        return Some(conflict);
+    }
+
+    let variables = ticketlock_input::read_text(&settings.path.with_file_name(VARIABLES)).unwrap_or_default();
+    let is_other = settings.get("token-file").is_some() && !variables.starts_with(&heading(invitation));
+    is_other.then(|| {
+        format!(
+            "{} has an access token that is not from an invitation of {:?}",
+            settings.path.display(),
+            invitation.identity
+        )
+    })
+}
+
+fn find_other_server(invitation: &Invitation, settings: &SettingsFile) -> Option<String> {
+    let path = settings.path.display();
+    let endpoint = without_secrets(&settings.get("endpoint")?);
+    if !settings.names_any(&invitation.endpoints) {
+        return Some(format!("{path} is for another server, {endpoint}"));
+    }
+
+    let trusted = pem::certificates(Path::new(&settings.get("ca")?)).ok()?;
+    let is_other = to_pem(&trusted) != to_pem(&invitation.authorities());
+    is_other.then(|| format!("{path} trusts another authority for {endpoint}"))
+}
+
+/// Order: the authority comes first, so that an interruption does not send the new access token to an earlier server.
+fn save(invitation: &Invitation, folder: &Path, mut settings: SettingsFile) -> anyhow::Result<()> {
+    let public = Ownership::of(folder)?.with_mode(PUBLIC);
+    let mut values = vec![("endpoint", invitation.endpoints.join(","))];
+    let authorities = invitation.authorities();
+    if authorities.is_empty() {
+        settings.remove("ca");
+    } else {
+        files::write(&folder.join(AUTHORITY), &to_pem(&authorities), public)?;
+        values.push(("ca", folder.join(AUTHORITY).display().to_string()));
+    }
+
+    // A user or a group that was given the earlier access token keeps its access.
+    let token_file = folder.join(TOKEN);
+    let secret = match Ownership::of(&token_file) {
+        Ok(earlier) => earlier.with_mode(earlier.mode & 0o640),
+        Err(_) => public.with_mode(PRIVATE),
+    };
+    files::write(&token_file, &format!("{}\n", invitation.token), secret)?;
+    values.push(("token-file", token_file.display().to_string()));
+
+    for setting in ["cert", "cert-key"] {
+        if let Some(value) = settings.get(setting) {
+            values.push((setting, value));
+        }
+    }
+    let mut variables = heading(invitation);
+    for (setting, value) in values {
+        settings.set(setting, &value);
+        variables += &format!("{}={}\n", variable_of(setting), quoted(&value));
+    }
+    files::write(&folder.join(VARIABLES), &variables, public)?;
+    settings.save(public)
+}
+
+/// The first line of the file with the variables, by which the next `join` recognises the identity.
+fn heading(invitation: &Invitation) -> String {
+    format!(
+        "# Written by `ticketlock join` for the identity {:?}.\n",
+        invitation.identity
+    )
+}
+
+fn variable_of(setting: &str) -> String {
+    format!("TICKETLOCK_{}", setting.to_uppercase().replace('-', "_"))
+}
+
+/// Returns a value in a form that systemd and a shell read alike.
+fn quoted(value: &str) -> String {
+    if shell_word(value) == value {
+        return value.to_owned();
+    }
+    let mut escaped = String::new();
+    for letter in value.chars() {
+        if "\"\\$`".contains(letter) {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+    }
+    format!("\"{escaped}\"")
+}
+
+fn describe(invitation: &Invitation, folder: &Path, url: &str) -> String {
+    let url = printable(url);
+    let mut text = format!("\nJoined {url} as {:?}. The invitation is for\n", invitation.identity);
+    for right in &invitation.rights {
+        text += &format!("  {}\n", printable(right));
+    }
+
+    let variables = folder.join(VARIABLES).display().to_string();
+    text += "\nThe command now uses this server. Programs with a client library need these variables:\n";
+    text += &format!("  in a shell:        set -a; . {}; set +a\n", shell_word(&variables));
+    text += &format!("  in a systemd unit: EnvironmentFile={variables}\n");
+
+    text += &format!("\nThe web page is at {url}/\n");
+    if !invitation.authorities().is_empty() {
+        text += &format!(
+            "  Import {} into your browser as an authority.\n",
+            folder.join(AUTHORITY).display()
+        );
+    }
+    text + &format!("  Sign in with the content of {}.", folder.join(TOKEN).display())
+}

@@ -1,0 +1,40 @@
+//! Changes the text of a TOML file, and keeps its comments, its layout and its line ends.
+
+use std::ops::Range;
+
+/// Adds whole lines at the end, after an empty line.
+#[must_use]
+pub fn with_lines(text: &str, lines: &str) -> String {
+    let separator = if text.is_empty() || text.ends_with("\n\n") || text.ends_with("\n\r\n") {
+        ""
+    } else if text.ends_with('\n') {
+        "\n"
+    } else {
+        "\n\n"
+    };
+    let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let added = format!("{separator}{lines}").replace('\n', line_end);
+    format!("{text}{added}")
+}
+
+/// Removes headers or pairs at the positions that the parser has reported. A comment behind one of them stays.
+#[must_use]
+pub fn without_spans(text: &str, mut spans: Vec<Range<usize>>) -> String {
+    spans.sort_by_key(|span| span.start);
+    let mut kept = String::new();
+    let mut position = 0;
+    for span in spans {
+        kept += text
+            .get(position..span.start)
+            .unwrap_or_default()
+            .trim_end_matches([' ', '\t']);
+
+        let rest = text
+            .get(span.end..)
+            .unwrap_or_default()
+            .trim_start_matches([' ', '\t', '\r']);
+        let rest = rest.strip_prefix('\n').unwrap_or(rest);
+        position = text.len() - rest.len();
+    }
+    kept + text.get(position..).unwrap_or_default()
+}

@@ -1,0 +1,336 @@
+//! Goal: `init` and `invite` lose nothing and reveal nothing, and an invitation is all that the command needs.
+//!
+//! `tests/python/invitations` tests `join`, which needs other users, and the certificates with other programs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use tempfile::TempDir;
+use test_support::built::binary;
+use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::ports::free_port;
+use ticketlock::access::hash;
+use ticketlock::access::invitation::{BYTES_MAX, Invitation, InvitationError};
+
+use crate::running::assert_has;
+
+/// A folder for `--dir`.
+struct Site(TempDir);
+
+impl Site {
+    fn new(names: &str) -> Self {
+        let site = Self(tempfile::tempdir().expect("a folder"));
+        site.run(&format!("init {names}"), 0);
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).expect("a file")
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).expect("a file");
+    }
+
+    fn contents(&self) -> BTreeMap<&'static str, String> {
+        FILES.into_iter().map(|name| (name, self.read(name))).collect()
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).arg("--dir").arg(self.0.path());
+        command
+    }
+
+    fn run(&self, line: &str, code: i32) -> String {
+        output_of(&mut self.command(line), code)
+    }
+
+    fn invite(&self, arguments: &str) -> Invitation {
+        Invitation::parse(&self.run(&format!("invite {arguments}"), 0)).expect("an invitation")
+    }
+
+    fn serve(&self, address: &str) -> ServerProcess {
+        let mut command = Command::new(binary());
+        command.args(["serve", "--http=off", "--log=error", "--listen", address, "--config"]);
+        ServerProcess::spawn(command.arg(self.path("ticketlock.toml")))
+    }
+}
+
+/// In the order in which `init` writes them.
+const FILES: [&str; 7] = [
+    "ca.key",
+    "ca.pem",
+    "server.key",
+    "server.pem",
+    "access.toml",
+    "client.toml",
+    "ticketlock.toml",
+];
+
+fn output_of(command: &mut Command, code: i32) -> String {
+    let output = command.output().expect("the process runs");
+    assert_eq!(exit_code(&output), code, "{command:?}: {output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
+}
+
+fn run_invited(invitation: &str, line: &str, code: i32) -> String {
+    let mut command = Command::new(binary());
+    command.args(line.split(' ')).env("TICKETLOCK_INVITATION", invitation);
+    output_of(command.env_remove("TICKETLOCK_ENDPOINT"), code)
+}
+
+#[test]
+fn a_further_run_only_adds_what_is_missing() {
+    let site = Site::new("locks.example.com");
+    for written in 0..=FILES.len() {
+        let earlier = site.contents();
+        let (kept, missing) = FILES.split_at(written);
+        for name in missing {
+            fs::remove_file(site.path(name)).expect("a file");
+        }
+
+        site.run("init locks.example.com", 0);
+        for name in kept {
+            assert_eq!(earlier.get(name), Some(&site.read(name)), "{name}");
+        }
+        site.invite("jobs --prefix jobs/");
+    }
+}
+
+#[test]
+fn existing_settings_are_kept() {
+    let site = Site::new("locks.example.com");
+    let own = "# Ours.\r\nlisten = \"127.0.0.1:9000\"";
+    site.write("ticketlock.toml", own);
+    assert_has(
+        &site.run("init locks.example.com", 0),
+        &["keeps its own value of listen"],
+    );
+    assert_has(&site.read("ticketlock.toml"), &[own, "locks.example.com:9000\"\r\n"]);
+
+    site.write("ticketlock.toml", "tls_cert = \"other.pem\"");
+    let earlier = site.contents();
+    assert_has(&site.run("init locks.example.com", 1), &["tls-cert names another file"]);
+    assert_eq!(site.contents(), earlier);
+}
+
+#[test]
+fn the_authority_is_limited_to_its_names() {
+    for names in ["locks.example.com", "192.0.2.1", "locks.example.com 2001:db8::1"] {
+        let site = Site::new(names);
+        let earlier = site.contents();
+        for other in ["example.com", "clocks.example.com", "192.0.2.2", "2001:db8::2"] {
+            assert_has(&site.run(&format!("init --renew {other}"), 1), &["it is limited"]);
+        }
+        assert_has(&site.run("init example.com", 1), &["it is limited"]);
+        assert_eq!(site.contents(), earlier);
+    }
+}
+
+#[test]
+fn a_standby_can_be_added_later() {
+    let site = Site::new("locks.example.com localhost");
+    assert_has(&site.run("init b.locks.example.com", 1), &["use --renew"]);
+    site.run("init --renew b.locks.example.com:9000", 0);
+    let urls = ["https://locks.example.com:8476", "https://b.locks.example.com:9000"];
+    assert_eq!(site.invite("ann --operator").endpoints, urls);
+
+    let mut remove = site.command("invite --remove ann");
+    remove.env("TICKETLOCK_STORE", "postgres://ann@127.0.0.1/locks");
+    assert_has(&output_of(&mut remove, 0), &["access.toml to each other server"]);
+}
+
+#[test]
+fn a_standby_is_warned_of_a_store_of_its_own() {
+    let site = Site::new("a.example.com b.example.com");
+    assert!(!site.run("init a.example.com", 0).contains("warning"));
+
+    fs::remove_file(site.path("ticketlock.toml")).expect("a file");
+    assert_has(
+        &site.run("init b.example.com", 0),
+        &["do not exclude those of a.example.com"],
+    );
+    site.write("ticketlock.toml", "store = 'postgres://ann@127.0.0.1/locks'");
+    assert!(!site.run("init b.example.com", 0).contains("warning"));
+}
+
+#[test]
+fn a_changed_setting_stays_with_its_comments() {
+    let site = Site::new("example.com");
+    let own = "# Ours.\r\nendpoint = \"https://example.com:8476\" # All.\r\nca = 'ca.pem'\r\n";
+    site.write("client.toml", own);
+    site.run("init --renew b.example.com", 0);
+    assert_eq!(
+        site.read("client.toml"),
+        own.replace(":8476", ":8476,https://b.example.com:8476")
+    );
+}
+
+#[test]
+fn a_lost_line_can_be_removed() {
+    let site = Site::new("localhost");
+    let full = fs::File::create("/dev/full").expect("a device");
+    let message = output_of(site.command("invite ann --operator").stdout(full), 1);
+    let (_, advice) = message.split_once("end it with ").expect("advice");
+    let (option, _) = advice.split_once(',').expect("an option");
+    site.run(&format!("invite {option}"), 0);
+}
+
+#[test]
+fn only_the_owner_can_read_secrets() {
+    let site = Site::new("localhost");
+    let file = fs::File::create(site.path("line")).expect("a file");
+    let messages = output_of(site.command("invite ann --operator").stdout(file), 0);
+    for name in ["ca.key", "server.key", "access.toml", "line"] {
+        assert_eq!(
+            site.path(name).metadata().expect("a file").mode() & 0o777,
+            0o600,
+            "{name}"
+        );
+    }
+
+    let line = site.read("line");
+    let misplaced = site.run(&format!("invite --remove {line}"), 64);
+    for text in site
+        .contents()
+        .into_values()
+        .chain([messages, misplaced, site.run("invite --list", 0)])
+    {
+        assert!(!text.contains("tl1_") && !text.contains("tli1_"), "{text}");
+    }
+}
+
+#[test]
+fn simultaneous_changes_lose_nothing() {
+    let site = Site::new("localhost");
+    // A long file makes the commands overlap.
+    site.write(
+        "access.toml",
+        &"[[rule]]\nidentity = \"other\"\nallow = []\n".repeat(300),
+    );
+    site.invite("leaving --operator");
+    std::thread::scope(|scope| {
+        let site = &site;
+        scope.spawn(move || site.run("invite --remove leaving", 0));
+        for number in 0..8 {
+            scope.spawn(move || site.invite(&format!("job{number} --prefix {number}/")));
+        }
+    });
+
+    let list = site.run("invite --list", 0);
+    assert_eq!(list.matches("acquire").count(), 8, "{list}");
+    assert!(!list.contains("leaving"), "{list}");
+}
+
+#[test]
+fn changes_keep_comments_and_report_new_rights() {
+    let site = Site::new("localhost");
+    let own = "\u{feff}# One\r\n[[rule]] # Two\r\nidentity = 'ann'\r\n# Three\r\nallow = ['inspect'] # Four";
+    site.write("access.toml", own);
+    let first = hash(&site.invite("ann").token);
+    assert_has(
+        &site.run("invite ann --prefix a/", 0),
+        &["gain keys that start with \"a/\": acquire\n"],
+    );
+    assert!(!site.run("invite ann --prefix a/b", 0).contains(" gain "));
+
+    let earlier = site.read("access.toml");
+    assert!(earlier.starts_with(own), "{earlier}");
+    for wrong in [
+        "bob",
+        "a/b --operator",
+        "bob --prefix a/*",
+        "ann --expires 2020-01-01",
+        "--remove bob",
+    ] {
+        site.run(&format!("invite {wrong}"), 64);
+    }
+    assert_eq!(site.read("access.toml"), earlier);
+
+    let (id, _) = first.split_at(8);
+    assert_has(&site.run(&format!("invite --remove {id}"), 0), &["1 invitation of"]);
+    assert_has(&site.run("invite --remove ann", 0), &["2 invitations of"]);
+    assert_eq!(
+        site.read("access.toml").trim_end(),
+        "\u{feff}# One\r\n# Two\r\n# Three\r\n# Four"
+    );
+}
+
+#[test]
+fn a_line_survives_mail_but_no_damage() {
+    let mut invitation = Site::new("localhost").invite("ann --operator");
+    let line = invitation.to_line();
+    for position in 1..line.len() {
+        let (start, end) = line.split_at(position);
+        assert!(Invitation::parse(&format!("Hello.\n> {start}=\r\n> {end}\nAnn")).as_ref() == Ok(&invitation));
+
+        let (replaced, rest) = end.split_at(1);
+        let changed = format!("{start}{}{rest}", if replaced == "A" { "B" } else { "A" });
+        for damaged in [start, end, &changed] {
+            let error = Invitation::parse(damaged).err().expect("an error");
+            assert_has(&error.to_string(), &["cut"]);
+        }
+    }
+
+    invitation.endpoints = vec!["http://localhost".to_owned()];
+    for (text, error) in [
+        (invitation.to_line(), InvitationError::Damaged),
+        (line.replace("tli1_", "tli2_"), InvitationError::NewerVersion),
+        (line.repeat(2), InvitationError::Several),
+        (" ".repeat(BYTES_MAX) + &line, InvitationError::TooLarge),
+    ] {
+        assert_eq!(Invitation::parse(&text).err(), Some(error));
+    }
+}
+
+#[test]
+fn the_variable_is_enough_and_stays_secret() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let site = Site::new(&address);
+    let mut invitation = site.invite("jobs --prefix jobs/");
+    let line = invitation.to_line();
+    let _server = site.serve(&address);
+
+    let variables = run_invited(&line, "lock jobs/a -- env", 0);
+    assert_has(&variables, &[&format!("TICKETLOCK_ENDPOINT=https://{address}")]);
+    assert!(!variables.contains(&line) && !variables.contains(&invitation.token));
+    run_invited(&line, "lock other -- true", 77);
+
+    let elsewhere = format!("ls --endpoint http://{address}");
+    invitation.expires = Some(1);
+    for (text, problem) in [
+        (line.as_str(), "another endpoint"),
+        ("", "is empty"),
+        (&invitation.to_line(), "has expired"),
+    ] {
+        let message = run_invited(text, &elsewhere, 64);
+        assert_has(&message, &["TICKETLOCK_INVITATION", problem]);
+        assert!(!message.contains("tli1_"), "{message}");
+    }
+}
+
+#[test]
+fn a_certificate_can_come_from_elsewhere() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let site = Site::new(&address);
+    let other = Site::new(&address);
+    site.write("server.pem", &other.read("server.pem"));
+    assert_has(&site.run("invite ann --operator", 1), &["--ca FILE"]);
+    site.invite(&format!("ann --operator --ca {}", other.path("ca.pem").display()));
+
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+    site.write("server.pem", &own.cert.pem());
+    site.write("server.key", &own.signing_key.serialize_pem());
+    assert_has(&site.run("init --renew", 1), &["was not made by `init`"]);
+    let line = site.invite("ann").to_line();
+    let _server = site.serve(&address);
+    run_invited(&line, "lock a -- true", 0);
+}

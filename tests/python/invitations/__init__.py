@@ -1,0 +1,1 @@
+"""Tests of `ticketlock init`, `invite` and `join` with other users and other programs."""

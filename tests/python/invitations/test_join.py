@@ -1,0 +1,147 @@
+"""`ticketlock join` saves only an invitation that works, replaces nothing unasked, and shows its secret to nobody."""
+
+import os
+import stat
+import termios
+import textwrap
+import unittest
+from pathlib import Path
+
+from processes import BOUND_SECONDS, Child, binary
+from support.commands import run
+from support.pauses import wait_for
+
+from invitations.site import Site, User, check_no_secret
+
+
+class JoinTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.site = Site(self, "localhost")
+        self.user = User(self)
+
+    def paste(self, text: str, status: int) -> None:
+        """Answers the prompt, and checks that the terminal is left as it was, and without unread input."""
+        keyboard, terminal = os.openpty()
+        self.addCleanup(os.close, keyboard)
+        self.addCleanup(os.close, terminal)
+        modes = termios.tcgetattr(terminal)
+        with Child(
+            *self.user.command, "join", stdin=terminal, env=self.user.environment
+        ) as join:
+            wait_for("the prompt", lambda: termios.tcgetattr(terminal) != modes)
+            os.write(keyboard, text.encode())
+            self.assertEqual(join.process.wait(BOUND_SECONDS), status)
+
+        self.assertEqual(termios.tcgetattr(terminal), modes)
+        for side in keyboard, terminal:
+            os.set_blocking(side, False)
+            self.assertRaises(BlockingIOError, os.read, side, 1)
+
+    def test_the_prompt_hides_a_wrapped_line(self) -> None:
+        self.paste("\x03", 1)
+        self.paste("\r\n> ".join(textwrap.wrap(self.site.invitation)) + "\r\n", 0)
+        self.user.run("lock", "jobs/a", "true")
+
+    def test_unusable_invitations_write_nothing(self) -> None:
+        line = self.site.invitation
+        self.assertIn("no argument", self.user.run("join", line, status=64))
+        self.user.run("join", f"--replace={line}", status=64)
+        for text, problem in (line[:-20], "cut off"), ("", "empty"):
+            self.assertIn(problem, self.user.run("join", stdin=text, status=64))
+        self.assertIn("64 KiB", self.user.run("join", stdin=line * 100, status=1))
+
+        impostor = Site(self, "localhost")
+        misled = self.site.run("invite", "jobs", "--address", *impostor.urls)
+        self.assertIn("certificate", self.user.run("join", stdin=misled, status=69))
+
+        self.site.run("invite", "--remove", "jobs")
+        self.site.server.stop()
+        self.enterContext(Child(*self.site.server.command)).expect("listening grpc=")
+        self.assertIn("was removed", self.user.run("join", stdin=line, status=69))
+        self.assertFalse(self.user.folder.exists())
+
+    def test_other_settings_are_only_replaced_on_request(self) -> None:
+        self.assertIn(
+            '"jobs/": acquire, inspect',
+            self.user.run("join", stdin=self.site.invitation),
+        )
+        settings = self.user.folder / "client.toml"
+        own = '# Ours.\nowner = "web1"\n'
+        settings.write_text(own + settings.read_text())
+
+        # The server has not read these invitations yet.
+        operator = self.site.run("invite", "ann", "--operator")
+        self.user.run("join", stdin=self.site.run("invite", "jobs"))
+        token = self.user.token()
+        other = Site(self, "localhost")
+        for line in operator, other.invitation:
+            self.assertIn("--replace", self.user.run("join", stdin=line, status=1))
+        self.assertEqual(self.user.token(), token)
+
+        self.user.run("join", "--replace", stdin=other.invitation)
+        self.assertIn(other.urls[0], self.user.run("health"))
+        self.assertIn(own, settings.read_text())
+
+    def test_the_files_of_root_get_advice(self) -> None:
+        self.user.run("join", stdin=self.site.invitation)
+        os.chown(self.user.folder / "client.token", 0, 0)
+        self.assertIn(
+            "use sudo, or run `ticketlock join`", self.user.run("ls", status=64)
+        )
+        refusal = self.user.run(
+            "invite", "--list", f"--dir={self.site.folder}", status=1
+        )
+        self.assertIn("with sudo", refusal)
+
+    def test_settings_from_elsewhere_are_named(self) -> None:
+        line = self.site.invitation
+        refusal = self.user.run("join", "--config=/dev/null", stdin=line, status=1)
+        self.assertIn("always writes", refusal)
+
+        self.user.environment["TICKETLOCK_INVITATION"] = line
+        self.user.environment["TICKETLOCK_CONFIG"] = "/dev/null"
+        output = self.user.run("join", stdin=line)
+        self.assertIn("TICKETLOCK_INVITATION is set", output)
+        self.assertIn("TICKETLOCK_CONFIG is set", output)
+
+    def test_a_variable_names_another_server_than_the_packaged_one(self) -> None:
+        script = (
+            'mount -t tmpfs none /etc; touch /etc/ticketlock.toml; "$0" invite --list'
+        )
+        variables = os.environ | {
+            "TICKETLOCK_CONFIG": f"{self.site.folder}/ticketlock.toml"
+        }
+        listed = run(
+            "unshare",
+            "--mount",
+            "sh",
+            "-ec",
+            script,
+            binary("TICKETLOCK_BIN"),
+            env=variables,
+        )
+        self.assertIn("jobs/", listed.stdout)
+
+    def test_no_secret_is_visible_to_others(self) -> None:
+        self.addCleanup(os.umask, os.umask(0))
+        self.user.run("join", stdin=self.site.invitation)
+        for file in [*self.site.folder.rglob("*"), *self.user.folder.iterdir()]:
+            if file.is_file() and file.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH):
+                check_no_secret(file.read_text(errors="replace"))
+
+        variables = self.user.environment | {
+            "TICKETLOCK_INVITATION": self.site.invitation
+        }
+        script = "echo supervisor $PPID; exec sleep 600"
+        with Child(
+            *self.user.command, "lock", "jobs/a", "-c", script, env=variables
+        ) as job:
+            for pid in job.expect(r"supervisor (\d+)")[1], job.process.pid:
+                check_no_secret(
+                    Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8")
+                )
+            self.user.run("show", "jobs/a")
+
+        self.site.server.stop()
+        self.site.server.expect("received a signal to stop")
+        check_no_secret("\n".join(self.site.server.seen))
