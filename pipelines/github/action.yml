@@ -3,9 +3,10 @@ name: Ticketlock
 description: Waits for a lock, holds it for the following steps, and releases it with the result of the job.
 
 inputs:
+  invitation:
+    description: The line of `ticketlock invite`, which replaces `endpoint`, `token` and `ca`. Store it as a secret.
   endpoint:
-    description: The URL of the server, or several URLs separated by commas.
-    required: true
+    description: The URL of the server, or several URLs separated by commas. Required without an invitation.
   token:
     description: The access token, if the server requires one. Store it as a secret.
   ca:

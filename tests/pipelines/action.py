@@ -182,8 +182,28 @@ class ModelTest(cases.SignalCases):
         self.clear_switch("hold-v1")
         self.check_red(run, "::error.*(has not confirmed|was lost)")
 
+    def without_invitation(self, inputs: dict[str, str]) -> Changes:
+        separate = {
+            "invitation": "",
+            "endpoint": self.endpoint,
+            "token": self.token,
+            "ca": self.ca.read_text(),
+        }
+        return Changes(separate | inputs)
+
+    def test_separate_inputs_replace_an_invitation(self) -> None:
+        self.check_green(self.start("v1", self.without_invitation({})))
+
+    def test_an_invitation_can_be_wrapped_but_not_redirected(self) -> None:
+        wrapped = f"{self.invitation[:72]}\r\n> {self.invitation[72:]}"
+        self.check_green(self.start("v1", Changes({"invitation": wrapped})))
+        redirected = Changes({"endpoint": f"http://{self.listen}"})
+        self.check_red(self.start("v2", redirected), "for another server")
+
     def test_wrong_inputs_are_named(self) -> None:
         wrong = [
+            ("invitation", self.invitation[:-20]),
+            ("invitation", "wrong-secret"),
             ("endpoint", ""),
             ("endpoint", "locks.example.com"),
             ("token", ""),
@@ -203,12 +223,14 @@ class ModelTest(cases.SignalCases):
         ]
         for name, value in wrong:
             with self.subTest(name=name, value=value):
-                run = self.start("v1", Changes({name: value}))
+                run = self.start("v1", self.without_invitation({name: value}))
                 self.check_red(run, f"::error title=Ticketlock::(input `)?{name}")
                 self.assertNotIn("-secret", run.log)
         no_pool = Changes({"pool-member": "true", "sequence": "none"})
         self.check_red(self.start("v1", no_pool), "input `pool-member`")
-        self.check_red(self.start("v1", Changes({"ca": ""})), "`endpoint` and `ca`")
+        self.check_red(
+            self.start("v1", self.without_invitation({"ca": ""})), "`endpoint` and `ca`"
+        )
         self.check_end()
 
     def test_the_token_is_masked_for_later_steps(self) -> None:
@@ -218,7 +240,7 @@ class ModelTest(cases.SignalCases):
 
     def test_a_token_without_inspect_can_wait(self) -> None:
         first = self.start_and_hold("v1")
-        second = self.start("v2", Changes(token=self.token_without_inspect))
+        second = self.start("v2", Changes({"token": self.token_without_inspect}))
         second.expect("at position 1; its holder is unknown")
         self.clear_switch("hold-v1")
         self.check_green(first)

@@ -47,7 +47,6 @@ class Changes:
     variables: dict[str, Any] = field(default_factory=dict)
     # Further keys of the step that deploys.
     step: dict[str, Any] = field(default_factory=dict)
-    token: str | None = None
     # The action takes this lock, too, in a second step.
     second_key: str | None = None
 
@@ -121,6 +120,7 @@ class SignalCases(CancelCases):
         self.check_end("v1", "v3")
         for run in first, second, third:
             self.assertNotIn(self.token, run.log)
+            self.assertNotIn(self.invitation, run.log)
 
     def test_a_killed_machine(self) -> None:
         first = self.start_and_hold("v1", Changes({"ttl": "10s"}))

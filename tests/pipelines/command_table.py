@@ -223,7 +223,7 @@ ROWS = [
     ),
     Row(
         "the access token",
-        "printenv TICKETLOCK_TOKEN >/dev/null",
+        "printenv TICKETLOCK_INVITATION >/dev/null",
         differences=[
             Difference(
                 (LOCK, TREE, BASH, DASH),

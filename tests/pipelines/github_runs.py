@@ -99,9 +99,7 @@ class ActRun(Run):
             "--no-skip-checkout",
             f"--local-repository=actions/checkout@v5={self.folder}/checkout",
             f"--local-repository=YOUR-ORG/ticketlock@main={self.folder}/ticketlock",
-            f"--var=TICKETLOCK_ENDPOINT={project.endpoint}",
-            f"--var=TICKETLOCK_CA={project.ca.read_text()}",
-            f"--secret=TICKETLOCK_TOKEN={changes.token or project.token}",
+            f"--secret=TICKETLOCK_INVITATION={project.invitation}",
             f"--env=ORIGIN={project.repository}",
             "--env=GITHUB_REF=refs/heads/main",
             "--env=GITHUB_REPOSITORY=shop/web",
@@ -128,16 +126,13 @@ class GithubModelRun(Run):
         super().__init__(project)
         workspace = self.workspace
         output_of("git", "clone", "--branch", version, project.repository, workspace)
-        token = project.token if changes.token is None else changes.token
         job = {
             "action": str(ACTION),
             "env": changes.variables,
             # The clone replaces the first step.
             "steps": workflow_with(changes)["jobs"]["deploy"]["steps"][1:],
             "expressions": {
-                "vars.TICKETLOCK_ENDPOINT": project.endpoint,
-                "vars.TICKETLOCK_CA": project.ca.read_text(),
-                "secrets.TICKETLOCK_TOKEN": token,
+                "secrets.TICKETLOCK_INVITATION": project.invitation,
                 "inputs.version && 'none' || 'commit'": "commit",
             },
         }

@@ -1,5 +1,6 @@
 """What a pipeline works with: a repository with scripts that record what they do, and a server with TLS and tokens."""
 
+import base64
 import contextlib
 import itertools
 import json
@@ -37,9 +38,6 @@ while [ -e "SITE/hold-$name" ]; do sleep 0.1; done
 record "is deployed"
 """
 ACCESS = """
-[[rule]]
-identity = "jobs"
-allow = ["acquire", "inspect"]
 [[rule]]
 identity = "blind"
 allow = ["acquire"]
@@ -144,10 +142,10 @@ class ProjectTest(unittest.TestCase):
         self.run_ids = itertools.count(9001)
         (self.folder / "events").touch()
         self.create_repository()
-        self.create_credentials()
         port = free_port()
         self.listen = f"127.0.0.1:{port}"
         self.endpoint = f"https://localhost:{port}"
+        self.create_credentials()
         self.start_server()
 
     def create_repository(self) -> None:
@@ -176,9 +174,23 @@ class ProjectTest(unittest.TestCase):
         self.ca = self.folder / "server.pem"
         access = self.folder / "access.toml"
         new_token = [binary("TICKETLOCK_BIN"), "new-token", "--access", access]
-        self.token = output_of(*new_token, "jobs")
         self.token_without_inspect = output_of(*new_token, "blind")
         access.write_text(access.read_text() + ACCESS)
+
+        settings = self.folder / "server.toml"
+        settings.write_text(
+            f'listen = "{self.listen}"\ntls-cert = "{self.ca}"\naccess = "{access}"\n'
+        )
+        self.invitation = output_of(
+            binary("TICKETLOCK_BIN"),
+            "invite",
+            "jobs",
+            "--prefix=",
+            "--config",
+            settings,
+        )
+        content = self.invitation.removeprefix("tli1_").partition(".")[0]
+        self.token = json.loads(base64.urlsafe_b64decode(content + "=="))["token"]
 
     def start_server(self) -> None:
         flags = [
@@ -193,9 +205,7 @@ class ProjectTest(unittest.TestCase):
         program = Path(binary("TICKETLOCK_BIN"))
         return {
             "PATH": f"{program.parent}:{os.environ['PATH']}",
-            "TICKETLOCK_ENDPOINT": self.endpoint,
-            "TICKETLOCK_TOKEN": self.token,
-            "TICKETLOCK_CA": str(self.ca),
+            "TICKETLOCK_INVITATION": self.invitation,
         }
 
     def operator(self, script: str, **variables: str) -> str:

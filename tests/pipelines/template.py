@@ -99,6 +99,11 @@ class BashModelTest(cases.SignalCases):
         self.assertIn("+ ./deploy.sh", run.log)
         self.assertNotIn("swordfish", run.log)
         self.assertNotIn(self.token, run.log)
+        self.assertNotIn(self.invitation, run.log)
+
+    def test_a_program_without_invitations_is_refused(self) -> None:
+        run = self.start("v1", Changes(before="ticketlock() { return 64; }"))
+        self.check_red(run, "Ticketlock: TICKETLOCK_INVITATION")
 
     def test_a_retry_in_the_same_pipeline_is_skipped_if_it_is_done(self) -> None:
         changes = Changes({"once": "today"}, variables={"CI_PIPELINE_ID": "7"})

@@ -4909,7 +4909,13 @@ function tryGit(...command) {
   }
 }
 
+// src/invitation.ts
+var BYTES_MAX = 64 * 1024;
+
 // src/inputs.ts
+function input(name) {
+  return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
+}
 function invalid(name, problem) {
   return new Error(`input \`${name}\`: ${problem}`);
 }
@@ -4981,10 +4987,13 @@ function toRefusal(error) {
     return { kind: "failed", text: invalid("key", problem).message };
   }
   if (error instanceof Unavailable) {
-    const text2 = `no server is available; check it, and the inputs \`endpoint\` and \`ca\` (${error.message})`;
+    const text2 = `no server is available; check it, and the input \`invitation\`, or \`endpoint\` and \`ca\` (${error.message})`;
     return { kind: "failed", text: text2 };
   }
-  const name = INPUTS_BY_REASON[error.reason];
+  let name = INPUTS_BY_REASON[error.reason];
+  if (name === "token" && input("invitation") && !input("token")) {
+    name = "invitation";
+  }
   const named = name ? invalid(name, error.message) : error;
   return { kind: "failed", text: named.message };
 }
@@ -5138,7 +5147,7 @@ function isInBackground(status, steps) {
   const hasLostInput = steps.hasInput && pathOf(status.pid, "fd/0") === "/dev/null";
   const ignored = status.ignoredSignals & ~steps.ignoredSignals;
   const ignoresTerminal = BACKGROUND_MASKS.some(
-    (mask) => (ignored & mask) === mask
+    (mask2) => (ignored & mask2) === mask2
   );
   return hasLeftSession || hasLostInput || ignoresTerminal;
 }

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 // src/inputs.ts
-import { X509Certificate } from "node:crypto";
+import { X509Certificate as X509Certificate2 } from "node:crypto";
 
 // src/checkout.ts
 import { execFileSync } from "node:child_process";
@@ -19,6 +19,121 @@ function git(...command) {
     encoding: "utf8",
     stdio: "pipe"
   }).trim();
+}
+
+// src/invitation.ts
+import { createHash, X509Certificate } from "node:crypto";
+var BYTES_MAX = 64 * 1024;
+var START = "tli1_";
+var DAMAGED = "it is cut off or damaged; copy the whole line again";
+function parseInvitation(text) {
+  if (Buffer.byteLength(text) > BYTES_MAX) {
+    throw new Error(`it is larger than the limit of ${BYTES_MAX / 1024} KiB`);
+  }
+  const line = text.replace(/[^\w.-]/g, "");
+  const start = line.indexOf(START);
+  if (start < 0) {
+    throw new Error(
+      /^tli\d+_/.test(line) ? "it has a newer format; update the action" : `it does not start with ${START}; set it to the whole line of \`ticketlock invite\``
+    );
+  }
+  const [, content = "", checksum, rest = ""] = /^([^.]*)\.(.{8})(.*)/.exec(line.slice(start + START.length)) ?? [];
+  if (checksum !== createHash("sha256").update(content).digest("hex").slice(0, 8)) {
+    throw new Error(DAMAGED);
+  }
+  if (rest.includes(START)) {
+    throw new Error("there are several invitations; use only one");
+  }
+  try {
+    return decode(content);
+  } catch {
+    throw new Error(DAMAGED);
+  }
+}
+function decode(content) {
+  const json = Buffer.from(content, "base64url").toString();
+  const { endpoints, token, authorities, expires } = JSON.parse(
+    json
+  );
+  const isEncrypted = endpoints.every(
+    (url) => /^https:\/\/[\w.:[\]-]+$/.test(url)
+  );
+  if (endpoints.length === 0 || !isEncrypted || !token.trim()) {
+    throw new Error(DAMAGED);
+  }
+  const certificates2 = authorities.map(
+    (der) => new X509Certificate(Buffer.from(der, "base64")).toString()
+  );
+  return {
+    endpoints,
+    token,
+    ca: certificates2.join("") || void 0,
+    expires: expires ?? void 0
+  };
+}
+
+// src/runner.ts
+import { randomUUID } from "node:crypto";
+import { appendFileSync } from "node:fs";
+function log(text) {
+  console.log(`Ticketlock: ${toLine(text)}`);
+}
+function annotate(level, text) {
+  console.log(`::${level} title=Ticketlock::${toData(toLine(text))}`);
+}
+function mask(secret) {
+  for (const line of secret.split(/[\r\n]/)) {
+    if (line.trim()) {
+      console.log(`::add-mask::${toData(line.trim())}`);
+    }
+  }
+}
+function setOutput(name, value) {
+  appendValue("GITHUB_OUTPUT", name, value);
+}
+function exportVariable(name, value) {
+  appendValue("GITHUB_ENV", name, value);
+}
+function saveState(name, value) {
+  appendValue("GITHUB_STATE", name, value);
+}
+function addSummary(heading, text) {
+  const html = toLine(text).replace(
+    /[&<>]/g,
+    (character) => `&#${character.charCodeAt(0)};`
+  );
+  append("GITHUB_STEP_SUMMARY", `### ${heading}
+
+<p>${html}</p>
+`);
+}
+function runStep(work) {
+  work().catch((error) => {
+    annotate("error", error.message);
+    process.exitCode = 1;
+  });
+}
+function toLine(text) {
+  return text.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " ").replaceAll("##[", "## [");
+}
+function toData(line) {
+  return line.replaceAll("%", "%25");
+}
+function appendValue(fileVariable, name, value) {
+  const delimiter = randomUUID();
+  append(fileVariable, `${name}<<${delimiter}
+${value}
+${delimiter}
+`);
+}
+function append(fileVariable, text) {
+  const file = process.env[fileVariable];
+  if (!file) {
+    throw new Error(
+      `${fileVariable} is not set; run this action as a step of a workflow`
+    );
+  }
+  appendFileSync(file, text);
 }
 
 // src/inputs.ts
@@ -32,10 +147,11 @@ function input(name) {
   return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
 }
 function readInputs() {
+  const invited = invitation();
   const inputs = {
-    endpoint: required("endpoint", "a URL such as https://HOST:8476"),
-    token: input("token") || void 0,
-    ca: certificates(),
+    endpoint: endpoint(invited),
+    token: input("token") || invited?.token,
+    ca: certificates() ?? invited?.ca,
     key: required("key", "the name of the lock, such as deploy/web"),
     sequence: sequence(),
     once: input("once") || void 0,
@@ -62,13 +178,50 @@ function required(name, expected) {
   }
   return text;
 }
+function invitation() {
+  const text = input("invitation");
+  if (!text) {
+    return void 0;
+  }
+  let invited;
+  try {
+    invited = parseInvitation(text);
+  } catch (error) {
+    throw invalid("invitation", error.message);
+  }
+  mask(invited.token);
+  if (invited.expires !== void 0 && invited.expires * 1e3 <= Date.now()) {
+    throw invalid(
+      "invitation",
+      "it has expired; create a new one with `ticketlock invite` on the server"
+    );
+  }
+  return invited;
+}
+function endpoint(invited) {
+  if (!invited) {
+    return required(
+      "endpoint",
+      "a URL such as https://HOST:8476, or set `invitation`, which is empty, too"
+    );
+  }
+  const text = input("endpoint") || invited.endpoints.join(",");
+  const urls = text.split(",").map((url) => url.trim().replace(/\/$/, ""));
+  if (!urls.every((url) => invited.endpoints.includes(url))) {
+    throw invalid(
+      "endpoint",
+      "the invitation is for another server; remove one of the two inputs"
+    );
+  }
+  return text;
+}
 function certificates() {
   const text = input("ca");
   if (!text) {
     return void 0;
   }
   try {
-    new X509Certificate(text);
+    new X509Certificate2(text);
   } catch {
     throw invalid(
       "ca",
@@ -185,70 +338,6 @@ function readProcessFile(pid, name) {
   }
 }
 
-// src/runner.ts
-import { randomUUID } from "node:crypto";
-import { appendFileSync } from "node:fs";
-function log(text) {
-  console.log(`Ticketlock: ${toLine(text)}`);
-}
-function annotate(level, text) {
-  console.log(`::${level} title=Ticketlock::${toData(toLine(text))}`);
-}
-function mask(secret) {
-  for (const line of secret.split(/[\r\n]/)) {
-    if (line.trim()) {
-      console.log(`::add-mask::${toData(line.trim())}`);
-    }
-  }
-}
-function setOutput(name, value) {
-  appendValue("GITHUB_OUTPUT", name, value);
-}
-function exportVariable(name, value) {
-  appendValue("GITHUB_ENV", name, value);
-}
-function saveState(name, value) {
-  appendValue("GITHUB_STATE", name, value);
-}
-function addSummary(heading, text) {
-  const html = toLine(text).replace(
-    /[&<>]/g,
-    (character) => `&#${character.charCodeAt(0)};`
-  );
-  append("GITHUB_STEP_SUMMARY", `### ${heading}
-
-<p>${html}</p>
-`);
-}
-function runStep(work) {
-  work().catch((error) => {
-    annotate("error", error.message);
-    process.exitCode = 1;
-  });
-}
-function toLine(text) {
-  return text.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " ").replaceAll("##[", "## [");
-}
-function toData(line) {
-  return line.replaceAll("%", "%25");
-}
-function appendValue(fileVariable, name, value) {
-  const delimiter = randomUUID();
-  append(fileVariable, `${name}<<${delimiter}
-${value}
-${delimiter}
-`);
-}
-function append(fileVariable, text) {
-  const file = process.env[fileVariable];
-  if (!file) {
-    throw new Error(
-      `${fileVariable} is not set; run this action as a step of a workflow`
-    );
-  }
-  appendFileSync(file, text);
-}
-
 // src/steps.ts
 var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
 function describeSteps(lockId) {
@@ -272,6 +361,7 @@ function describeSteps(lockId) {
 // src/main.ts
 async function main() {
   mask(input("token"));
+  mask(input("invitation"));
   setOutput("acquired", "false");
   const inputs = readInputs();
   const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));

@@ -5,19 +5,8 @@ import { rmSync } from "node:fs";
 import { connect } from "node:net";
 import { json } from "node:stream/consumers";
 
-// src/inputs.ts
-function input(name) {
-  return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
-}
-
-// src/messages.ts
-import { basename, join } from "node:path";
-function socketIn(folder) {
-  if (process.platform === "win32") {
-    return join("\\\\.\\pipe", basename(folder));
-  }
-  return join(folder, "socket");
-}
+// src/invitation.ts
+var BYTES_MAX = 64 * 1024;
 
 // src/runner.ts
 import { randomUUID } from "node:crypto";
@@ -61,6 +50,20 @@ function append(fileVariable, text) {
     );
   }
   appendFileSync(file, text);
+}
+
+// src/inputs.ts
+function input(name) {
+  return process.env[`INPUT_${name.toUpperCase()}`]?.trim() ?? "";
+}
+
+// src/messages.ts
+import { basename, join } from "node:path";
+function socketIn(folder) {
+  if (process.platform === "win32") {
+    return join("\\\\.\\pipe", basename(folder));
+  }
+  return join(folder, "socket");
 }
 
 // src/steps.ts
@@ -176,7 +179,7 @@ function isInBackground(status, steps) {
   const hasLostInput = steps.hasInput && pathOf(status.pid, "fd/0") === "/dev/null";
   const ignored = status.ignoredSignals & ~steps.ignoredSignals;
   const ignoresTerminal = BACKGROUND_MASKS.some(
-    (mask) => (ignored & mask) === mask
+    (mask2) => (ignored & mask2) === mask2
   );
   return hasLeftSession || hasLostInput || ignoresTerminal;
 }

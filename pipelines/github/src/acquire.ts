@@ -14,7 +14,7 @@ import {
   type WaitDetails,
 } from "../../../clients/typescript/src/index.js";
 import { describeVersion } from "./checkout.js";
-import { invalid, type Inputs } from "./inputs.js";
+import { input, invalid, type Inputs } from "./inputs.js";
 import type { Order, Report } from "./messages.js";
 
 const { GITHUB_SERVER_URL, GITHUB_REPOSITORY, GITHUB_RUN_ID } = process.env;
@@ -99,10 +99,13 @@ export function toRefusal(error: Error): Report {
     return { kind: "failed", text: invalid("key", problem).message };
   }
   if (error instanceof Unavailable) {
-    const text = `no server is available; check it, and the inputs \`endpoint\` and \`ca\` (${error.message})`;
+    const text = `no server is available; check it, and the input \`invitation\`, or \`endpoint\` and \`ca\` (${error.message})`;
     return { kind: "failed", text };
   }
-  const name = INPUTS_BY_REASON[error.reason];
+  let name = INPUTS_BY_REASON[error.reason];
+  if (name === "token" && input("invitation") && !input("token")) {
+    name = "invitation";
+  }
   const named = name ? invalid(name, error.message) : error;
   return { kind: "failed", text: named.message };
 }

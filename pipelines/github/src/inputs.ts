@@ -3,6 +3,8 @@
 import { X509Certificate } from "node:crypto";
 
 import { git } from "./checkout.js";
+import { type Invitation, parseInvitation } from "./invitation.js";
+import { mask } from "./runner.js";
 
 export interface Inputs {
   endpoint: string;
@@ -30,10 +32,11 @@ export function input(name: string): string {
 
 /** Throws for the first input that is wrong. */
 export function readInputs(): Inputs {
+  const invited = invitation();
   const inputs = {
-    endpoint: required("endpoint", "a URL such as https://HOST:8476"),
-    token: input("token") || undefined,
-    ca: certificates(),
+    endpoint: endpoint(invited),
+    token: input("token") || invited?.token,
+    ca: certificates() ?? invited?.ca,
     key: required("key", "the name of the lock, such as deploy/web"),
     sequence: sequence(),
     once: input("once") || undefined,
@@ -59,6 +62,47 @@ function required(name: string, expected: string): string {
   const text = input(name);
   if (!text) {
     throw invalid(name, `it is missing or empty; set it to ${expected}`);
+  }
+  return text;
+}
+
+/** Also masks the access token, which the runner does not know as a secret. */
+function invitation(): Invitation | undefined {
+  const text = input("invitation");
+  if (!text) {
+    return undefined;
+  }
+  let invited: Invitation;
+  try {
+    invited = parseInvitation(text);
+  } catch (error) {
+    throw invalid("invitation", (error as Error).message);
+  }
+
+  mask(invited.token);
+  if (invited.expires !== undefined && invited.expires * 1000 <= Date.now()) {
+    throw invalid(
+      "invitation",
+      "it has expired; create a new one with `ticketlock invite` on the server",
+    );
+  }
+  return invited;
+}
+
+function endpoint(invited: Invitation | undefined): string {
+  if (!invited) {
+    return required(
+      "endpoint",
+      "a URL such as https://HOST:8476, or set `invitation`, which is empty, too",
+    );
+  }
+  const text = input("endpoint") || invited.endpoints.join(",");
+  const urls = text.split(",").map((url) => url.trim().replace(/\/$/, ""));
+  if (!urls.every((url) => invited.endpoints.includes(url))) {
+    throw invalid(
+      "endpoint",
+      "the invitation is for another server; remove one of the two inputs",
+    );
   }
   return text;
 }

@@ -18,6 +18,7 @@ type Result = Exclude<Report, { kind: "progress" | "warning" }>;
 
 async function main(): Promise<void> {
   runner.mask(input("token"));
+  runner.mask(input("invitation"));
   runner.setOutput("acquired", "false");
   const inputs = readInputs();
   // The path of RUNNER_TEMP can be too long for a socket.

@@ -1,0 +1,79 @@
+// Reads the line of `ticketlock invite`, whose format src/access/invitation.rs defines. No error quotes the line.
+
+import { createHash, X509Certificate } from "node:crypto";
+
+export interface Invitation {
+  endpoints: string[];
+  token: string;
+  /** PEM text. Without it, the authorities of the runner apply. */
+  ca: string | undefined;
+  /** Seconds since 1970. */
+  expires: number | undefined;
+}
+
+interface Content {
+  endpoints: string[];
+  token: string;
+  authorities: string[];
+  expires: number | null;
+}
+
+const BYTES_MAX = 64 * 1024;
+const START = "tli1_";
+const DAMAGED = "it is cut off or damaged; copy the whole line again";
+
+export function parseInvitation(text: string): Invitation {
+  if (Buffer.byteLength(text) > BYTES_MAX) {
+    throw new Error(`it is larger than the limit of ${BYTES_MAX / 1024} KiB`);
+  }
+  const line = text.replace(/[^\w.-]/g, "");
+  const start = line.indexOf(START);
+  if (start < 0) {
+    throw new Error(
+      /^tli\d+_/.test(line)
+        ? "it has a newer format; update the action"
+        : `it does not start with ${START}; set it to the whole line of \`ticketlock invite\``,
+    );
+  }
+
+  const [, content = "", checksum, rest = ""] =
+    /^([^.]*)\.(.{8})(.*)/.exec(line.slice(start + START.length)) ?? [];
+  if (
+    checksum !== createHash("sha256").update(content).digest("hex").slice(0, 8)
+  ) {
+    throw new Error(DAMAGED);
+  }
+  if (rest.includes(START)) {
+    throw new Error("there are several invitations; use only one");
+  }
+
+  try {
+    return decode(content);
+  } catch {
+    // An error about JSON quotes its input.
+    throw new Error(DAMAGED);
+  }
+}
+
+function decode(content: string): Invitation {
+  const json = Buffer.from(content, "base64url").toString();
+  const { endpoints, token, authorities, expires } = JSON.parse(
+    json,
+  ) as Content;
+  const isEncrypted = endpoints.every((url) =>
+    /^https:\/\/[\w.:[\]-]+$/.test(url),
+  );
+  if (endpoints.length === 0 || !isEncrypted || !token.trim()) {
+    throw new Error(DAMAGED);
+  }
+
+  const certificates = authorities.map((der) =>
+    new X509Certificate(Buffer.from(der, "base64")).toString(),
+  );
+  return {
+    endpoints,
+    token,
+    ca: certificates.join("") || undefined,
+    expires: expires ?? undefined,
+  };
+}
