@@ -45,6 +45,7 @@
 #   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
+#   bench-waiting    is the part of `bench` in which 16 clients wait for one lock. ARGUMENTS=--help lists the options.
 #   bench-clients    compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
 
 SHELL := /bin/bash
@@ -58,7 +59,7 @@ RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems t
   test-stubs models sim journeys soak torture abuse defects package image
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
-  test-random release release-checks $(RELEASE_CHECKS) samples bench bench-clients
+  test-random release release-checks $(RELEASE_CHECKS) samples bench bench-waiting bench-clients
 .PHONY: check-format check-dependencies check-advisories
 
 help:
@@ -252,6 +253,13 @@ bench:
 	scripts/prepare.sh bench
 	scripts/bench.sh
 	scripts/compare.sh --plot docs/performance.svg
+	$(MAKE) bench-waiting ARGUMENTS='--plot docs/waiting.svg'
+
+bench-waiting:
+	scripts/prepare.sh bench
+	cargo build --profile dist --locked --features jemalloc -p ticketlock
+	cd tools/benches/clients/waiters && go vet . && go build -o $(TARGET)/benches/waiters .
+	python3 -B tools/benches/clients/waiting.py $(ARGUMENTS)
 
 bench-clients:
 	scripts/prepare.sh test

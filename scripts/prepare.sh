@@ -382,6 +382,8 @@ case $goal in
     ;;
   bench)
     need valgrind valgrind
+    need python3 python3
+    go_toolchain
     servers
     if command -v micromamba >/dev/null; then
       conda conda/redis-server redis-server

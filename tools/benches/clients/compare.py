@@ -118,6 +118,16 @@ def parse_arguments() -> argparse.Namespace:
         action="store_true",
         help="each sync takes 2.5 ms longer",
     )
+    add_program_options(parser)
+    arguments = parser.parse_args()
+    if arguments.slow_disk and arguments.durability is IN_MEMORY:
+        parser.error(
+            "--slow-disk has no effect in memory; add --synced or --background"
+        )
+    return arguments
+
+
+def add_program_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--ticketlock",
         type=Path,
@@ -128,14 +138,8 @@ def parse_arguments() -> argparse.Namespace:
         "--servers",
         type=Path,
         default=TARGET / "tools/servers",
-        help="the folder in which Debian's Redis is unpacked",
+        help="the folder in which Debian's servers are unpacked",
     )
-    arguments = parser.parse_args()
-    if arguments.slow_disk and arguments.durability is IN_MEMORY:
-        parser.error(
-            "--slow-disk has no effect in memory; add --synced or --background"
-        )
-    return arguments
 
 
 def main() -> None:
@@ -298,11 +302,15 @@ def server(
 def redis_command(arguments: argparse.Namespace) -> Command:
     if NEWEST_REDIS.exists():
         return [NEWEST_REDIS]
-    servers = arguments.servers.resolve()
+    return unpacked_command(arguments.servers, "usr/bin/redis-server")
+
+
+def unpacked_command(servers: Path, program: str) -> Command:
+    servers = servers.resolve()
     return [
         "env",
         "LD_LIBRARY_PATH=" + ":".join(map(str, servers.glob("usr/lib/*-linux-gnu"))),
-        servers / "usr/bin/redis-server",
+        servers / program,
     ]
 
 
@@ -316,7 +324,8 @@ def process(command: Command) -> Iterator[None]:
         try:
             yield
         finally:
-            child.kill()
+            # A killed server would leave its shared memory behind.
+            child.terminate()
 
 
 def free_port() -> int:
