@@ -109,12 +109,25 @@ func (c *Client) renew(ctx context.Context, item *pb.RenewItem) (*pb.RenewResult
 	return results[0], nil
 }
 
-// UnlockToken releases a detached lock. It returns false if the lock had already ended.
+// UnlockToken releases a detached lock. It returns false if the lock had already ended. It reports no outcome, so a job
+// does not count as done: use UnlockTokenWithOutcome for that.
 func (c *Client) UnlockToken(ctx context.Context, key string, fencingToken uint64) (bool, error) {
+	return c.unlockToken(ctx, key, fencingToken, nil)
+}
+
+// UnlockTokenWithOutcome is like UnlockToken, and reports whether the work was successful. The outcome only counts if
+// it returns true.
+func (c *Client) UnlockTokenWithOutcome(
+	ctx context.Context, key string, fencingToken uint64, success bool, note string,
+) (bool, error) {
+	return c.unlockToken(ctx, key, fencingToken, newOutcome(success, note))
+}
+
+func (c *Client) unlockToken(ctx context.Context, key string, fencingToken uint64, outcome *pb.Outcome) (bool, error) {
 	// With the id, the server gives a repetition the answer to the first attempt.
 	id := randomBytes(16)
 	response, err := c.call(ctx, key, func(ctx context.Context, server pb.LockServiceClient) (any, error) {
-		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken, UnlockId: id})
+		return server.Unlock(ctx, &pb.UnlockRequest{Key: key, FencingToken: fencingToken, Outcome: outcome, UnlockId: id})
 	})
 	return err == nil && response.(*pb.UnlockResponse).Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED, err
 }

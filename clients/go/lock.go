@@ -111,10 +111,7 @@ func (l *Lock) Unlock() error {
 // UnlockWithOutcome is like Unlock, and tells the next holder whether the work was successful. With Once, Sequence or RecordRun, a
 // success only returns nil if the server has confirmed it. A deferred Unlock does not change the outcome afterwards.
 func (l *Lock) UnlockWithOutcome(success bool, note string) error {
-	outcome := &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_FAILURE, Note: strings.ToValidUTF8(note, "?")}
-	if success {
-		outcome.Status = pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS
-	}
+	outcome := newOutcome(success, note)
 	_, err := l.unlock(outcome)
 	l.hold.client.mu.Lock()
 	defer l.hold.client.mu.Unlock()
@@ -122,6 +119,14 @@ func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 		return t.lost("UNLOCKED", "was released or detached before the success was reported; the job may run again")
 	}
 	return err
+}
+
+func newOutcome(success bool, note string) *pb.Outcome {
+	outcome := &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_FAILURE, Note: strings.ToValidUTF8(note, "?")}
+	if success {
+		outcome.Status = pb.OutcomeStatus_OUTCOME_STATUS_SUCCESS
+	}
+	return outcome
 }
 
 // Release is like Unlock, but returns false and no error if the lock was released or lost before.

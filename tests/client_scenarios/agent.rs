@@ -21,7 +21,7 @@
 //! slot NAME                      prints `NAME slot NUMBER`
 //! detach NAME                    prints `NAME detached TOKEN`
 //! renew NAME KEY TOKEN TTL_MS    prints `NAME valid SECONDS`
-//! unlock_token NAME KEY TOKEN    prints `NAME released true|false`
+//! unlock_token NAME KEY TOKEN    reports a success; prints `NAME released true|false`
 //! get NAME KEY                   prints `NAME state HOLDERS/WAITERS`, each as a list of labels with commas
 //! probe NAME URL SETTING=HEX …   locks and unlocks with a new client, and logs its objects and errors to standard error
 //!                                `settings.toml` lists the settings. Prints `NAME unlocked` or `NAME failed TEXT`

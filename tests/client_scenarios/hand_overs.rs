@@ -24,6 +24,9 @@ pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
     unlock_by_command(&server, "working", &working);
     unlock_by_command(&server, "passed", &passed);
 
+    let reported = agent.ask("lock reported reported 600000 - once=today detach", "detached");
+    agent.ask(&format!("unlock_token reported reported {reported}"), "released");
+
     let crashed = agent.ask("lock crashed crashed 600000 - once=today", "granted");
     let left = agent.ask("lock left left 600000 - once=today detach", "detached");
     drop(agent);
@@ -35,7 +38,7 @@ pub fn only_a_detached_job_succeeds_by_its_token(language: Language) {
     for key in ["working", "crashed"] {
         next.ask(&format!("lock {key} {key} 30000 - once=today"), "granted");
     }
-    for key in ["passed", "left"] {
+    for key in ["passed", "reported", "left"] {
         let reason = next.ask(&format!("lock {key} {key} 30000 - once=today"), "refused");
         assert_eq!(reason, "ALREADY_DONE");
     }

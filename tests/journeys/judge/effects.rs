@@ -61,13 +61,8 @@ fn wrong_history(round: &Round, journey: &Journey, hold: &Hold) -> Option<&'stat
         let is_missing = hold.is_unlocked() && !round.allows("plain_history", !journey.plan.is_recorded());
         return is_missing.then_some("a confirmed run is missing");
     };
-    let has_no_default =
-        matches!(journey.plan.interface, Interface::Java | Interface::Go) && journey.was_told("> unlock_token");
-    let has_outcome = || {
-        Some(entry.outcome.as_str()) == hold.outcome()
-            || round.allows("token_without_outcome", has_no_default && entry.outcome.is_empty())
-    };
-    if hold.is_unlocked() && (entry.event != "released" || !has_outcome()) {
+    let has_outcome = Some(entry.outcome.as_str()) == hold.outcome();
+    if hold.is_unlocked() && (entry.event != "released" || !has_outcome) {
         return Some("the unlock was confirmed, but the history has another end");
     }
     let is_job = journey.plan.interface == Interface::Command && !journey.plan.has("detach");

@@ -158,7 +158,7 @@ func answer(action, name string, parameters []string) {
 		left, err := client.Renew(ctx, parameters[0], number(parameters[1]), milliseconds(parameters[2]))
 		report(name, err, "valid", int(left.Seconds()))
 	case "unlock_token":
-		isReleased, err := client.UnlockToken(ctx, parameters[0], number(parameters[1]))
+		isReleased, err := client.UnlockTokenWithOutcome(ctx, parameters[0], number(parameters[1]), true, "")
 		report(name, err, "released", isReleased)
 	case "get":
 		info, err := client.Get(ctx, parameters[0])

@@ -203,7 +203,7 @@ final class Agent {
                         .renew(command[2], Long.parseLong(command[3]), millis(command[4]))
                         .toSeconds();
             case "unlock_token" ->
-                "released " + client.unlockToken(command[2], Long.parseLong(command[3]));
+                "released " + client.unlockToken(command[2], Long.parseLong(command[3]), true, "");
             case "get" -> "state " + labels(client.get(command[2]));
             case "probe" -> probe(name, command);
             default -> throw new IllegalArgumentException("unknown command: " + command[0]);

@@ -4,6 +4,7 @@ import com.google.protobuf.Message;
 import io.ticketlock.v1.GetLockRequest;
 import io.ticketlock.v1.GetLockResponse;
 import io.ticketlock.v1.LockInfo;
+import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.RenewItem;
 import io.ticketlock.v1.RenewResult;
 import io.ticketlock.v1.RenewStatus;
@@ -206,12 +207,29 @@ public final class Client implements AutoCloseable {
     return Duration.ofNanos(Math.max(0, deadline - Clock.now()));
   }
 
-  /** Releases a detached lock. Returns false if it had already ended. */
+  /**
+   * Releases a detached lock. Returns false if it had already ended. This reports no outcome, so a
+   * job does not count as done: use {@link #unlockToken(String, long, boolean, String)} for that.
+   */
   public boolean unlockToken(String key, long fencingToken) {
+    return sendUnlock(key, fencingToken, Outcome.getDefaultInstance());
+  }
+
+  /**
+   * Releases a detached lock, and reports whether the work was successful. Returns false if the
+   * lock had already ended. The outcome then does not count.
+   */
+  public boolean unlockToken(String key, long fencingToken, boolean success, String note) {
+    Outcome outcome = Messages.outcome(success, Arguments.required("note", note));
+    return sendUnlock(key, fencingToken, outcome);
+  }
+
+  private boolean sendUnlock(String key, long fencingToken, Outcome outcome) {
     UnlockRequest request =
         UnlockRequest.newBuilder()
             .setKey(Arguments.required("key", key))
             .setFencingToken(fencingToken)
+            .setOutcome(outcome)
             // With the id, the server gives a repetition the answer to the first attempt.
             .setUnlockId(RequestIds.single())
             .build();
