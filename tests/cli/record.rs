@@ -90,6 +90,22 @@ fn a_terminated_leader_is_shown_as_stopped() {
 }
 
 #[test]
+fn a_sigterm_does_not_hide_a_revoke() {
+    let server = ServerProcess::start();
+    let script = "trap 'a=1' TERM; trap 'b=1' USR1; echo ready; until [ x$a$b = x11 ]; do sleep 0.01; done; exit 0";
+    for (key, options, code, is_stopped) in [("leader", "", 0, true), ("job", " --once today", 76, false)] {
+        let holder = Running::holding(&server, &format!("{key} --revoke-signal usr1{options}"), script);
+        holder.signal(Signal::TERM);
+        check(&server, &format!("revoke {key} --within 5m --reason urgent"), 0);
+        assert_eq!(holder.finish().code, code);
+
+        let run = latest(&server, key);
+        assert_eq!(run["revoked"]["message"], "urgent", "{run}");
+        assert_eq!(run["stopped"], is_stopped, "{run}");
+    }
+}
+
+#[test]
 fn a_wrong_number_is_shown_and_can_be_lowered() {
     let server = ServerProcess::start();
     check(&server, "lock it's --owner ann --newest --sequence 9999 true", 0);

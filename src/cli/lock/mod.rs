@@ -212,7 +212,7 @@ async fn run_command(
 
     let ending = Ending {
         code,
-        stop: command.stop(),
+        stops: command.stops(),
         was_killed,
     };
     let is_lost = match lost_reason {

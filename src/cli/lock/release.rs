@@ -18,8 +18,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub struct Ending {
     /// The exit code of the command.
     pub code: u8,
-    /// Set if it was told to stop.
-    pub stop: Option<Stop>,
+    /// The ways in which it was told to stop. Each is reported, because nobody knows which one it has obeyed.
+    pub stops: Vec<Stop>,
     /// True if the supervisor was killed. The caller has then ended the lock itself, so that is not reported as a loss.
     pub was_killed: bool,
 }
@@ -28,7 +28,7 @@ impl Ending {
     /// Returns true if a job has exited with 0 after it was told to stop. Many programs do that although their work is
     /// unfinished.
     pub fn is_unfinished_job(&self, args: &LockArgs) -> bool {
-        self.code == 0 && self.stop.is_some() && args.depends_on_runs()
+        self.code == 0 && !self.stops.is_empty() && args.depends_on_runs()
     }
 
     fn outcome(&self, args: &LockArgs) -> Outcome {
@@ -48,8 +48,8 @@ pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args:
     let key = printable(&args.key);
     let outcome = ending.outcome(args);
     let is_success = outcome.status == OutcomeStatus::Success;
-    guard.set_stopped_by_revoke(ending.stop == Some(Stop::Revoked));
-    let result = if ending.stop == Some(Stop::Terminated) && !args.depends_on_runs() {
+    guard.set_stopped_by_revoke(ending.stops.contains(&Stop::Revoked));
+    let result = if ending.stops.contains(&Stop::Terminated) && !args.depends_on_runs() {
         guard.unlock_stopped(outcome).await
     } else {
         guard.unlock(outcome).await

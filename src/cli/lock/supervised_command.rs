@@ -31,8 +31,8 @@ pub struct SupervisedCommand {
     stops: Vec<(Stop, Option<i32>)>,
 }
 
-/// The way in which a command was told to stop. If there were several, the greatest one counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A way in which a command was told to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
     /// By a signal other than SIGTERM that asks a program to end.
     Interrupted,
@@ -172,12 +172,12 @@ impl SupervisedCommand {
         self.send(&Message::Signal(received.signal.as_raw(), source), &[]);
     }
 
-    /// Returns how the command was told to stop, if it was. Signals that it has sent itself do not count.
-    pub fn stop(&self) -> Option<Stop> {
+    /// Returns all ways in which the command was told to stop. Signals that it has sent itself do not count.
+    pub fn stops(&self) -> Vec<Stop> {
         // A short command can send a signal and end before its process id is known here.
         let is_from_others = |sender: &Option<i32>| sender.is_none() || *sender != self.pid;
         let from_others = self.stops.iter().filter(|(_, sender)| is_from_others(sender));
-        from_others.map(|(stop, _)| *stop).max()
+        from_others.map(|(stop, _)| *stop).collect()
     }
 
     /// Gives the supervisor a new connection to the server, which it keeps open instead of the old one.
