@@ -17,7 +17,7 @@ use crate::json::texts;
 use crate::operator::Operator;
 use crate::plan::{JOB_FAILED, Plan, SKIP_CODE};
 use crate::program::{Line, Program};
-use crate::record::{Answer, Fault, Hold, Journey, Unlock};
+use crate::record::{Answer, Fault, Hold, Journey, LOSS_MESSAGE, Unlock};
 use crate::site::UNAVAILABLE;
 use crate::table::TABLE;
 use crate::traveller::{Interface, Traveller};
@@ -32,7 +32,7 @@ const FOREIGN_UNLOCKS: [&str; 3] = ["unlock_holder", "unlock_as_success", "unloc
 /// Usually long enough for a program to send its unlock.
 const UNHEARD_MS: u64 = 300;
 /// `ticketlock lock` prints one of these if it has not released its lock as usual.
-const WARNINGS: [&str; 3] = ["lock was lost", "cannot release", "has not confirmed"];
+const WARNINGS: [&str; 3] = [LOSS_MESSAGE, "cannot release", "has not confirmed"];
 const LOST: i32 = 76;
 /// The words in which the command names the reasons for refusals and losses.
 const REFUSALS: [(&str, &str); 5] = [

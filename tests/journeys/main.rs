@@ -157,6 +157,7 @@ fn play_round(site: &Site, keys: &Keys, end: Duration, random: &mut Rng) -> Roun
     // Order: a request that ends between these two reads is in both.
     round.unfinished = history::unfinished(site, keys);
     round.history = history::read(site, keys);
+    round.withdrawals = site.log.take_withdrawals();
     round
 }
 

@@ -17,6 +17,8 @@ use crate::traveller::Interface;
 const CLOSED_FOR: Duration = Duration::from_secs(2);
 /// The time that each revoke leaves a holder.
 pub const REVOKE_WITHIN: Duration = Duration::from_secs(1);
+/// The command says this if its job has lost the lock. A lock that "was lost before it was used" is an earlier one.
+pub const LOSS_MESSAGE: &str = "the lock was lost:";
 
 #[derive(Default)]
 pub struct Round {
@@ -31,6 +33,7 @@ pub struct Round {
     pub history: Vec<HistoryEntry>,
     /// The journeys that still had a ticket then.
     pub unfinished: Vec<String>,
+    pub withdrawals: Vec<Withdrawal>,
     /// How often the judge has needed each allowance.
     pub excused: Mutex<BTreeMap<&'static str, usize>>,
 }
@@ -250,6 +253,13 @@ pub struct PowerLoss {
     pub from: Time,
     pub dead_at: Time,
     pub lost_entries: usize,
+}
+
+/// A grant that the server has taken back from a disconnected client, whose ticket then waited again.
+pub struct Withdrawal {
+    pub key: String,
+    pub ticket: u64,
+    pub token: u64,
 }
 
 /// What the server keeps of a job.

@@ -16,6 +16,7 @@ pub struct Summary {
     pub grants: BTreeMap<String, usize>,
     faults: BTreeMap<&'static str, usize>,
     lost_entries: usize,
+    withdrawals: usize,
     excused: BTreeMap<&'static str, usize>,
     actions: BTreeMap<&'static str, usize>,
     /// The entries of the history, by the reasons of their ends.
@@ -29,6 +30,7 @@ pub struct Summary {
 impl Summary {
     pub fn add(&mut self, round: &Round) {
         self.requests += round.journeys.len();
+        self.withdrawals += round.withdrawals.len();
         for (journey, _) in round.holds() {
             *self.grants.entry(format!("{:?}", journey.plan.interface)).or_default() += 1;
         }
@@ -131,6 +133,7 @@ impl fmt::Display for Summary {
         }
         writeln!(f, "requests: {}", self.requests)?;
         writeln!(f, "grants: {}", with_total(&self.grants))?;
+        writeln!(f, "grants that went back to the queue: {}", self.withdrawals)?;
         writeln!(f, "faults: {}", with_total(&self.faults))?;
         writeln!(f, "entries lost with the power: {}", self.lost_entries)?;
         writeln!(f, "actions: {}", with_total(&self.actions))?;

@@ -4,7 +4,7 @@ use super::Finding;
 use super::holders::is_excused_by_power_loss;
 use crate::operator::REASON;
 use crate::plan::{CONFLICT_CODE, SKIP_CODE};
-use crate::record::{Act, HistoryEntry, Hold, Journey, Round};
+use crate::record::{Act, HistoryEntry, Hold, Journey, LOSS_MESSAGE, Round};
 use crate::traveller::Interface;
 
 pub const HISTORY: &str = "the history is true";
@@ -84,7 +84,7 @@ fn wrong_exit_status(round: &Round, journey: &Journey) -> Option<&'static str> {
             (!is_recorded).then_some("0, but the success is not recorded")
         }
         (0, Some(hold)) if !hold.is_unlocked() => {
-            let is_excused = match journey.was_told("lock was lost") {
+            let is_excused = match journey.was_told(LOSS_MESSAGE) {
                 true => round.allows("chosen_risk", plan.has("on_lost_ignore")),
                 false => round.allows("unconfirmed_unlock", journey.was_told("cannot release")),
             };

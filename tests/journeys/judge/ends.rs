@@ -1,7 +1,7 @@
 //! Compares the reason of each end in the history with its cause, and with what the program was told. `skips` checks the winners.
 
 use super::Finding;
-use crate::record::{Act, HistoryEntry, Hold, Journey, Notice, Round};
+use crate::record::{Act, HistoryEntry, Hold, Journey, LOSS_MESSAGE, Notice, Round};
 use crate::site::OPERATOR;
 use crate::traveller::Interface;
 
@@ -10,7 +10,7 @@ pub const RULE: &str = "the history has the true reason";
 const SERVER_REFUSALS: [&str; 3] = ["ALREADY_DONE", "REPLACED", "REVOKED"];
 const SERVER_LOSSES: [&str; 4] = ["EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD"];
 /// With one of these words in its story, the job of a command can have ended before it got a SIGTERM.
-const OTHER_ENDS: [&str; 3] = ["finished", "lock was lost", "asks for the lock"];
+const OTHER_ENDS: [&str; 3] = ["finished", LOSS_MESSAGE, "asks for the lock"];
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for journey in &round.journeys {

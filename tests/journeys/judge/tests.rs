@@ -10,7 +10,7 @@ use crate::operator::READS_AFTER_DEADLINE;
 use crate::plan::Plan;
 use crate::record::{
     Act, Answer, Claim, HistoryEntry, Hold, Journey, Notice, PowerLoss, Read, RecordKind, Round, Trial, Unlock, Waiter,
-    Winner,
+    Winner, Withdrawal,
 };
 use crate::site::OPERATOR;
 use crate::table::TABLE;
@@ -407,6 +407,24 @@ fn only_an_absent_waiter_is_passed() {
     let mut promoted = passed().with_act(2, "promote", |act| act.waiter = waiter(2));
     promoted.last_journey().has_lost_connection = false;
     check(promoted, queue::ORDER, |round| round.acts.clear());
+}
+
+#[test]
+fn a_withdrawn_grant_was_the_turn_of_its_ticket() {
+    let withdrawal = |ticket, token| Withdrawal {
+        key: KEY.to_owned(),
+        ticket,
+        token,
+    };
+    for other in [withdrawal(1, 4), withdrawal(0, 2)] {
+        let mut round = Round::default()
+            .with_success(3, &["shared"], 0)
+            .with_success(5, &["shared"], 0);
+        round.last_entry().ticket = 1;
+        round.last_journey().requested_at = time(2, 500);
+        round.withdrawals = vec![withdrawal(1, 2)];
+        check(round, queue::ORDER, |round| round.withdrawals = vec![other]);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The servers, their store, the hosts of the clients, and the faults of all these.
 
 pub mod credentials;
+mod log;
 mod stalls;
 mod unsynced;
 
@@ -22,6 +23,7 @@ use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
 
 use self::credentials::{ClientSettings, Credentials, OPERATORS, PROGRAMS};
+use self::log::ServerLog;
 use self::stalls::StallDetector;
 use crate::clock::{now, pause};
 use crate::record::{Fault, PowerLoss};
@@ -72,6 +74,7 @@ pub fn describe(arguments: &[String], output: &Output) -> String {
 pub struct Site {
     pub setup: Setup,
     pub travellers: Vec<Traveller>,
+    pub log: ServerLog,
     servers: Mutex<Vec<ServerProcess>>,
     /// The operator reaches the servers without a proxy.
     operator: ClientSettings,
@@ -88,6 +91,7 @@ impl Site {
         let mut site = Self {
             setup,
             travellers: Vec::new(),
+            log: ServerLog::start(),
             servers: Mutex::default(),
             operator: ClientSettings {
                 addresses: Vec::new(),
@@ -124,8 +128,9 @@ impl Site {
         };
         let mut command = Command::new(binary());
         command.args(["serve", "--store", &store, "--listen", listen]);
-        command.args(["--http", "127.0.0.1:0", "--log", "error", "--audit-log"]);
+        command.args(["--http", "127.0.0.1:0", "--audit-log"]);
         command.arg(self.folder.path().join("audit.log"));
+        self.log.configure_server(&mut command);
         // A short outage has to outlast the grace period, and the judge needs all runs of a round.
         command.args(["--grace-default", "2s", "--runs-per-key-max", "1000"]);
 
