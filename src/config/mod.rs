@@ -10,6 +10,7 @@ pub mod limits;
 pub mod toml_text;
 pub mod values;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -69,9 +70,12 @@ pub struct ServerOptions {
     /// The metrics of runs, and of the oldest hold and wait, leave out keys with these prefixes, such as those of
     /// leaders. Default: none.
     pub permanent_prefixes: Vec<String>,
-    /// The jobs that have to succeed regularly, when the server starts. Each entry is a key, which is overdue after 25
-    /// hours without a success, or has its own time, as in `jobs/weekly=8d`. Default: none.
+    /// The keys of the jobs that have to succeed regularly, when the server starts. They are overdue after 25 hours
+    /// without a success. Default: none.
     pub monitored_jobs: Vec<String>,
+    /// The jobs that are overdue after another time. They are monitored even if `monitored_jobs` lacks their keys.
+    /// Default: none.
+    pub overdue_after: BTreeMap<String, Duration>,
 }
 
 impl ServerOptions {

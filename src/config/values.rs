@@ -57,19 +57,6 @@ pub fn parse_pair(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Splits an entry of `monitored-jobs` into its key and its longest time without a success, if it has one. A key can
-/// contain `=` itself, as in `jobs/shard=3`, so the time needs a unit.
-#[must_use]
-pub fn split_monitored_job(entry: &str) -> (&str, Option<Duration>) {
-    if let Some((key, time)) = entry.rsplit_once('=')
-        && time.trim_end().ends_with(char::is_alphabetic)
-        && let Ok(time) = parse_duration(time)
-    {
-        return (key.trim_end(), Some(time));
-    }
-    (entry, None)
-}
-
 /// Value of `serve --store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreUrl {

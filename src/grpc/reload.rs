@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::net::tls::Tls;
 use super::server::ServeError;
 use crate::access::Access;
+use crate::config::ServerOptions;
 use crate::config::limits::Limits;
 use crate::service::Service;
 
@@ -36,8 +37,8 @@ impl Reloader {
         Ok(())
     }
 
-    /// Replaces the list of [`ServerOptions::monitored_jobs`](crate::config::ServerOptions::monitored_jobs).
-    pub fn set_monitored_jobs(&self, entries: &[String]) {
-        self.service.set_monitored_jobs(entries);
+    /// Applies [`ServerOptions::monitored_jobs`] and [`ServerOptions::overdue_after`], and ignores the other options.
+    pub fn set_monitored_jobs(&self, options: &ServerOptions) {
+        self.service.set_monitored_jobs(options);
     }
 }

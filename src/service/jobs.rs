@@ -12,7 +12,6 @@ use super::context::monitored_jobs::MonitoredJob;
 use super::history::{History, Recorded};
 use crate::config::ServerOptions;
 use crate::status::ApiError;
-use crate::system::clock::unix_seconds;
 
 impl Service {
     /// Returns the state of a job, or `None` if it is not monitored, or if this server does not have its runs now.
@@ -36,8 +35,9 @@ impl Service {
         jobs
     }
 
-    pub(crate) fn set_monitored_jobs(&self, entries: &[String]) {
-        self.shards.context.monitored_jobs.replace(entries, unix_seconds());
+    pub(crate) fn set_monitored_jobs(&self, options: &ServerOptions) {
+        let context = &self.shards.context;
+        context.monitored_jobs.replace(options, &*context.store);
     }
 
     /// Returns the time of the latest failed run of any key in seconds since 1970, or zero. Permanent keys do not

@@ -76,8 +76,7 @@ impl Service {
 
     /// Returns the time for which this server has been active, if it has taken over from another one.
     pub(crate) fn since_take_over(&self) -> Option<Duration> {
-        let activation = self.store().condition().activation?;
-        self.active_for().filter(|_| activation.is_take_over)
+        self.active_for().filter(|_| self.store().condition().is_take_over)
     }
 
     /// Returns the end of the validity of the server's certificate, in seconds since 1970.

@@ -11,6 +11,7 @@ pub mod postgres;
 mod shard_records;
 mod types;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ticketlock_core::options::RequestOptions;
@@ -106,6 +107,17 @@ pub trait Store: Send + Sync + 'static {
     /// differs.
     #[doc(hidden)]
     fn set_access_digest(&self, _digest: u64) {}
+
+    /// Tells the store the keys of the monitored jobs, and when this server has listed each, in seconds since 1970. The
+    /// next heartbeat of the active server stores them. Keys that are already stored keep their times.
+    #[doc(hidden)]
+    fn set_monitored_jobs(&self, _listed_at: BTreeMap<String, u64>) {}
+
+    /// Returns the stored time at which a monitored job was listed.
+    #[doc(hidden)]
+    fn monitored_since(&self, _key: &str) -> Option<u64> {
+        None
+    }
 
     /// Shows other servers that this one is working, and records the time in which it was active. Call this in regular
     /// intervals.

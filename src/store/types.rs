@@ -36,16 +36,8 @@ pub struct StoreCondition {
     pub(crate) slow_write: Option<Duration>,
     /// The reason why a standby could not write to its database.
     pub(crate) write_obstacle: Option<String>,
-    pub(crate) activation: Option<Activation>,
-}
-
-/// What this server has found in the store when it last became active.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Activation {
-    /// The time of the wall clock in seconds since 1970, less the time for which servers had been active until then.
-    pub in_use_since: u64,
     /// True if the previous server of a shared store had another address.
-    pub is_take_over: bool,
+    pub(crate) is_take_over: bool,
 }
 
 /// A hold or a wait that has ended.

@@ -119,11 +119,11 @@ metrics! {
         "Time of the latest recorded run that was stopped, for all keys together, also before a restart. 0 if there \
          is none. Keys below permanent-prefixes do not count.";
     JOB_SUCCESS = Gauge, "ticketlock_job_last_success_timestamp_seconds", ["job_key"],
-        "Time of the last success of each key in monitored-jobs, or 0. Missing on a standby, and for keys of other partitions.";
+        "Time of the last success of each monitored job, or 0. Missing on a standby, and for keys of other partitions.";
     JOB_FAILURE = Gauge, "ticketlock_job_last_failure_timestamp_seconds", ["job_key"],
-        "For each key in monitored-jobs, the time of the last remembered run that has failed or lost its lock, or 0.";
+        "For each monitored job, the time of the last remembered run that has failed or lost its lock, or 0.";
     JOB_OVERDUE = Gauge, "ticketlock_job_overdue", ["job_key"],
-        "1 if a key in monitored-jobs has had no success for longer than its time, otherwise 0. Missing on a standby, \
+        "1 if a monitored job has had no success for longer than its time, otherwise 0. Missing on a standby, \
          and for keys of other partitions.";
     FREEZES = Gauge, "ticketlock_freezes", [],
         "Freezes that apply now.";

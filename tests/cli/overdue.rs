@@ -4,6 +4,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::SystemTime;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -12,7 +13,8 @@ use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::wait::wait_until;
 
 fn write_settings(folder: &Path, jobs: &[&str]) {
-    std::fs::write(folder.join("settings.toml"), format!("monitored-jobs = {jobs:?}")).expect("written");
+    let settings = format!("monitored-jobs = ['daily', 'weekly', 'window=5m', '=0s']\noverdue-after = {jobs:?}");
+    std::fs::write(folder.join("settings.toml"), settings).expect("written");
 }
 
 fn serve(folder: &Path, jobs: &[&str]) -> Command {
@@ -40,7 +42,7 @@ fn succeed(server: &ServerProcess, key: &str) {
 #[test]
 fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
     let folder = tempfile::tempdir().expect("a directory");
-    let jobs = ["daily", "shard=3", "weekly = 8d", "late=1s", "never=1s"];
+    let jobs = ["shard=3=2h", "weekly = 8d", "late=1s", "never=1s"];
     let server = ServerProcess::spawn(&mut serve(folder.path(), &jobs));
     succeed(&server, "late");
     wait_until_overdue(&server, "late");
@@ -49,7 +51,8 @@ fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
         ("late", "overdue: no success since 2"),
         ("never", "overdue: no success is recorded; it must succeed every 1s"),
         ("daily", "monitored: it must succeed every 1day 1h"),
-        ("shard=3", "monitored: it must succeed every 1day 1h"),
+        ("window=5m", "monitored: it must succeed every 1day 1h"),
+        ("shard=3", "monitored: it must succeed every 2h"),
         ("weekly", "monitored: it must succeed every 8days"),
     ] {
         let shown = server.run(&["show", key]);
@@ -57,7 +60,7 @@ fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
     }
 
     let daily = monitoring(&server, "daily");
-    write_settings(folder.path(), &["daily", "late=1h", "new"]);
+    write_settings(folder.path(), &["late=1h", "new=25h"]);
     kill_process(Pid::from_child(&server.child), Signal::HUP).expect("the process runs");
     wait_until("the list is reloaded", || monitoring(&server, "never").is_null());
     assert_eq!(monitoring(&server, "late")["overdue"], false);
@@ -66,25 +69,30 @@ fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
 }
 
 #[test]
-fn a_restart_does_not_hide_a_job_that_never_runs() {
+fn a_restart_only_starts_the_time_of_new_jobs() {
     let folder = tempfile::tempdir().expect("a directory");
-    let mut command = serve(folder.path(), &["never=1s", "daily", "timer=3s"]);
-    let server = ServerProcess::spawn(&mut command);
-    succeed(&server, "timer");
-    wait_until_overdue(&server, "timer");
-    // This stores the time for which the server has been active.
+    let server = ServerProcess::spawn(&mut serve(folder.path(), &["never=2s"]));
+    wait_until_overdue(&server, "never");
+    // The list is stored before this run.
     succeed(&server, "other");
+    let never = monitoring(&server, "never");
     drop(server);
 
-    let server = ServerProcess::spawn(&mut command);
-    assert_eq!(monitoring(&server, "never")["overdue"], true);
-    assert_eq!(monitoring(&server, "daily")["overdue"], false);
+    let restarted = SystemTime::now();
+    let server = ServerProcess::spawn(&mut serve(folder.path(), &["never=2s", "new=1s"]));
+    assert_eq!(monitoring(&server, "never"), never);
+    let new = monitoring(&server, "new");
+    let due = humantime::parse_rfc3339(new["due"].as_str().expect("a text")).expect("a time");
+    assert!(due >= restarted, "{new}");
+
+    wait_until_overdue(&server, "new");
+    assert_eq!(monitoring(&server, "never"), never);
 }
 
 #[test]
 fn a_success_counts_after_other_keys_have_pushed_it_out() {
     let folder = tempfile::tempdir().expect("a directory");
-    let server = ServerProcess::spawn(serve(folder.path(), &["daily"]).arg("--job-keys-max=1"));
+    let server = ServerProcess::spawn(serve(folder.path(), &[]).arg("--job-keys-max=1"));
     succeed(&server, "daily");
     let before = monitoring(&server, "daily");
 
@@ -106,6 +114,11 @@ fn useless_entries_are_refused() {
     for (entry, problem) in [
         ("=8d", "empty"),
         ("jobs/=8d", "whole key"),
+        ("job", "with a unit"),
+        ("shard=3", "with a unit"),
+        ("job=8x", "not a valid duration"),
+        ("job=5M", "minutes or months"),
+        ("job=1h,job=2h", "two different times"),
         ("job=0s", "1s to"),
         ("job=9999y", "1s to"),
     ] {

@@ -50,7 +50,8 @@ database:
 # Further options of `ticketlock serve`, for example:
 #   ttl-max: 1h
 #   log-format: json
-#   monitored-jobs: jobs/nightly,jobs/weekly=8d
+#   monitored-jobs: jobs/nightly,jobs/backup
+#   overdue-after: jobs/weekly=8d
 #   tls-client-ca: /etc/ticketlock/tls/ca.crt   # requires client certificates, signed by ca.crt in `tls.secret`
 settings: {}
 

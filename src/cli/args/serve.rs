@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use clap::ArgAction;
 use clap::builder::BoolishValueParser;
-use ticketlock::config::values::{
-    StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl, split_monitored_job,
-};
+use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse_store, parse_ttl};
 use ticketlock::telemetry::logging::{LogFilter, LogFormat};
+use ticketlock_input::has_months;
 
 use super::limits::LimitArgs;
 
@@ -155,9 +154,14 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_PERMANENT_PREFIXES", value_name = "PREFIX", value_delimiter = ',', value_parser = parse_prefix)]
     pub permanent_prefixes: Vec<String>,
     /// Keys of jobs that have to succeed regularly, separated by commas. A job is overdue after 25 hours without a
-    /// success, or after its own time, as in `jobs/weekly=8d`. The metrics, the web page and `show` report that.
-    #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY[=DURATION]", value_delimiter = ',', value_parser = parse_monitored_job)]
+    /// success. The metrics, the web page and `show` report that.
+    #[arg(long, env = "TICKETLOCK_MONITORED_JOBS", value_name = "KEY", value_delimiter = ',', value_parser = parse_job_key)]
     pub monitored_jobs: Vec<String>,
+    /// Monitored jobs with their own longest time without a success, such as `jobs/weekly=8d`, separated by commas.
+    /// These keys need not be in `--monitored-jobs`.
+    #[arg(long, env = "TICKETLOCK_OVERDUE_AFTER", value_name = "KEY=DURATION")]
+    #[arg(value_delimiter = ',', value_parser = parse_overdue_after)]
+    pub overdue_after: Vec<(String, Duration)>,
     /// Number of keys whose runs the server remembers for `history`. Keys on which a job has succeeded with `--once` or
     /// `--sequence` have a second budget of this size. Beyond it, the identity with the most keys loses the one whose
     /// last run is the oldest, so these jobs can run again.
@@ -233,23 +237,33 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_monitored_job(text: &str) -> Result<String, String> {
-    let entry = text.trim();
-    let (key, time) = split_monitored_job(entry);
-    if key.is_empty() {
-        return Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned());
-    }
-    if key.ends_with(['*', '/']) {
-        return Err(
+fn parse_job_key(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "" => Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned()),
+        key if key.ends_with(['*', '/']) => Err(
             "must be a whole key, such as jobs/nightly, because a job that has never run is noticed, too".to_owned(),
-        );
+        ),
+        key => Ok(key.to_owned()),
+    }
+}
+
+/// A key can contain `=` itself, as in `jobs/shard=3`, so the time follows the last one, and needs a unit.
+fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
+    let (key, time) = text.trim().rsplit_once('=').unwrap_or_default();
+    if !time.ends_with(char::is_alphabetic) {
+        return Err("expected a key and a time with a unit, as in jobs/weekly=8d".to_owned());
+    }
+    if has_months(time) {
+        return Err("`M` could mean minutes or months; write minutes as 5m, and a month as 32d".to_owned());
     }
 
+    let key = parse_job_key(key).map_err(|problem| format!("the key {problem}"))?;
+    let time = parse_duration(time)?;
     let limits = Duration::from_secs(1)..=Duration::from_secs(3_650 * 24 * 60 * 60);
-    if time.is_some_and(|time| !limits.contains(&time)) {
+    if !limits.contains(&time) {
         return Err("the time without a success must be 1s to 3650d, as in jobs/weekly=8d".to_owned());
     }
-    Ok(entry.to_owned())
+    Ok((key, time))
 }
 
 fn parse_shards(text: &str) -> Result<u32, String> {

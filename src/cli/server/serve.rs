@@ -1,5 +1,6 @@
 //! The subcommand `ticketlock serve`: translates its options into a configuration, and runs the server.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -197,7 +198,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
         };
         check(&args, settings.problems).await?;
         reloader.reload(limits(&args))?;
-        reloader.set_monitored_jobs(&args.monitored_jobs);
+        reloader.set_monitored_jobs(&options(&args));
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
@@ -225,7 +226,8 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
 fn is_reloadable(option: &str) -> bool {
     let name = option.replace('-', "_");
     let is_limit = Limits::default().get(&name).is_some();
-    name == "log" || name == "monitored_jobs" || (is_limit && !Limits::FIXED.contains(&name.as_str()))
+    matches!(name.as_str(), "log" | "monitored_jobs" | "overdue_after")
+        || (is_limit && !Limits::FIXED.contains(&name.as_str()))
 }
 
 /// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error
@@ -239,6 +241,7 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
     let tls = check_tls(args, &listen, &mut problems);
     check_files(args, &mut problems);
     check_monitored_prefixes(&args.monitored_prefixes, &mut problems);
+    check_overdue_after(&args.overdue_after, &mut problems);
     if !problems.is_empty() {
         return Err(ConfigurationError(anyhow::Error::msg(list_problems(&problems))).into());
     }
@@ -257,6 +260,15 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
         ..ServerConfig::default()
     };
     Ok((config, listen))
+}
+
+fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) {
+    let mut times = BTreeMap::new();
+    for (key, time) in jobs {
+        if times.insert(key, time).is_some_and(|earlier| earlier != time) {
+            problems.push(format!("--overdue-after: {key:?} has two different times; remove one"));
+        }
+    }
 }
 
 fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
@@ -374,6 +386,7 @@ fn options(args: &ServeArgs) -> ServerOptions {
     options.name = args.name.clone().unwrap_or_default();
     options.permanent_prefixes.clone_from(&args.permanent_prefixes);
     options.monitored_jobs.clone_from(&args.monitored_jobs);
+    options.overdue_after = args.overdue_after.iter().cloned().collect();
     options.runs.ids_per_key_max = args.ids_per_key_max as usize;
     options.runs.ids_max = args.job_ids_max as usize;
     options.runs.keys_max = args.job_keys_max as usize;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ticketlock_core::Shard as Rules;
 
-use crate::config::values::split_monitored_job;
+use crate::config::ServerOptions;
 use crate::store::Store;
 use crate::sync::Mutex;
 use crate::system::clock::unix_seconds;
@@ -26,52 +26,46 @@ pub(crate) struct MonitoredJob {
     pub is_overdue: bool,
 }
 
-/// The setting `monitored-jobs`.
+/// The settings `monitored-jobs` and `overdue-after`.
 pub(in crate::service) struct MonitoredJobs {
-    server_started: u64,
     by_key: Mutex<BTreeMap<Arc<str>, ListedJob>>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct ListedJob {
     success_within: Duration,
-    /// The time of the reload that has added the key. Zero if the server has started with it.
+    /// The time of the start or the reload at which this server has found the key in its settings.
     added: u64,
     /// The latest success at the last read. It stays if other keys push out the runs of this one.
     seen_success: Option<u64>,
 }
 
 impl MonitoredJobs {
-    pub(super) fn new(entries: &[String]) -> Self {
+    pub(super) fn new(options: &ServerOptions, store: &dyn Store) -> Self {
         let jobs = Self {
-            server_started: unix_seconds(),
             by_key: Mutex::default(),
         };
-        jobs.replace(entries, 0);
+        jobs.replace(options, store);
         jobs
     }
 
-    /// Replaces the list. Only keys that are new in it get the time `added`.
-    pub(in crate::service) fn replace(&self, entries: &[String], added: u64) {
+    /// Replaces the list. Keys that stay in it get no new time.
+    pub(in crate::service) fn replace(&self, options: &ServerOptions, store: &dyn Store) {
+        let new = ListedJob {
+            added: unix_seconds(),
+            ..ListedJob::default()
+        };
+
         let mut by_key = self.by_key.lock();
         let earlier = std::mem::take(&mut *by_key);
-        for entry in entries {
-            let (key, success_within) = split_monitored_job(entry);
-            if success_within.is_none() && key.contains('=') {
-                tracing::warn!(
-                    key,
-                    "monitored-jobs: this whole entry is taken as a key, because it does not end with a time like =8d"
-                );
-            }
-
-            let new = ListedJob {
-                added,
-                ..ListedJob::default()
-            };
-            let mut job = earlier.get(key).copied().unwrap_or(new);
-            job.success_within = success_within.unwrap_or(SUCCESS_WITHIN_DEFAULT);
-            by_key.insert(key.into(), job);
+        for key in options.monitored_jobs.iter().chain(options.overdue_after.keys()) {
+            let own_time = options.overdue_after.get(key).copied();
+            let mut job = earlier.get(key.as_str()).copied().unwrap_or(new);
+            job.success_within = own_time.unwrap_or(SUCCESS_WITHIN_DEFAULT);
+            by_key.insert(key.as_str().into(), job);
         }
+
+        store.set_monitored_jobs(by_key.iter().map(|(key, job)| (key.to_string(), job.added)).collect());
     }
 
     pub(in crate::service) fn keys(&self) -> Vec<Arc<str>> {
@@ -83,11 +77,9 @@ impl MonitoredJobs {
         let listed = self.update(key, rules)?;
         let failure = rules.runs_of(key).iter().rfind(|run| run.is_failure());
 
-        // Without a success, the time counts from the first use of the store, so that restarts cannot hide a job that
-        // never runs.
-        let activation = store.condition().activation;
-        let in_use_since = activation.map_or(self.server_started, |activation| activation.in_use_since);
-        let since = listed.seen_success.unwrap_or(in_use_since.max(listed.added));
+        // The store remembers when the job was listed, so that restarts cannot hide a job that never runs.
+        let listed_at = store.monitored_since(key).unwrap_or(listed.added);
+        let since = listed.seen_success.unwrap_or(listed_at);
         let due = since.saturating_add(listed.success_within.as_secs());
 
         Some(MonitoredJob {

@@ -9,8 +9,9 @@ use ticketlock_core::types::{TicketId, Time};
 use super::capacity::{CHANGE_BYTES, FIRST_BACKLOG_BYTES};
 use super::driver::DriverError;
 use super::encode::EncodedChanges;
+use super::job_list::ListingTimes;
 use super::write_times::WriteTimes;
-use crate::store::types::{AcquiredShard, Activation, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
+use crate::store::types::{AcquiredShard, CommitCallback, ExplainedTicket, HistoryQuery, Role, StoreError};
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
@@ -59,10 +60,15 @@ pub(super) struct Inbox {
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
     pub(super) write_times: Mutex<WriteTimes>,
-    pub(super) activation: Mutex<Option<Activation>>,
+    /// True if this server has followed another one when it last became active.
+    pub(super) is_take_over: Mutex<bool>,
     /// The digest of this server's access file. It is `None` until the server reports it, and if the journal is not
     /// shared.
     pub(super) access_digest: Mutex<Option<u64>>,
+    /// The monitored jobs in this server's settings. It is `None` until the server reports them.
+    pub(super) configured_jobs: Mutex<Option<ListingTimes>>,
+    /// The monitored jobs in the journal.
+    pub(super) stored_jobs: Mutex<ListingTimes>,
     /// The ages of the tickets of each shard that was acquired and has not taken them yet.
     pub(super) ages: Mutex<BTreeMap<u32, Vec<(TicketId, Duration)>>>,
     /// The same for its extras.
@@ -102,8 +108,10 @@ impl Inbox {
             }),
             problem: Mutex::default(),
             write_times: Mutex::default(),
-            activation: Mutex::default(),
+            is_take_over: Mutex::default(),
             access_digest: Mutex::default(),
+            configured_jobs: Mutex::default(),
+            stored_jobs: Mutex::default(),
             ages: Mutex::default(),
             extras: Mutex::default(),
             ended: watch::Sender::new(false),

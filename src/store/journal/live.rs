@@ -14,6 +14,7 @@ use ticketlock_core::types::TicketId;
 
 use super::encode::{EncodedChanges, encode_change, encode_record};
 use super::entry::{DOUBT_ENDED, EntryHeader, check_entry};
+use super::job_list::JobList;
 use super::record_format::{TicketNotes, Unreadable, decode_change, period_to_wire};
 use crate::store::shard_records::{Applied, Features, RecordChange, RecordKey, RecordTag, ShardRecords};
 use crate::store::types::{ExplainedTicket, HistoryQuery};
@@ -67,6 +68,7 @@ pub(super) struct LiveRecords {
     pause_end: Option<Duration>,
     /// The shard and the ticket of each grant since the last confirmed entry. No client knows of them yet.
     unconfirmed_grants: Vec<(u32, TicketId)>,
+    pub(super) jobs: JobList,
 }
 
 impl LiveRecords {
@@ -89,6 +91,7 @@ impl LiveRecords {
             history_start: None,
             pause_end: None,
             unconfirmed_grants: Vec::new(),
+            jobs: JobList::default(),
         }
     }
 
@@ -103,15 +106,19 @@ impl LiveRecords {
         self.pause_end = EntryHeader::pause_end_in(entry).or(self.pause_end);
         self.start_entry(header.id.number, header.unix_seconds, header.active_time);
         while !changes.is_empty() {
-            let before = changes.len();
+            let mut before = changes;
             let (shard, change, mut notes) = decode_change(&mut changes)?;
+            let bytes = before.len() - changes.len();
+            if matches!(change, RecordChange::Plain(Change::DeleteEnd(0))) {
+                self.jobs.load(header.id.number, take_message(&mut before))?;
+            }
             if let RecordChange::Plain(change) = &change {
                 if notes.since == 0 {
                     notes.since = self.start_of(shard, change);
                 }
                 notes.times_since = notes.times_since.or_else(|| self.start_of_times(shard, change));
             }
-            self.apply(shard, change, notes, before - changes.len());
+            self.apply(shard, change, notes, bytes);
         }
         self.finish_entry(entry.len());
         Ok(header)
@@ -273,10 +280,17 @@ impl LiveRecords {
                 self.apply(shard, change, location.notes.clone(), bytes);
             }
         }
+
+        if !self.jobs.times.is_empty()
+            && self.jobs.entry < self.low()
+            && let Some(current) = self.entries.back()
+        {
+            self.jobs.write(current.number, entry);
+        }
     }
 
     fn needs_compaction(&self, replaced: Features) -> bool {
-        let is_too_large = self.journal_bytes > 2 * self.live_bytes + GARBAGE_BYTES_MAX;
+        let is_too_large = self.journal_bytes > 2 * (self.live_bytes + self.jobs.bytes) + GARBAGE_BYTES_MAX;
         is_too_large || self.has_obsolete_format(replaced)
     }
 
@@ -505,8 +519,8 @@ mod tests {
         }))
     }
 
-    /// Goal: the start of a wait, the extras and runs outlive the entry that has recorded them, whether a change or the
-    /// compaction writes the ticket again.
+    /// Goal: the start of a wait, the extras, runs and monitored jobs outlive the entry that has recorded them, whether
+    /// a change or the compaction writes the ticket again.
     #[test]
     fn ages_survive_the_deletion_of_old_entries() -> Result<(), Box<dyn std::error::Error>> {
         let mut header = EntryHeader {
@@ -552,6 +566,9 @@ mod tests {
 
             let mut changes = Vec::new();
             let mut entry = Vec::new();
+            if live.jobs.update(&[("job".to_owned(), header.unix_seconds)].into()) {
+                live.jobs.write(number, &mut changes);
+            }
             live.add(0, EncodedChanges::new(0, vec![change], change_extras), &mut changes);
             live.compact(&mut changes);
             header.encode(&changes, &mut entry);
@@ -571,6 +588,7 @@ mod tests {
         assert_eq!(found.spent_by_tickets, spent);
         assert_eq!(found.tickets, [(TicketId(1), extras)]);
         assert_eq!(found.records, [Extra::PutRun(run)]);
+        assert_eq!(loaded.jobs.times.get("job"), Some(&1_000));
 
         let mut ages = loaded.ages(0);
         ages.sort_unstable();

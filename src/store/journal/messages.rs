@@ -2,6 +2,8 @@
 //!
 //! After a field was added, the decoder in `record_format` and a test of `encode` do not compile until they name it.
 
+use std::collections::BTreeMap;
+
 use prost::{Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
@@ -201,6 +203,23 @@ pub(super) struct WireChange {
     /// Comes with `DeleteEnd(0)`, like a run.
     #[prost(message, optional, boxed, tag = "22")]
     pub(super) put_unlock: Option<Box<WireUnlock>>,
+    // `WireJobListChange` uses the tag 23.
+}
+
+/// The list of monitored jobs. As a [`WireChange`], it reads as `DeleteEnd(0)`, which has no effect.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireJobListChange {
+    #[prost(uint64, optional, tag = "6")]
+    pub(super) delete_end: Option<u64>,
+    #[prost(message, optional, tag = "23")]
+    pub(super) list: Option<WireJobList>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireJobList {
+    /// For each key, the time at which it was listed, in seconds since 1970.
+    #[prost(btree_map = "string, uint64", tag = "1")]
+    pub(super) times: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

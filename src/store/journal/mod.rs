@@ -17,6 +17,7 @@ mod driver_checks;
 mod encode;
 mod entry;
 mod inbox;
+mod job_list;
 mod live;
 mod messages;
 mod partition;
@@ -26,6 +27,7 @@ mod take_over;
 mod write_times;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -344,14 +346,14 @@ impl Store for JournalStore {
 
     fn condition(&self) -> StoreCondition {
         let write_obstacle = self.write_obstacle.lock().clone();
-        let activation = *self.inbox.activation.lock();
+        let is_take_over = *self.inbox.is_take_over.lock();
         let now = self.clock.now();
         let times = self.inbox.write_times.lock();
         StoreCondition {
             hanging_write: times.hanging(now),
             slow_write: times.slow(now),
             write_obstacle,
-            activation,
+            is_take_over,
         }
     }
 
@@ -359,6 +361,14 @@ impl Store for JournalStore {
         if self.is_shared {
             *self.inbox.access_digest.lock() = Some(digest);
         }
+    }
+
+    fn set_monitored_jobs(&self, listed_at: BTreeMap<String, u64>) {
+        *self.inbox.configured_jobs.lock() = Some(listed_at);
+    }
+
+    fn monitored_since(&self, key: &str) -> Option<u64> {
+        self.inbox.stored_jobs.lock().get(key).copied()
     }
 
     fn heartbeat(&self) {

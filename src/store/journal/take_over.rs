@@ -15,7 +15,7 @@ use super::entry::{EntryHeader, EntryId};
 use super::inbox::WriterRequest;
 use super::live::LiveRecords;
 use super::writer::{JournalWriter, SILENCE_MAX, Stop, name_of};
-use crate::store::types::{Activation, Role, StoreError};
+use crate::store::types::{Role, StoreError};
 use crate::system::clock::unix_time;
 
 /// The interval at which a standby server looks for new entries, and at which the active server appends them.
@@ -194,10 +194,8 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.epochs.resize(self.newest.store.shards.get() as usize, 0);
 
         let follows_another = !before.address.is_empty() && before.address != self.address;
-        *self.inbox.activation.lock() = Some(Activation {
-            in_use_since: wall_clock.saturating_sub(before.active_time).as_secs(),
-            is_take_over: self.driver.is_shared() && follows_another,
-        });
+        *self.inbox.is_take_over.lock() = self.driver.is_shared() && follows_another;
+        self.inbox.stored_jobs.lock().clone_from(&self.live.jobs.times);
 
         let has_reserve = self.driver.reserve_space();
         self.inbox.set_full(!has_reserve);

@@ -268,6 +268,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.needs_sync = is_shutdown;
         if has_heartbeat {
             self.add_heartbeat(active_time);
+            self.add_job_list(id.number);
         }
         let mut replies = Vec::with_capacity(requests.len());
         for request in requests.drain(..) {
@@ -330,6 +331,17 @@ impl<D: JournalDriver> JournalWriter<D> {
             self.needs_sync = true;
         }
         self.needs_sync |= self.live.has_obsolete_format(Features::SeveralMembers);
+    }
+
+    /// Adds the list of monitored jobs to the current entry if the settings have changed it.
+    fn add_job_list(&mut self, number: u64) {
+        if let Some(configured) = &*self.inbox.configured_jobs.lock()
+            && self.live.jobs.update(configured)
+        {
+            self.live.jobs.write(number, &mut self.changes);
+            self.inbox.stored_jobs.lock().clone_from(&self.live.jobs.times);
+            self.needs_sync = true;
+        }
     }
 
     /// Encodes the header and the collected changes as the current entry, and counts its size.

@@ -285,7 +285,9 @@ class IncidentsTest(unittest.TestCase):
     def test_a_monitored_job_last_ran_nine_days_ago(self) -> None:
         clock = Clock(self.folder, -9 * DAY, wall_only=True)
         server = self.start(
-            "--monitored-jobs=jobs/backup,jobs/monthly=32d", prefix=clock.prefix
+            "--monitored-jobs=jobs/backup",
+            "--overdue-after=jobs/monthly=32d",
+            prefix=clock.prefix,
         )
         for key in ("jobs/backup", "jobs/monthly"):
             command(server, "lock", key, "true")

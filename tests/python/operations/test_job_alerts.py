@@ -45,7 +45,8 @@ class JobAlertsTest(unittest.TestCase):
 
     def start_server(self, address: str) -> Server:
         server = Server(
-            "--monitored-jobs=jobs/daily,jobs/late=1s,jobs/never=1s",
+            "--monitored-jobs=jobs/daily",
+            "--overdue-after=jobs/late=1s,jobs/never=1s",
             "--permanent-prefixes=leader/",
             listen=address,
             store=f"file:{self.folder}/store",

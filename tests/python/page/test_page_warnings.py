@@ -123,7 +123,8 @@ class WarningsTest(PageTest):
 
     def test_overdue_jobs_come_first_and_stopped_ones_are_listed(self) -> None:
         self.start(
-            "--monitored-jobs=jobs/never=1s,jobs/old=2s,jobs/daily",
+            "--monitored-jobs=jobs/daily",
+            "--overdue-after=jobs/never=1s,jobs/old=2s",
             "--permanent-prefixes=leader/",
         )
         self.page.goto(self.url)
