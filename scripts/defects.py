@@ -127,7 +127,7 @@ DEFECTS = [
      "freeze.duration.saturating_sub(passed)", "freeze.duration.max(passed)", CORE),
     ("freeze-in-one-shard", "a freeze applies to all shards", "src/service/control/freezes.rs",
      "self.shards.iter().skip(1);", "self.shards.iter().skip(1_000);", [*COMMAND, "pools::definitions"]),
-    ("hour-skipped", "a repeated hour has its own id", "src/cli/args/period.rs",
+    ("hour-skipped", "a repeated hour has its own id", "src/config/values.rs",
      '"%FT%H%:z"', '"%FT%H"', [*COMMAND, "periods::"]),
     ("freeze-shortened", "--at-least shortens no freeze", "src/grpc/operators/control/freezes.rs",
      "fields.at_least.is_none()", "true", [*COMMAND, "freezes::the_longest"]),

@@ -4,10 +4,11 @@
 //! fields.
 
 pub mod limits;
-#[doc(hidden)]
+
 // For the command, and no part of the API.
 #[doc(hidden)]
 pub mod toml_text;
+#[doc(hidden)]
 pub mod values;
 
 use std::collections::BTreeMap;

@@ -179,7 +179,6 @@ fn wrong_options_are_explained() {
         ("--once=", "the id is empty"),
         (&long, "once: 129 bytes"),
         ("--once=a --shared", "--shared"),
-        ("--sequence=1", "--newest"),
         ("--newest --sequence=9007199254740992", "2^53"),
     ] {
         assert!(

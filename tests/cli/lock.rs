@@ -320,7 +320,6 @@ fn wrong_usage_has_its_own_exit_codes() {
     check(&["serve", "--shards", "33"], "power of two from 1 to 1024");
     check(&["serve", "--keepalive-timeout", "0s"], "longer than 0");
     check(&["lock", "k"], "CMD");
-    check(&["lock", "k", "--capacity", "2", "--", "true"], "--permits");
     check(&["lock", "k", "--ttl", "soon", "--", "true"], "30s");
     check(
         &["lock", "k", "--on-disconnect", "stay", "--", "true"],

@@ -2,19 +2,15 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-// These tests cannot set the clock of the real program, so they call its function for other dates.
-#[path = "../../src/cli/args/period.rs"]
-mod period;
-
 use std::collections::BTreeSet;
 
 use jiff::civil::{Weekday, date};
 use jiff::{SignedDuration, Timestamp};
 use test_support::cli_server::{ServerProcess, exit_code};
+use ticketlock::config::values::Period;
 
 use crate::jobs::{check, show};
 use crate::running::assert_has;
-use period::Period;
 
 const BERLIN: &str = "Europe/Berlin";
 const NEW_YORK: &str = "America/New_York";

@@ -157,7 +157,7 @@ async fn a_heartbeat_waits_briefly_for_a_commit() {
     assert!(poll_once(renewal.as_mut()).is_pending());
     session.heartbeat();
     session.renew_next(1);
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    tokio::time::advance(Duration::from_millis(50)).await;
     assert!(available_items(&mut session).is_empty());
 
     server.faults.release_all_commits();

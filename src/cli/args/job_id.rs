@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use clap::builder::{EnumValueParser, TypedValueParser};
+use ticketlock::config::values::Period;
 
 use super::local_time::{in_local_zone, now};
-use super::period::Period;
 
 /// The arguments are parsed again if the key belongs to another partition, and the id must stay the same then.
 static STARTED_AT: LazyLock<SystemTime> = LazyLock::new(now);

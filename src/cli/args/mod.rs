@@ -8,7 +8,6 @@ mod limits;
 pub mod local_time;
 mod lock;
 pub mod mix_ups;
-pub mod period;
 mod serve;
 pub mod setup;
 

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use clap::ValueEnum as _;
 use rustix::fs::{Access, access};
+use ticketlock::config::values::Period;
 
 use crate::cli::args::LockArgs;
-use crate::cli::args::period::Period;
 use crate::cli::output::shell_word;
 
 /// Texts that a shell or `date` would have replaced.
