@@ -18,12 +18,12 @@ const UNTIL_MS_MAX = 30 * 24 * HOUR_MS;
 /** The action of the open dialog, and the `facts` that it has looked up. It does not change when the view does. */
 let pending;
 
-const labelOf = (action, { asksKey }) =>
-  (asksKey && action.newLabel) || action.label;
+const labelOf = (action, { asksKey, label }) =>
+  label || (asksKey && action.newLabel) || action.label;
 
 /**
  * Returns the button for an action. `subject` is a holder, a waiter or whatever else the action needs. With `asksKey`, the user can change
- * the key.
+ * the key. Its `label` replaces that of the action.
  */
 export function actionButton(name, key, subject = {}) {
   const action = ACTIONS[name];
@@ -62,7 +62,7 @@ function openAction(chosen) {
   $("action-title").textContent =
     subject.asksKey || !subject.key
       ? labelOf(action, subject)
-      : `${action.label}: ${shownKey(subject.key)}`;
+      : `${labelOf(action, subject)}: ${shownKey(subject.key)}`;
   $("action-problem").textContent = "";
   $("key-label").textContent = action.keyInput ?? "";
   showInput("key", subject.asksKey);

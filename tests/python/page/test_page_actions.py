@@ -187,6 +187,9 @@ class ActionsTest(PageTest):
         members = self.rows("Members of staging")
         expect(members.locator(".badge")).to_have_text(["in use", "reserved", "in use"])
         expect(members.nth(1)).to_contain_text("a demo, until")
+        self.follow("Overview")
+        expect(self.rows("Needs attention")).to_contain_text("has member b: a demo")
+        self.follow("Pools")
         self.act("Release", "it is over", "The lock was released")
 
         first.stop()

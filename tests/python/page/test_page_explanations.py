@@ -118,7 +118,7 @@ class ExplanationsTest(PageTest):
         )
 
     def test_runs_show_stops_members_and_links(self) -> None:
-        """A stopped run is no failure in any view."""
+        """A stopped run is listed, but no view calls it a failure."""
         self.run_job("leader", "FAILURE", stopped=True)
         self.operate("set-pool", key="gpu", members=["a", "b"])
         self.run_job(
@@ -129,7 +129,10 @@ class ExplanationsTest(PageTest):
             metadata={"url": RUN_URL},
         )
         self.page.goto(self.url)
-        expect(self.rows("Needs attention")).to_contain_text("Failed jobgpu")
+        expect(self.rows("Needs attention")).to_contain_text(
+            ["Failed jobgpu", "Stopped jobleader"]
+        )
+        expect(self.rows("Needs attention")).to_have_count(2)
         expect(self.page.get_by_role("link", name=RUN_URL)).to_be_visible()
         self.follow("Jobs")
         expect(self.rows("Jobs")).to_contain_text(["members a, b", "leaderstopped"])
@@ -281,6 +284,7 @@ class ExplanationsTest(PageTest):
 
     def test_a_rollback_is_live_until_its_key_is_thawed(self) -> None:
         """The promotion freezes the key, so the end of the release freeze deploys nothing. Each step names the commits."""
+        self.run_job("deploy/web", newest=True, sequence=6, metadata={"commit": "c6"})
         self.run_job("deploy/web", newest=True, sequence=7, metadata={"commit": "c7"})
         self.freeze("deploy/", "the sale")
         version = [
@@ -304,6 +308,10 @@ class ExplanationsTest(PageTest):
         self.assertEqual(rollback.process.wait(), 0)
         self.act("Thaw: deploy/", "the sale is over", "No waiting client goes on")
         expect(self.region("Live")).to_contain_text("commit c6v6")
+        expect(self.region("Live")).to_contain_text(
+            "a rollback to number 6.Before: commit c7, number 7"
+        )
+        expect(self.page.get_by_role("button", name="Change freeze")).to_be_visible()
         expect(self.region("Live").get_by_role("link")).to_have_text(RUN_URL)
         expect(self.region("Deploys next")).to_contain_text("commit c8number 8")
         expect(self.rows("Timeline").first).to_contain_text("livecommit c6, v6")

@@ -2,7 +2,14 @@
 
 import { element, moment, note } from "../elements.js";
 import { endText } from "../endings.js";
-import { age, count, isManual, obstacleText, seconds } from "../text.js";
+import {
+  age,
+  count,
+  isManual,
+  membersText,
+  obstacleText,
+  seconds,
+} from "../text.js";
 import { pastJob, versionNote } from "../versions.js";
 import {
   clientName,
@@ -78,20 +85,34 @@ const unusualFinding = (row) =>
     ],
   });
 
-function manualFinding(row) {
-  const manual = [row.holder, row.waiter].find(
-    (client) => client && isManual(client),
-  );
-  const text = manual
-    ? [clientName(manual.owner), `: ${manualPurpose(manual)}`]
-    : "Somebody has reserved a member or waits by hand";
-  const client = manual ?? row.holder ?? row.waiter;
-  return ongoingFinding(row, {
+/** Says who holds or waits by hand, and why. */
+function manualText(client) {
+  const members = membersText(client.members ?? []);
+  return [
+    clientName(client.owner),
+    members && ` has ${members}`,
+    !client.fencing_token && " waits",
+    `: ${manualPurpose(client)}`,
+  ];
+}
+
+/** A row only has the first holder and waiter of its key. `lock` has the others, if it is loaded. */
+function manualFinding(row, lock) {
+  const clients = lock
+    ? [...lock.holders, ...lock.waiters]
+    : [row.holder, row.waiter];
+  const manual = clients.filter((client) => client && isManual(client));
+  const text = manual.length
+    ? manual.map((client, index) => [index > 0 && "; ", manualText(client)])
+    : "Open the key to see who holds it or waits by hand";
+  const first = manual[0] ?? row.holder ?? row.waiter;
+  return {
+    keys: [row.key],
     what: "Held by hand",
     kind: "manual",
-    client,
-    text,
-  });
+    text: [text, waitingText(row), !row.holder && note(obstacleText(row))],
+    when: startTime(first.held ?? first.waited),
+  };
 }
 
 const longWaitFinding = (row) =>
@@ -105,8 +126,11 @@ const longWaitFinding = (row) =>
 const isLongWait = ({ waiter, freeze }) =>
   !freeze && seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
 
-/** Returns all that needs attention, the most urgent first. Each key only appears for its first reason. */
-export function findings(overview) {
+/**
+ * Returns all that needs attention, the most urgent first. Each key only appears for its first reason. The optional map
+ * `locks` has the details of some keys.
+ */
+export function findings(overview, locks) {
   const { deadlocks, unusual, failed_jobs, losses, manual, longest_waits } =
     overview;
   const all = [
@@ -115,7 +139,7 @@ export function findings(overview) {
     ...failed_jobs.map((run) => endedFinding("Failed job", run)),
     ...overview.stopped_jobs.map((run) => endedFinding("Stopped job", run)),
     ...losses.map((loss) => endedFinding("Lost lock", loss)),
-    ...manual.map(manualFinding),
+    ...manual.map((row) => manualFinding(row, locks?.get(row.key))),
     // A guess comes late, so that it hides no fact about the same keys.
     ...deadlocks.filter((cycle) => cycle.is_guessed).map(deadlockFinding),
     ...longest_waits.filter(isLongWait).map(longWaitFinding),

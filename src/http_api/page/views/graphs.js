@@ -22,8 +22,9 @@ export function fullBar(values) {
 
 const sum = (intervals, value) =>
   intervals.reduce((total, interval) => total + Number(value(interval)), 0);
-const rateText = (rate) =>
-  rate >= 1
+/** The `highest` rate of a graph selects the unit, so that its figures can be compared. */
+const rateText = (rate, highest) =>
+  highest >= 1
     ? `${Number(rate.toPrecision(3)).toLocaleString()} per second`
     : `${Math.round(60 * rate)} per minute`;
 
@@ -96,12 +97,12 @@ export function graphs(activity) {
     if (highest === 0) return null;
     const top = fullBar(values);
     const recent = of(activity.slice(-RECENT_INTERVALS));
-    const peak = `highest: ${text(highest).replace(" of grants waited", "")}`;
+    const peak = `highest: ${text(highest, highest).replace(" of grants waited", "")}`;
     return element(
       "div",
       { class: "tile" },
       element("h2", {}, `${title} now`),
-      element("strong", {}, Number.isNaN(recent) ? "–" : text(recent)),
+      element("strong", {}, Number.isNaN(recent) ? "–" : text(recent, highest)),
       bars(values, width, top, `${title} in the ${period}, ${peak}`),
       element("div", { class: "axis" }, note(period), note(peak)),
     );

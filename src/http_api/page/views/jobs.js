@@ -79,7 +79,13 @@ function skipNotes(skips) {
     .map((past) => {
       const parts = [versionText(pastJob(past)), endText(past.event)];
       return note(
-        [moment(past.time), ", ", parts.filter(Boolean).join(", ")],
+        [
+          past.skipped ? "latest skip" : "latest miss",
+          " (",
+          moment(past.time),
+          "): ",
+          parts.filter(Boolean).join(", "),
+        ],
         past.skipped && !isTooLow(past.event) ? "minor" : "",
       );
     });
@@ -119,7 +125,7 @@ function jobClientCell({ now, runs, skips }) {
   const client = present ?? runs[0]?.event ?? skips[0]?.event;
   return (
     client && [
-      present && "now: ",
+      present && (now.holder ? "now: " : "waiting: "),
       clientLink(client.owner),
       note(client.metadata.command ?? ""),
     ]

@@ -242,13 +242,17 @@ const overdueBanner = (monitoring) =>
     `This job is overdue. ${overdueText(monitoring)}`,
   );
 
-function keyButtons({ key, holders, lock_delay_token, has_pool }) {
+function keyButtons({ key, holders, lock_delay_token, has_pool }, freezes) {
+  const hasOwnFreeze = freezes.some((freeze) => freeze.is_exact);
   return [
     lock_delay_token !== "0" &&
       actionButton("force-unlock", key, { fencing_token: lock_delay_token }),
     !holders.some(isManual) &&
       actionButton(has_pool ? "hold pool" : "hold", key),
-    actionButton("freeze", key, { is_exact: true }),
+    actionButton("freeze", key, {
+      is_exact: true,
+      label: hasOwnFreeze && "Change freeze",
+    }),
   ];
 }
 
@@ -292,7 +296,11 @@ export const keyView = {
     ];
     const live = isDeployment(lock) ? latestSuccess(runs) : null;
     return [
-      heading(shownKey(key), { view: "locks", key }, keyButtons(lock)),
+      heading(
+        shownKey(key),
+        { view: "locks", key },
+        keyButtons(lock, report.freezes),
+      ),
       verdict(report),
       chain(why),
       notices(report),

@@ -15,8 +15,8 @@ import { correctedSkipNote } from "./record.js";
 
 /** No row is lower than this, so a list with a row for each such part of the window fills it. */
 const ROW_PIXELS_MIN = 36;
-/** Each skip needs a request to learn if it was corrected. */
-const SKIPS_CHECKED = 5;
+/** The details of a key need a request of their own, so only the first keys of a list get them. */
+const KEYS_DETAILED = 5;
 
 const findingColumns = (blockers) => [
   { title: "What", cell: (row) => badge(row.kind, row.what), isNarrow: true },
@@ -45,13 +45,13 @@ function sideList(title, kind, items, none) {
 
 const freezeItem = (freeze) => [frozenKeys(freeze), note(freezeText(freeze))];
 
-/** `records` has what some of the keys remember. */
-const skipItem = ({ event, skipped, time }, records) => [
+/** `locks` has the details of some keys. */
+const skipItem = ({ event, skipped, time }, locks) => [
   keyLink(event.key),
   " ",
   versionCell(pastJob({ event, skipped })),
   note([moment(time), `, ${endText(event)}`]),
-  correctedSkipNote(skipped, records?.get(event.key)),
+  correctedSkipNote(skipped, locks?.get(event.key)?.jobs),
 ];
 
 const emptyPoolItem = ({ key, capacity, out_total, waiters_total }) => [
@@ -75,7 +75,7 @@ function emptyPools(listed) {
   );
 }
 
-/** Returns the tile with the numbers of holders and waiters. Each number links to the list of locks in the matching order. */
+/** Returns the tile with the numbers of holders and waiters. Each has a link to the list of locks in the matching order. */
 function totals(
   { holders_total, waiters_total, are_totals_exact },
   { prefix },
@@ -84,13 +84,15 @@ function totals(
     element(
       "strong",
       {},
+      `${count(number)}${are_totals_exact ? "" : "+"} ${label}`,
+    ),
+    note(
       element(
         "a",
         { href: link({ view: "locks", prefix, order }) },
-        `${count(number)}${are_totals_exact ? "" : "+"} ${label}`,
+        order === "held" ? "longest holds" : "longest queues",
       ),
     ),
-    note(`see the ${order === "held" ? "longest holds" : "longest queues"}`),
   ];
   return element(
     "div",
@@ -144,28 +146,29 @@ function attention(found, { are_lists_exact }, blockers) {
   });
 }
 
-/** Returns a map from the keys of the first skips to what they remember. */
-async function loadRecords(skips) {
-  const load = async ({ event: { key } }) => {
+/** Returns a map from the first of these keys to their details. */
+async function loadDetails(keys) {
+  const load = async (key) => {
     const { lock } = await call("report", { key });
-    return [key, lock.jobs];
+    return [key, lock];
   };
-  return new Map(await Promise.all(skips.slice(0, SKIPS_CHECKED).map(load)));
+  return new Map(await Promise.all(keys.slice(0, KEYS_DETAILED).map(load)));
 }
 
 export const overviewView = {
   load: ({ prefix }) => call("overview", { prefix }),
   async loadExtra({ prefix }) {
-    const { unusual, skipped_jobs } = state.data;
-    const [pools, blockers, records] = await Promise.all([
+    const { unusual, skipped_jobs, manual } = state.data;
+    const [pools, blockers, skippedLocks, manualLocks] = await Promise.all([
       call("pools", { prefix }),
       loadBlockers(unusual.map((row) => row.key)),
-      loadRecords(skipped_jobs),
+      loadDetails(skipped_jobs.map(({ event }) => event.key)),
+      loadDetails(manual.map((row) => row.key)),
     ]);
-    return { pools, blockers, records };
+    return { pools, blockers, skippedLocks, manualLocks };
   },
   render(data, place, extra) {
-    const found = findings(data);
+    const found = findings(data, extra?.manualLocks);
     const isUnused =
       !found.length &&
       !state.server.warnings.length &&
@@ -190,7 +193,9 @@ export const overviewView = {
           sideList(
             "Skipped deployments",
             "skipped",
-            data.skipped_jobs.map((skip) => skipItem(skip, extra?.records)),
+            data.skipped_jobs.map((skip) =>
+              skipItem(skip, extra?.skippedLocks),
+            ),
             "None in the last 24 hours.",
           ),
           emptyPools(extra?.pools),

@@ -4,7 +4,13 @@ import { actionButton } from "../dialog.js";
 import { element, moment, note } from "../elements.js";
 import { correctionText, endText, isTooLow, resultKind } from "../endings.js";
 import { isManual } from "../text.js";
-import { describe, pastJob, urlNote, versionParts } from "../versions.js";
+import {
+  describe,
+  pastJob,
+  urlNote,
+  versionParts,
+  versionText,
+} from "../versions.js";
 import { buttons, clientName, timeSince } from "./parts.js";
 
 /** Says which requests a key skips. The text is empty if it skips none. */
@@ -52,6 +58,34 @@ function jobTile(title, job, ...details) {
 const originNote = ({ event, time }) =>
   note([clientName(event.owner), ", ", moment(time)]);
 
+/** Explains a success without a number on a key that has numbers, and names the version that it has replaced. */
+function outOfOrderNotes(success, runs, highest) {
+  const earlier = runs.slice(runs.indexOf(success) + 1);
+  const { commit } = success.event.metadata;
+  const original = latestSuccess(
+    earlier.filter(
+      ({ event, run }) =>
+        run.sequence != null && event.metadata.commit === commit,
+    ),
+  );
+  const isRollback =
+    commit &&
+    original &&
+    BigInt(original.run.sequence) < BigInt(highest.sequence);
+
+  const previous = latestSuccess(earlier);
+  const replaced = previous && versionText(pastJob(previous));
+  return [
+    isRollback
+      ? note(
+          `This is a rollback to number ${original.run.sequence}.`,
+          "waiting",
+        )
+      : note("It has no number, so it may be a hotfix or a rollback."),
+    replaced && note(`Before: ${replaced}`),
+  ];
+}
+
 function successTile(lock, runs) {
   const success = latestSuccess(runs);
   if (!success) return null;
@@ -61,8 +95,7 @@ function successTile(lock, runs) {
     isDeployment(lock) ? "Live" : "Latest success",
     pastJob(success),
     originNote(success),
-    isOutOfOrder &&
-      note("Deployed without a number, as a rollback or hotfix is."),
+    isOutOfOrder && outOfOrderNotes(success, runs, lock.jobs.highest),
     latest !== success &&
       !latest.run.correction &&
       note(
@@ -95,7 +128,11 @@ function upcomingTiles({ holders, waiters, freeze, promotions }) {
             ? ", once the key is no longer frozen"
             : ", once the lock is free",
         ]),
-        afterNext && note(`Then: ${describe(afterNext)}`),
+        afterNext &&
+          note([
+            "Then: ",
+            versionText(afterNext) || clientName(afterNext.owner),
+          ]),
       ),
   ];
 }
