@@ -66,6 +66,10 @@ fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
     assert_eq!(monitoring(&server, "late")["overdue"], false);
     assert_eq!(monitoring(&server, "daily"), daily);
     assert!(monitoring(&server, "new")["due"].as_str() > daily["due"].as_str());
+
+    write_settings(folder.path(), &[]);
+    kill_process(Pid::from_child(&server.child), Signal::HUP).expect("the process runs");
+    wait_until("the list is empty", || monitoring(&server, "new").is_null());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 use ticketlock_input::{is_name, line_at, read_text, shown_path, without_values};
 use toml::de::{DeTable, DeValue};
 
-use super::value::{accept, is_setting};
+use super::value::{accept, has_type, is_setting};
 
 /// Bound: the problems that are reported for one file.
 const PROBLEMS_MAX: usize = 20;
@@ -46,7 +46,7 @@ pub fn apply(
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
         let option = key.get_ref().replace('_', "-");
-        let is_known = known.iter().any(|setting| setting.get_long() == Some(&option));
+        let setting = known.iter().find(|setting| setting.get_long() == Some(&option));
         if problems.len() >= PROBLEMS_MAX {
             break;
         }
@@ -54,11 +54,12 @@ pub fn apply(
         let shown_option = if is_name(&option) { &option } else { "***" };
         let source = format!("{}: {shown_option}", place(key.span().start));
         let result = match text_of(value.get_ref()) {
-            _ if !is_known => Err(
+            _ if setting.is_none() => Err(
                 "there is no such setting; settings are the options that --help shows with an environment variable, \
                                    without a [section]"
                     .to_owned(),
             ),
+            _ if setting.is_some_and(|setting| lists_no_keys(setting, value.get_ref())) => continue,
             Some(value) => set_default(command, &option, &value),
             None => Err("must be text, a number, true, false, or a list of these".to_owned()),
         };
@@ -70,6 +71,14 @@ pub fn apply(
         }
     }
     sources
+}
+
+/// Returns true for an empty list of keys or prefixes, which counts as not set. A list of addresses must not be empty.
+fn lists_no_keys(setting: &Arg, value: &DeValue<'_>) -> bool {
+    let takes_keys = ["KEY", "KEY=DURATION", "PREFIX"]
+        .iter()
+        .any(|name| has_type(setting, name));
+    takes_keys && matches!(value, DeValue::Array(items) if items.is_empty())
 }
 
 /// Returns a value as it would be written on the command line.
