@@ -11,6 +11,7 @@ import tempfile
 import time
 import unittest
 from pathlib import Path
+from typing import NamedTuple
 
 from processes import BOUND_SECONDS, Child, binary
 from support.paths import ROOT, TARGET
@@ -38,6 +39,39 @@ def blocks(page: str, language: str, heading: str | None = None) -> list[str]:
     """Returns the code blocks of a page, or of one of its sections. The path is relative to the repository."""
     text = section(page, heading) if heading else (ROOT / page).read_text()
     return re.findall(rf"```{language}(?:,\w+)?\n(.*?)```", text, re.DOTALL)
+
+
+class Shown(NamedTuple):
+    """A command of a `console` block, and the output that the page shows below it."""
+
+    command: str
+    output: str
+
+
+def shown_commands(block: str) -> list[Shown]:
+    """Splits a `console` block at its prompts. A command continues after a backslash."""
+    pattern = r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)"
+    return [Shown(*parts) for parts in re.findall(pattern, block, re.MULTILINE)]
+
+
+def without_variable_parts(output: str) -> str:
+    """Replaces what differs between two runs: owners, the id of the store, times, durations, numbers other than 0 to 4, and padding."""
+    for pattern, replacement in [
+        (r'[\w.-]+@[\w.:-]*\w|"[\w+/]{22}=="', "NAME"),
+        (r"\d{4}-\d\d-\d\d([T ]\d\d:[\d:.]*\d(Z| UTC| ?[+-]\d\d:\d\d)?)?", "TIME"),
+        (r"\b\d[\d.]*(days?|[dhm]|[mµu]?s)( ?\d+([hm]|m?s))*\b", "NUMBER"),
+        (r"\b\d[\d.]+|\b[5-9]\b", "NUMBER"),
+    ]:
+        output = re.sub(pattern, replacement, output)
+    return "\n".join(" ".join(line.split()) for line in output.strip().splitlines())
+
+
+def check_output(shown: str, output: str) -> None:
+    """Compares an output with the one on a page, except for its variable parts. On the page, `…` stands for any text."""
+    parts = without_variable_parts(shown).split("…")
+    pattern = ".*".join(map(re.escape, parts))
+    if not re.fullmatch(pattern, without_variable_parts(output), re.DOTALL):
+        raise AssertionError(f"the page shows:\n{shown}\nbut the output is:\n{output}")
 
 
 def on_terminal(script: str, columns: int = 140) -> str:
@@ -114,6 +148,13 @@ class ManualTest(unittest.TestCase):
         status, output = self.start(script, **variables).finish()
         self.assertEqual(status, 0, f"{script}\n{output}")
         return output
+
+    def check_console(self, block: str, **variables: str) -> None:
+        """Runs each command of a `console` block. It has to succeed, and to print what the block shows."""
+        commands = shown_commands(block)
+        self.assertTrue(commands, block)
+        for command, shown in commands:
+            check_output(shown, self.output_of(command, **variables))
 
     def take(self, key: str) -> str:
         """Takes a lock for another owner, and returns the command that releases it."""

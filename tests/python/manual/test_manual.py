@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from support.paths import ROOT, TARGET
 
-from manual.examples import ManualTest, Terminal, blocks, on_terminal
+from manual.examples import ManualTest, Terminal, blocks, check_output, on_terminal
 
 FOLDERS = [
     ".",
@@ -31,12 +31,6 @@ TAKES_A_LOCK = re.compile(
 )
 
 
-def without_variable_parts(output: str) -> str:
-    """Replaces what differs between two runs: the owner, the id of the store, durations, and numbers other than 0 to 4."""
-    output = re.sub(r"\S+@\S+,|\"[\w+/]{22}==\"", "NAME", output)
-    return re.sub(r"\b\d[\d.]*(m?s\b|[\d.])|\b[5-9]\b", "NUMBER", output).strip()
-
-
 class ReadmeTest(ManualTest):
     def hold(self) -> Terminal:
         """Starts the job that holds the lock. Its `sleep` lasts until `end_sleep`, so that a slow machine cannot miss it."""
@@ -54,9 +48,6 @@ class ReadmeTest(ManualTest):
 
     def end_sleep(self) -> None:
         self.output_of("echo >wake")
-
-    def check_output(self, shown: str, output: str) -> None:
-        self.assertEqual(without_variable_parts(output), without_variable_parts(shown))
 
     def test_the_commands_print_what_the_readme_shows(self) -> None:
         self.assertEqual(
@@ -77,7 +68,7 @@ class ReadmeTest(ManualTest):
         self.assertEqual(status, 0, output)
         # The command draws its line several times, and erases it before the job prints.
         before, first_drawing, *_, after = output.split(ERASE_LINE)
-        self.check_output(job[1], before + first_drawing)
+        check_output(job[1], before + first_drawing)
         self.assertEqual(after, "deploying")
 
         self.hold()
@@ -87,10 +78,10 @@ class ReadmeTest(ManualTest):
         grpcurl.expect("granted")
         grpcurl.expect("^}")
         grpcurl.stop()
-        self.check_output(stream[1], "\n".join(grpcurl.seen))
+        check_output(stream[1], "\n".join(grpcurl.seen))
 
         self.output_of("ticketlock wait deploy/web")
-        self.check_output(metrics[1], self.output_of(metrics[0]))
+        check_output(metrics[1], self.output_of(metrics[0]))
 
     def test_curl_shows_the_events(self) -> None:
         for key, command in [
