@@ -4,6 +4,7 @@
 #   lint             checks the formatting, and runs the linters and type checkers. It changes no source files.
 #   fix              formats the code, and applies automatic fixes.
 #   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
+#   reference        generates the reference of commands, settings and metrics in the manual. `generate` includes this.
 #   action           builds the bundle of the GitHub Action, which contains the TypeScript client. `generate` includes this.
 #
 # The stages of continuous integration (.ci/run STAGE) run `cargo test --workspace`, lint, and these:
@@ -60,7 +61,7 @@ RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems t
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
   test-random release release-checks $(RELEASE_CHECKS) samples bench bench-waiting bench-clients
-.PHONY: check-format check-dependencies check-advisories
+.PHONY: reference check-format check-dependencies check-advisories
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -229,6 +230,11 @@ generate: action
 	cp grafana/alerts.yml packaging/helm/ticketlock/files/
 	cp grafana/dashboards/ticketlock.json packaging/helm/ticketlock/files/dashboard.json
 	UPDATE_GENERATED=1 clients/go/build.sh $(TARGET)/clients/go
+	$(MAKE) reference
+
+reference:
+	cargo build --locked
+	scripts/reference.py $(TARGET)/debug/ticketlock
 
 fix:
 	scripts/prepare.sh lint

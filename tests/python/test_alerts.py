@@ -34,11 +34,19 @@ class AlertsTest(unittest.TestCase):
         """Returns a server that refuses new locks because its disk is full."""
         disk = pathlib.Path(folder, "disk")
         disk.mkdir()
-        mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "ticketlock-test", disk], check=False)
-        self.assertEqual(mounted.returncode, 0, "this test needs root, to mount a small file system")
+        mounted = subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", "size=32m", "ticketlock-test", disk],
+            check=False,
+        )
+        self.assertEqual(
+            mounted.returncode, 0, "this test needs root, to mount a small file system"
+        )
         self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
         server = self.enterContext(Server(store=f"file:{disk}/store"))
-        with open(disk / "filler", "wb", buffering=0) as file, self.assertRaises(OSError):
+        with (
+            open(disk / "filler", "wb", buffering=0) as file,
+            self.assertRaises(OSError),
+        ):
             while True:
                 file.write(bytes(65_536))
         for number in range(1_000):
@@ -47,20 +55,32 @@ class AlertsTest(unittest.TestCase):
         self.fail("the disk is full, but locks are still granted")
 
     def test_alerts_only_fire_for_their_faults(self):
-        folder = self.enterContext(tempfile.TemporaryDirectory(prefix="ticketlock-alerts-"))
-        healthy, killed, stuck = (self.enterContext(Server(store=f"file:{folder}/{n}")) for n in range(3))
+        folder = self.enterContext(
+            tempfile.TemporaryDirectory(prefix="ticketlock-alerts-")
+        )
+        healthy, killed, stuck = (
+            self.enterContext(Server(store=f"file:{folder}/{n}")) for n in range(3)
+        )
         full = self.start_with_full_disk(folder)
-        self.enterContext(lock(stuck, "k", "--", "sh", "-c", "echo held; exec sleep 600")).expect("held")
+        self.enterContext(
+            lock(stuck, "k", "--", "sh", "-c", "echo held; exec sleep 600")
+        ).expect("held")
         self.enterContext(lock(stuck, "k", "--", "true"))
         rules = pathlib.Path(folder, "alerts.yml")
         text = (GRAFANA / "alerts.yml").read_text(encoding="utf-8")
-        text = re.sub(r"for: \w+", "for: 1s", text).replace("[2m])) > 110", "[20s])) > 15")
+        text = re.sub(r"for: \w+", "for: 1s", text).replace(
+            "[2m])) > 110", "[20s])) > 15"
+        )
         rules.write_text(text, encoding="utf-8")
         targets = '", "'.join(server.http for server in (healthy, killed, stuck, full))
         config = pathlib.Path(folder, "prometheus.yml")
         config.write_text(CONFIG.format(alerts=rules, target=targets), encoding="utf-8")
         address = f"127.0.0.1:{free_port()}"
-        flags = [f"--config.file={config}", f"--storage.tsdb.path={folder}/data", f"--web.listen-address={address}"]
+        flags = [
+            f"--config.file={config}",
+            f"--storage.tsdb.path={folder}/data",
+            f"--web.listen-address={address}",
+        ]
         prometheus = self.enterContext(Child(binary("PROMETHEUS_BIN"), *flags))
         prometheus.expect("Server is ready to receive web requests")
 
@@ -68,21 +88,36 @@ class AlertsTest(unittest.TestCase):
             """Returns the names of the firing alerts by instance. Also locks and unlocks on the healthy server."""
             self.assertEqual(lock_and_unlock(healthy, "k"), 0)
             found = {}
-            for alert in json.loads(dashboard.get(f"http://{address}/api/v1/alerts"))["data"]["alerts"]:
+            for alert in json.loads(dashboard.get(f"http://{address}/api/v1/alerts"))[
+                "data"
+            ]["alerts"]:
                 if alert["state"] == "firing":
-                    found.setdefault(alert["labels"].get("instance"), set()).add(alert["labels"]["alertname"])
+                    found.setdefault(alert["labels"].get("instance"), set()).add(
+                        alert["labels"]["alertname"]
+                    )
             return found
 
         wait_until(lambda: full.http in firing(), "an alert for the full disk")
-        self.assertNotIn(killed.http, firing(), "an alert fires for a server that has not been killed yet")
+        self.assertNotIn(
+            killed.http,
+            firing(),
+            "an alert fires for a server that has not been killed yet",
+        )
         killed.process.kill()
-        wait_until(lambda: {killed.http, stuck.http} <= firing().keys(), "alerts for a killed server and a stuck lock")
+        wait_until(
+            lambda: {killed.http, stuck.http} <= firing().keys(),
+            "alerts for a killed server and a stuck lock",
+        )
         # The client started to wait after the lock was granted, so its alert fires later.
         wait_until(lambda: len(firing()[stuck.http]) == 2, "an alert for the waiter")
         expected = {
             killed.http: {"TicketlockDown"},
             stuck.http: {"TicketlockHeldTooLong", "TicketlockWaitingTooLong"},
-            full.http: {"TicketlockDiskFull", "TicketlockDiskNearlyFull", "TicketlockNotReady"},
+            full.http: {
+                "TicketlockDiskFull",
+                "TicketlockDiskNearlyFull",
+                "TicketlockNotReady",
+            },
         }
         found = firing()
         # These alerts may also fire, depending on how the disk became full.
@@ -91,6 +126,6 @@ class AlertsTest(unittest.TestCase):
 
     def test_each_alert_has_a_runbook(self):
         text = (GRAFANA / "alerts.yml").read_text(encoding="utf-8")
-        page = (GRAFANA.parent / "docs" / "operations.md").read_text(encoding="utf-8")
+        page = (GRAFANA.parent / "docs/reference/alerts.md").read_text(encoding="utf-8")
         described = re.findall(r"^### (Ticketlock\w+)$", page, re.MULTILINE)
         self.assertEqual(sorted(re.findall(r"alert: (\w+)", text)), sorted(described))

@@ -135,15 +135,19 @@ def declarations(tree: Path) -> Iterator[str]:
                 f"features of {manifest['package']['name']} => {feature}"
                 for feature in manifest.get("features", [])
             )
+    # Up to version 0.4, the manual has no folders.
+    pages = tree / "docs/reference"
+    if not pages.exists():
+        pages = tree / "docs"
     for reason, code in re.findall(
         r"^\| `(\w+)` \| ([A-Z_]+ )?",
-        (tree / "docs/errors.md").read_text(),
+        (pages / "errors.md").read_text(),
         re.MULTILINE,
     ):
         yield f"errors => {reason} {code}".strip()
     for name, kind, labels in re.findall(
         r"^\| `(\w+)` \| (\w+) \|(.*?)\|",
-        (tree / "docs/metrics.md").read_text(),
+        (pages / "metrics.md").read_text(),
         re.MULTILINE,
     ):
         yield from (

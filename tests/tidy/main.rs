@@ -332,10 +332,10 @@ fn rules_detect_violations() {
     assert_eq!(check_form(&vague).len(), 1);
 }
 
-/// Goal: `docs/metrics.md` describes all metrics as the server does.
+/// Goal: `docs/reference/metrics.md` describes all metrics as the server does.
 #[test]
 fn metrics_are_documented() {
-    let page = read("docs/metrics.md");
+    let page = read("docs/reference/metrics.md");
     let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `ticketlock_")).collect();
     assert_eq!(rows.len(), names::ALL.len());
     for (row, metric) in rows.iter().zip(names::ALL) {
@@ -351,7 +351,10 @@ fn metrics_are_documented() {
             labels.join(", "),
             metric.help
         );
-        assert!(row.starts_with(&expected), "{row}\nmust start with\n{expected}");
+        assert!(
+            row.starts_with(&expected),
+            "run `make reference`:\n{row}\nmust start with\n{expected}"
+        );
     }
     let elsewhere = source_files(".rs")
         .into_iter()
@@ -368,20 +371,20 @@ fn metrics_are_documented() {
     }
 }
 
-/// Goal: `docs/errors.md` contains all error reasons.
+/// Goal: `docs/reference/errors.md` contains all error reasons.
 #[test]
 fn error_reasons_are_documented() {
     let reasons = read("src/status/reason.rs");
     let (_, table) = reasons.split_once("\nreasons! {").expect("a table of reasons");
     let code: BTreeSet<&str> = table.lines().filter_map(|row| row.split('"').nth(1)).collect();
-    let page = read("docs/errors.md");
+    let page = read("docs/reference/errors.md");
     let documented = page
         .lines()
         .filter_map(|row| row.strip_prefix("| `")?.split('`').next());
     assert_eq!(
         code,
         documented.collect(),
-        "left: src/status/reason.rs, right: docs/errors.md"
+        "left: src/status/reason.rs, right: docs/reference/errors.md"
     );
 }
 

@@ -164,7 +164,12 @@ class RefusalTest(ManualTest):
     def test_no_shell_example_continues_without_its_lock(self) -> None:
         examples = list(shell_examples())
         self.assertLessEqual(
-            {"README.md", "docs/command.md", "docs/http.md", "docs/jobs.md"},
+            {
+                "README.md",
+                "docs/reference/running-a-command.md",
+                "docs/http.md",
+                "docs/jobs.md",
+            },
             {it.page for it in examples},
         )
         for page, key, script in examples:
@@ -205,7 +210,8 @@ class RefusalTest(ManualTest):
             example for example in shell_examples() if "renew" in example.script
         ]
         self.assertEqual(
-            [example.page for example in examples], ["docs/command.md", "docs/http.md"]
+            [example.page for example in examples],
+            ["docs/reference/running-a-command.md", "docs/http.md"],
         )
         for page, key, script in examples:
             with self.subTest(page):

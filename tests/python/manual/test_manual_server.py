@@ -11,8 +11,9 @@ from pathlib import Path
 import dashboard
 from processes import BOUND_SECONDS, Child, Server, binary
 from support.commands import run
+from support.paths import ROOT
 
-from manual.examples import NEW_NETWORK, ManualTest, blocks, section
+from manual.examples import NEW_NETWORK, ManualTest, blocks
 
 NO_PERMISSION = 77
 CERTIFICATE = (
@@ -29,7 +30,7 @@ class ProductionTest(ManualTest):
         for name, page in [
             ("ticketlock.toml", "operations"),
             ("access.toml", "security"),
-            ("client.toml", "command"),
+            ("client.toml", "reference/settings"),
         ]:
             (text,) = blocks(f"docs/{page}.md", "toml")
             (self.folder / name).write_text(self.localised(text))
@@ -186,7 +187,7 @@ class ProductionTest(ManualTest):
 
 class SettingsTest(ManualTest):
     def test_the_three_forms_set_the_same_value(self) -> None:
-        for command in blocks("docs/operations.md", "sh")[1].splitlines():
+        for command in blocks("docs/reference/settings.md", "sh")[0].splitlines():
             self.assertEqual(
                 tomllib.loads(self.output_of(f"{command} --print-config"))["ttl-max"],
                 "1h",
@@ -194,12 +195,11 @@ class SettingsTest(ManualTest):
 
     def test_the_table_has_the_defaults_of_the_server(self) -> None:
         defaults = tomllib.loads(self.output_of("ticketlock serve --print-config"))
-        rows = re.findall(
-            r"(?m)^\| `([\w-]+)` \| `(.*?)` \|",
-            section("docs/operations.md", "Configuration"),
-        )
-        self.assertTrue(rows)
-        self.assertEqual(rows, [(name, defaults.get(name)) for name, _ in rows])
+        for page in ["docs/reference/settings.md", "docs/reference/limits.md"]:
+            text = (ROOT / page).read_text()
+            rows = re.findall(r"(?m)^\| `([\w-]+)` \| `(.*?)` \|", text)
+            self.assertTrue(rows)
+            self.assertEqual(rows, [(name, str(defaults[name])) for name, _ in rows])
 
 
 class QueriesTest(unittest.TestCase):
@@ -229,7 +229,7 @@ class QueriesTest(unittest.TestCase):
 
     def test_each_query_finds_a_number_in_the_metrics_of_a_server(self) -> None:
         """promtool evaluates the queries on series that grow each minute by the scraped values. A wrong name or label finds nothing."""
-        (block,) = blocks("docs/metrics.md", "promql")
+        (block,) = blocks("docs/reference/metrics.md", "promql")
         queries = [
             line for line in block.splitlines() if line and not line.startswith("#")
         ]

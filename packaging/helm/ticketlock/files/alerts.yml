@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. alerts_test.yml contains their unit tests. docs/operations.md explains how to handle each alert.
+# Alert rules for Prometheus. alerts_test.yml contains their unit tests. docs/reference/alerts.md explains how to handle each alert.
 groups:
   - name: ticketlock
     rules:

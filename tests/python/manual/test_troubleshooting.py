@@ -1,0 +1,79 @@
+"""The pages about monitoring and troubleshooting show what the program prints."""
+
+import re
+
+from manual.examples import ManualTest, blocks, section
+
+MONITORING = "docs/operate/monitoring.md"
+TROUBLESHOOTING = "docs/operate/troubleshooting.md"
+
+
+class MonitoringTest(ManualTest):
+    def test_the_health_checks_answer(self) -> None:
+        (block,) = blocks(MONITORING, "console")
+        self.check_console(block)
+
+    def test_the_settings_are_valid(self) -> None:
+        (settings,) = blocks(MONITORING, "toml")
+        (self.folder / "settings.toml").write_text(settings)
+        self.output_of("ticketlock serve --config settings.toml --check-config")
+
+
+class TroubleshootingTest(ManualTest):
+    def check_messages(self, heading: str, script: str) -> None:
+        """Checks that a script provokes each message in the table below this heading."""
+        cells = re.findall(r"(?m)^\| (`.*?) \|", section(TROUBLESHOOTING, heading))
+        self.assertTrue(cells)
+
+        _, output = self.start(script).finish()
+        for message in re.findall(r"`(.*?)`", " ".join(cells)):
+            self.assertIn(message, output)
+
+    def test_a_stuck_lock_becomes_free(self) -> None:
+        self.output_of("ticketlock lock deploy/web --detach --ttl 5m --owner ann@ci")
+        for block in blocks(TROUBLESHOOTING, "console"):
+            self.check_console(block)
+
+    def test_messages_about_the_connection(self) -> None:
+        self.output_of("ticketlock init --dir secure localhost:9476")
+        self.start(
+            "ticketlock serve --config secure/ticketlock.toml --listen :9476 --http off"
+        ).expect("listening grpc=")
+        self.check_messages(
+            "The command cannot use the server",
+            """try() { ticketlock lock key --no-wait "$@" -- true; }
+            try --endpoint http://localhost:1
+            try --endpoint http://localhost:9476
+            try --endpoint https://localhost:8476
+            export TICKETLOCK_ENDPOINT=https://localhost:9476
+            try
+            export TICKETLOCK_CA=secure/ca.pem
+            try
+            try --endpoint https://127.0.0.2:9476
+            TICKETLOCK_TOKEN=wrong try
+            touch empty.token
+            try --token-file empty.token""",
+        )
+
+    def test_messages_of_jobs_that_do_not_run(self) -> None:
+        self.check_messages(
+            "A job does not run",
+            """ticketlock freeze frozen --for 1h --reason test
+            ticketlock lock frozen --no-wait -- true
+            ticketlock lock deploy --sequence 2 -- true
+            ticketlock lock deploy --sequence 1 -- true
+            ticketlock lock nested -- ticketlock lock nested --verbose --wait 5s -- true
+            ticketlock lock staging --permits 1 -- true""",
+        )
+
+    def test_messages_of_jobs_that_are_ended(self) -> None:
+        self.check_messages(
+            "A job is ended, or runs twice",
+            "ticketlock lock slow --every day --max-hold 2s -- sleep 600",
+        )
+
+    def test_messages_of_servers_that_do_not_start(self) -> None:
+        self.check_messages(
+            "The server does not start",
+            "ticketlock serve; ticketlock serve --listen :9476",
+        )
