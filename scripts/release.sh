@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# release.sh [x86_64|aarch64]…: builds all files of a release into target/package, with their checksums: see docs/install.md.
+# release.sh [x86_64|aarch64]…: builds all files of a release into target/package, with their checksums: see docs/reference/packages.md.
 # Without arguments, it builds the program for both architectures. PROFILE=dev is faster.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -1,4 +1,5 @@
-//! Goal: `history`, `watch` and `show` use the words of docs/concepts.md, and print one line for each record into a pipe.
+//! Goal: `history`, `watch` and `show` use the words of docs/reference/results.md, and print one line for each
+//! record into a pipe.
 
 #![expect(clippy::expect_used, reason = "tests")]
 
@@ -88,7 +89,7 @@ fn each_end_has_its_word_in_the_history_and_in_a_watch() {
     let history = records(&server, "history k");
     assert!(history.iter().all(|line| line.contains("Z  ")), "{history:#?}");
     assert!(watched.iter().all(|line| line.contains(" k owner=")), "{watched:#?}");
-    let manual = include_str!("../../docs/concepts.md");
+    let manual = include_str!("../../docs/reference/results.md");
     for word in words {
         assert!(manual.contains(&format!("\n| {word} |")), "{word}");
         let owner = word.replace(' ', "-");

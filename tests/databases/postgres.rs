@@ -1,4 +1,4 @@
-//! The results of the PostgreSQL driver, with a real server. docs/stores.md says how the server reacts.
+//! The results of the PostgreSQL driver, with a real server. docs/reference/stores.md says how the server reacts.
 
 #![expect(clippy::expect_used, reason = "tests")]
 

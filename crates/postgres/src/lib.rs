@@ -1,4 +1,4 @@
-//! Connects the Ticketlock server and the recipes to PostgreSQL. `docs/stores.md` describes the URLs.
+//! Connects the Ticketlock server and the recipes to PostgreSQL. `docs/reference/stores.md` describes the URLs.
 //!
 //! [`Settings`] are the values of a URL. A [`Connector`] checks them, and opens connections to the host that accepts writes.
 //!

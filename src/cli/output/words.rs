@@ -1,5 +1,5 @@
-//! The words in which people are told what has happened to a request. docs/concepts.md defines them, and the web page
-//! uses them, too.
+//! The words in which people are told what has happened to a request. docs/reference/results.md defines them, and the
+//! web page uses them, too.
 //!
 //! JSON has the names of the API instead, some of which mean something else: there, a cancelled request is `REVOKED`.
 

@@ -1,4 +1,4 @@
-"""Uses each kind of file that `make release` has built, in the way that docs/install.md describes."""
+"""Uses each kind of file that `make release` has built, in the way that docs/reference/packages.md describes."""
 
 import os
 import shutil
@@ -13,7 +13,7 @@ from support.paths import TARGET
 
 from installation.hosts import PACKAGES, shell
 
-PAGE = "docs/install.md"
+PAGE = "docs/reference/packages.md"
 SERVE = "serve --listen 127.0.0.1:0 --http off --store file:store --admin-socket admin"
 # The pattern of each kind of file with the program, and a script that unpacks FILE so that the program is in usr/bin.
 PROGRAMS = {

@@ -8,7 +8,14 @@ from typing import NamedTuple
 
 from support.paths import ROOT, TARGET
 
-from manual.examples import ManualTest, Terminal, blocks, check_output, on_terminal
+from manual.examples import (
+    ManualTest,
+    Terminal,
+    blocks,
+    check_output,
+    on_terminal,
+    zone_at_noon,
+)
 
 FOLDERS = [
     ".",
@@ -83,6 +90,19 @@ class ReadmeTest(ManualTest):
         self.output_of("ticketlock wait deploy/web")
         check_output(metrics[1], self.output_of(metrics[0]))
 
+    def test_the_nightly_job_runs_until_it_has_succeeded(self) -> None:
+        (line,) = blocks("README.md", "crontab")
+        command = line.split(maxsplit=5)[-1]
+        script = self.folder / "nightly.sh"
+        script.write_text('#!/bin/sh\necho "$STATUS" >>runs\nexit "$STATUS"\n')
+        script.chmod(0o755)
+
+        zone = zone_at_noon()
+        for status in 1, 0, 0:
+            result, output = self.start(command, STATUS=str(status), TZ=zone).finish()
+            self.assertEqual(result, status, output)
+        self.assertEqual((self.folder / "runs").read_text(), "1\n0\n")
+
     def test_curl_shows_the_events(self) -> None:
         for key, command in [
             ("deploy/web", blocks("README.md", "sh")[2]),
@@ -95,7 +115,8 @@ class ReadmeTest(ManualTest):
             curl.expect('^data: {"granted"')
 
     def test_the_programs_take_and_release_a_lock(self) -> None:
-        (rust,), (python,) = blocks("README.md", "rust"), blocks("README.md", "python")
+        (rust,) = blocks("README.md", "rust")
+        python = blocks("clients/python/README.md", "python")[0]
         self.assertTrue(
             (ROOT / "client-rs/examples/first_lock.rs").read_text().endswith(rust)
         )
@@ -192,7 +213,7 @@ class RefusalTest(ManualTest):
             with self.subTest(command):
                 self.check_refusal(key, command)
         for key, (program,) in [
-            ("reports/daily", blocks("README.md", "python")),
+            ("reports/daily", blocks("clients/python/README.md", "python")[:1]),
             ("leader/mailer", blocks("docs/clients.md", "python", "Leader election")),
         ]:
             with self.subTest(key):

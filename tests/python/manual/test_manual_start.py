@@ -1,18 +1,45 @@
-"""The first example of docs/concepts.md runs unchanged, and a terminal shows the words of that page."""
+"""The commands of the first guides print what their pages show."""
 
-from manual.examples import ManualTest, blocks, on_terminal
+import os
+import signal
 
-(EXAMPLE,) = blocks("docs/concepts.md", "sh")
+from manual.examples import (
+    ManualTest,
+    blocks,
+    check_output,
+    on_terminal,
+    shown_commands,
+)
+
+FIRST_LOCK = "docs/start/first-lock.md"
 
 
-class ConceptsPageTest(ManualTest):
+class StartTest(ManualTest):
+    def test_the_installed_program_prints_its_version(self) -> None:
+        (check,) = blocks("docs/start/install.md", "console")
+        self.check_console(check)
+
     def test_the_second_command_waits_and_prints_a_greater_token(self) -> None:
-        first = self.start(EXAMPLE)
+        serve, hold, why, history = shown_commands(
+            "".join(blocks(FIRST_LOCK, "console"))
+        )
+        self.assertEqual(serve.command, f"ticketlock {self.server.command[-1]}")
+        self.server.expect("serving")
+        check_output(serve.output, "\n".join(self.server.seen))
+
+        first = self.start(hold.command)
         token = int(first.expect(r"^token (\d+)")[1])
-        second = self.start(EXAMPLE)
+        check_output(hold.output, "\n".join(first.seen))
+
+        (wait,) = blocks(FIRST_LOCK, "sh")
+        second = self.start(wait)
         second.expect("waiting for")
-        first.stop()
+        check_output(why.output, self.output_of(why.command))
+
+        os.killpg(first.process.pid, signal.SIGINT)
         self.assertGreater(int(second.expect(r"^token (\d+)")[1]), token)
+        second.finish()
+        check_output(history.output, self.output_of(on_terminal(history.command)))
 
     def test_a_terminal_gets_columns_that_fit_with_the_result_first(self) -> None:
         lock = "ticketlock lock deploy/web --owner runner-12"
