@@ -1,4 +1,4 @@
-# The GitHub Action. docs/deployments.md shows how to use it.
+# The GitHub Action. docs/guides/github.md shows how to use it.
 name: Ticketlock
 description: Waits for a lock, holds it for the following steps, and releases it with the result of the job.
 

@@ -34,6 +34,8 @@ IMPATIENT = "exec perl -e 'fork ? wait : exec @ARGV' "
 
 
 class ActTest(cases.EmulatorCases):
+    guide = cases.GITHUB_PAGE
+
     def start(self, version: str, changes: Changes | None = None) -> Run:
         return ActRun(self, version, changes or Changes())
 

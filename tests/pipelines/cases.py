@@ -1,24 +1,28 @@
-"""The situations that the action and the template both have to handle, with the examples of docs/deployments.md."""
+"""The situations that the action and the template both have to handle, with the examples of the manual."""
 
 import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from manual.examples import blocks
+from manual.examples import blocks, check_output, scripts, shown_commands
 from project import KEY, ProjectTest, Run
 from support.paths import ROOT
 
-PAGE = "docs/deployments.md"
+GITHUB_PAGE = "docs/guides/github.md"
+GITLAB_PAGE = "docs/guides/gitlab.md"
+SEVERAL_JOBS_PAGE = "docs/guides/several-ci-jobs.md"
 
 
 def command_of_page(start: str) -> str:
-    (command,) = [it for it in blocks(PAGE, "sh") if it.startswith(start)]
-    return command
+    """Returns a command of the manual. It promotes the waiter in the variable OWNER."""
+    commands = scripts("docs/guides/hotfix.md") + scripts("docs/reference/pipelines.md")
+    (command,) = [it for it in commands if it.startswith(start)]
+    return command.replace("--waiter hotfix", '--waiter "$OWNER"')
 
 
 def matrix_key(word: str) -> str:
     """Returns the key with this word that the page recommends for a matrix."""
-    keys = re.findall(rf"`({KEY}/[^`]+)`", (ROOT / PAGE).read_text())
+    keys = re.findall(rf"`({KEY}/[^`]+)`", (ROOT / SEVERAL_JOBS_PAGE).read_text())
     (key,) = [it for it in keys if word in it]
     return key
 
@@ -145,8 +149,15 @@ class SignalCases(CancelCases):
 class EmulatorCases(SignalCases):
     """All cases."""
 
+    guide: str
+
     def key_of_matrix(self) -> str:
         raise NotImplementedError
+
+    def test_the_check_prints_what_the_guide_shows(self) -> None:
+        self.check_green(self.start("v3"))
+        (check,) = shown_commands(blocks(self.guide, "console")[0])
+        check_output(check.output, self.operator(check.command))
 
     def test_a_server_restart_in_a_step(self) -> None:
         first = self.start_and_hold("v1")

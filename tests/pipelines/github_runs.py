@@ -1,4 +1,4 @@
-"""Runs the workflow of docs/deployments.md with `act`, or with the model of GitHub's runner."""
+"""Runs the workflow of docs/guides/github.md with `act`, or with the model of GitHub's runner."""
 
 import json
 import shutil
@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from cases import PAGE, Changes
+from cases import GITHUB_PAGE, SEVERAL_JOBS_PAGE, Changes
 from manual.examples import blocks
 from project import ProjectTest, Run, output_of
 from support.paths import ROOT
 
 ACTION = ROOT / "pipelines/github"
-ONE_JOB, _, _, SEVERAL_JOBS = blocks(PAGE, "yaml")
+(ONE_JOB,) = blocks(GITHUB_PAGE, "yaml")
+(SEVERAL_JOBS,) = blocks(SEVERAL_JOBS_PAGE, "yaml", "On GitHub")
 # Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.
 CHECKOUT = """
 inputs:

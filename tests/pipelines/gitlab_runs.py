@@ -1,17 +1,18 @@
-"""Runs the pipelines of docs/deployments.md with `gitlab-ci-local`, or a job of them as GitLab's runner does."""
+"""Runs the pipelines of the manual with `gitlab-ci-local`, or a job of them as GitLab's runner does."""
 
 import os
 import signal
 from typing import Any
 
 import yaml
-from cases import PAGE, Changes
+from cases import GITLAB_PAGE, SEVERAL_JOBS_PAGE, Changes
 from gitlab_runner import Shell, Su, script_of
 from manual.examples import blocks
 from project import ProjectTest, Run, output_of
 from support.pauses import wait_for
 
-ONE_JOB, SEVERAL_JOBS = blocks(PAGE, "yaml")[1:3]
+(ONE_JOB,) = blocks(GITLAB_PAGE, "yaml")
+(SEVERAL_JOBS,) = blocks(SEVERAL_JOBS_PAGE, "yaml", "On GitLab")
 
 
 def pipeline_with(changes: Changes, example: str) -> dict[str, Any]:

@@ -14,6 +14,8 @@ WITHOUT_SKIP_FILE = """ticketlock() {
 
 
 class GitlabCiLocalTest(cases.EmulatorCases):
+    guide = cases.GITLAB_PAGE
+
     def start(self, version: str, changes: Changes | None = None) -> Run:
         return GitlabCiLocalRun(self, version, changes or Changes())
 

@@ -4,13 +4,18 @@ import re
 import time
 import unittest
 
-from manual.examples import blocks
+from manual.examples import scripts
 
 from installation.hosts import Account, Job
 
-JOBS = "docs/jobs.md"
-DEPLOYMENTS = "docs/deployments.md"
-POOLS = "docs/pools.md"
+JOBS = "docs/guides/scheduled-jobs.md"
+CHECK_JOBS = "docs/guides/check-jobs.md"
+DEPLOYMENTS = "docs/guides/other-ci.md"
+PIPELINES = "docs/reference/pipelines.md"
+POOLS = "docs/guides/pool.md"
+FREEZES = "docs/guides/freeze.md"
+HOTFIX = "docs/guides/hotfix.md"
+PAGES = [JOBS, CHECK_JOBS, DEPLOYMENTS, PIPELINES, POOLS, FREEZES, HOTFIX]
 # In this time zone, it is about noon. So the date does not change during a test, and the evening lies ahead.
 AT_NOON = f"export TZ=TEST{time.gmtime().tm_hour - 12:+}\n"
 PROGRAMS = r"""for name in report test deploy; do
@@ -28,20 +33,19 @@ class Guides:
         self.test = test
         self.operator = operator
         self.runner = runner
-        self.unused = {
-            page: blocks(page, "(?:sh|bash)") for page in (JOBS, DEPLOYMENTS, POOLS)
-        }
+        self.unused = {page: scripts(page) for page in PAGES}
 
     def follow(self) -> None:
         for account in self.operator, self.runner:
             account.type(PROGRAMS)
-        self.runner.type(f"apt-get install -y git; git init; {COMMIT}")
+        self.runner.type(f"apt-get install -y git; git init; {COMMIT}; {COMMIT}")
 
         self.jobs()
-        self.deployments()
+        deploy = self.example(DEPLOYMENTS, "-- ./deploy.sh")
+        self.deployments(deploy)
         self.pools()
         self.freezes()
-        self.hotfix()
+        self.hotfix(deploy)
         self.test.assertFalse(any(self.unused.values()), self.unused)
 
     def example(self, page: str, part: str) -> str:
@@ -60,9 +64,6 @@ class Guides:
         return job
 
     def jobs(self) -> None:
-        # The installation replaces the steps that set up one server.
-        for setup in "ticketlock init", "ticketlock-cli", "ticketlock join":
-            self.example(JOBS, setup)
         self.runner.type(self.example(JOBS, "/etc/cron.d/nightly"))
         self.runner.type("""ln -sf /bin/true /usr/local/bin/nightly
             env -i PATH=/usr/bin:/bin sh -c "$(cut -d ' ' -f 7- /etc/cron.d/nightly)" """)
@@ -71,16 +72,22 @@ class Guides:
         self.test.assertIn("running report", self.runner.type(report))
         self.test.assertEqual(self.operator.type(report), "")
         self.test.assertIn("skipped", self.operate(JOBS, "history"))
-        self.operate(JOBS, "forget jobs/report")
+        self.test.assertIn("latest success", self.operate(CHECK_JOBS, "show"))
+        self.operate(CHECK_JOBS, "history")
+        forget = self.example(CHECK_JOBS, "forget jobs/report")
+        self.operator.type(forget)
+        self.test.assertIn("running report", self.operate(CHECK_JOBS, "report.sh"))
+        # The job has to run when the guides are followed again.
+        self.operator.type(forget)
 
         self.runner.type("ticketlock lock deploy/web --sequence 4300 -- true")
-        self.operate(JOBS, "forget deploy/web")
+        self.operate(CHECK_JOBS, "forget deploy/web")
 
-    def deployments(self) -> None:
-        deploy = self.example(DEPLOYMENTS, "-- ./deploy.sh")
+    def deployments(self, deploy: str) -> None:
         self.test.assertNotIn("running deploy", self.runner.type(deploy))
-        self.operate(DEPLOYMENTS, "forget")
+        self.operate(PIPELINES, "forget")
         self.test.assertIn("running deploy", self.runner.type(deploy))
+        self.test.assertNotIn("deploying", self.operate(DEPLOYMENTS, "--sequence 1"))
 
         self.runner.type(self.example(DEPLOYMENTS, "--detach"))
         self.test.assertIn(
@@ -88,18 +95,9 @@ class Guides:
         )
         self.runner.type(self.example(DEPLOYMENTS, "unlock"))
 
-        self.operate(DEPLOYMENTS, "freeze")
-        main = self.start_frozen(f"{COMMIT}\n{deploy}")
-        rollback = self.start_frozen(
-            "ticketlock lock deploy/web --owner run-7 -- ./deploy.sh"
-        )
-        self.operator.type("OWNER=jobs/run-7\n" + self.example(DEPLOYMENTS, "promote"))
-        rollback.expect_status(0)
-        self.operate(DEPLOYMENTS, "thaw")
-        self.test.assertIn("running deploy", main.expect_status(0))
-
     def pools(self) -> None:
         self.test.assertIn("running test a", self.operate(POOLS, "pool set"))
+        self.test.assertIn("member=a", self.operate(POOLS, "history"))
         self.operate(POOLS, "pool set")
         self.test.assertIn("disk is full", self.operate(POOLS, "take-out"))
         self.operate(POOLS, "put-back")
@@ -114,20 +112,31 @@ class Guides:
         job = self.runner.start("""ticketlock lock deploy/web --owner release -- sh -c '
             echo started; read -r line; ticketlock lock deploy/db --owner release -- true'""")
         job.expect("^started")
-        self.test.assertIn("release 4.2", self.operate(POOLS, "freezes"))
+        self.test.assertIn("release 4.2", self.operate(FREEZES, "freezes"))
+        self.test.assertIn("frozen by", self.operate(FREEZES, "why"))
         job.press_enter()
         job.expect("frozen by")
-        self.operate(POOLS, "promote deploy/db")
+        self.operate(FREEZES, "promote deploy/db")
         job.expect_status(0)
 
-        self.operate(POOLS, "--until")
+        self.operate(FREEZES, "--until")
         job = self.start_frozen("ticketlock lock deploy/web -- ./deploy.sh")
-        self.operate(POOLS, "thaw deploy/")
+        self.operate(FREEZES, "thaw deploy/")
         job.expect_status(0)
 
-    def hotfix(self) -> None:
-        self.operate(POOLS, "freeze --key")
-        hotfix = self.start_frozen(self.example(POOLS, "--owner hotfix"))
-        self.operate(POOLS, "promote")
-        self.test.assertIn("running deploy", hotfix.expect_status(0))
-        self.operate(POOLS, "thaw --key")
+    def hotfix(self, deploy: str) -> None:
+        self.operate(HOTFIX, "freeze --key")
+        main = self.start_frozen(f"{COMMIT}\n{deploy}")
+        start = self.example(HOTFIX, "--owner hotfix")
+        show = self.example(HOTFIX, "show")
+        promote = self.example(HOTFIX, "promote")
+        # The owner works as the job has chosen it, and with the identity that `show` adds.
+        for owner in "hotfix", "jobs/hotfix":
+            hotfix = self.start_frozen(start)
+            self.test.assertIn(owner, self.operator.type(show))
+            self.operator.type(promote.replace("hotfix", owner))
+            self.test.assertIn("running deploy", hotfix.expect_status(0))
+
+        self.test.assertRegex(self.operate(HOTFIX, "show"), "latest success: .*hotfix")
+        self.operate(HOTFIX, "thaw --key")
+        self.test.assertIn("running deploy", main.expect_status(0))

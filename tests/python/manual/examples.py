@@ -54,10 +54,19 @@ def shown_commands(block: str) -> list[Shown]:
     return [Shown(*parts) for parts in re.findall(pattern, block, re.MULTILINE)]
 
 
+def scripts(page: str) -> list[str]:
+    """Returns what a reader types for each block of shell on a page, without prompts and output."""
+    return [
+        "".join(f"{shown.command}\n" for shown in shown_commands(block)) or block
+        for block in blocks(page, "(?:sh|bash|console)")
+    ]
+
+
 def without_variable_parts(output: str) -> str:
     """Replaces what differs between two runs: owners, the id of the store, times, durations, numbers other than 0 to 4, and padding."""
     for pattern, replacement in [
         (r'[\w.-]+@[\w.:-]*\w|"[\w+/]{22}=="', "NAME"),
+        (r"\b(Mon|Tue|Wed|Thu|Fri|Sat|Sun)\b", "DAY"),
         (r"\d{4}-\d\d-\d\d([T ]\d\d:[\d:.]*\d(Z| UTC| ?[+-]\d\d:\d\d)?)?", "TIME"),
         (r"\b\d[\d.]*(days?|[dhm]|[mµu]?s)( ?\d+([hm]|m?s))*\b", "NUMBER"),
         (r"\b\d[\d.]+|\b[5-9]\b", "NUMBER"),

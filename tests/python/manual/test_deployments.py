@@ -1,4 +1,4 @@
-"""The shell lines of docs/deployments.md for other CI systems deploy in order, and stop if only the shell of their step gets a signal.
+"""The shell lines of docs/guides/other-ci.md deploy in order, and stop if only the shell of their step gets a signal.
 
 tests/pipelines runs the examples for GitHub and GitLab.
 """
@@ -7,7 +7,8 @@ import signal
 
 from manual.examples import ManualTest, Terminal, blocks
 
-ONE_STEP, LOCK, DEPLOY, UNLOCK = blocks("docs/deployments.md", "bash")
+PAGE = "docs/guides/other-ci.md"
+ONE_STEP, LOCK, DEPLOY, UNLOCK = blocks(PAGE, "bash")
 KEY = "deploy/web"
 
 
@@ -42,6 +43,11 @@ class DeploymentsTest(ManualTest):
         self.assertIn("deploying", self.check_step(ONE_STEP, 0))
         self.output_of("git checkout v1")
         self.assertNotIn("deploying", self.check_step(ONE_STEP, 0))
+
+    def test_the_check_prints_what_the_guide_shows(self) -> None:
+        self.check_step(ONE_STEP, 0)
+        (check,) = blocks(PAGE, "console")
+        self.check_console(check)
 
     def test_a_shallow_clone_is_refused(self) -> None:
         self.output_of('git clone --depth 1 "file://$PWD" shallow')

@@ -189,7 +189,7 @@ class RefusalTest(ManualTest):
                 "README.md",
                 "docs/reference/running-a-command.md",
                 "docs/http.md",
-                "docs/jobs.md",
+                "docs/guides/scheduled-jobs.md",
             },
             {it.page for it in examples},
         )

@@ -1,15 +1,18 @@
-"""The examples of docs/jobs.md run unchanged, and have the effects that the page describes. test_job_alerts.py covers its alert."""
+"""The examples of the pages on jobs run unchanged, and have the effects that they describe. test_job_alerts.py covers the alerts."""
 
 import re
 import shlex
 
-from manual.examples import ManualTest, blocks, section, zone_at_noon
+import yaml
 
-# installation/packages.py runs the setup for several hosts.
-REPORT = blocks("docs/jobs.md", "sh")[0]
-(HISTORY,) = blocks("docs/jobs.md", "sh", "What ran")
-FORGET_ID, LOWER_NUMBER = blocks("docs/jobs.md", "sh", "Correcting the record")
-(SETTINGS,) = blocks("docs/jobs.md", "toml")
+from manual.examples import ManualTest, blocks, scripts, section, zone_at_noon
+
+# installation/packages.py runs the cron job on several hosts.
+SCHEDULE = "docs/guides/scheduled-jobs.md"
+CHECK = "docs/guides/check-jobs.md"
+REPORT = scripts(SCHEDULE)[0]
+SHOW, HISTORY, FORGET_ID, _, LOWER_NUMBER = scripts(CHECK)
+(SETTINGS,) = blocks(CHECK, "toml")
 
 
 class JobsPageTest(ManualTest):
@@ -29,14 +32,36 @@ class JobsPageTest(ManualTest):
         status, _ = self.start(script).finish()
         return status
 
+    def test_scheduling_prints_what_the_guide_shows(self) -> None:
+        for block in blocks(SCHEDULE, "console"):
+            self.check_console(block)
+
+    def test_checking_prints_what_the_guide_shows(self) -> None:
+        self.output_of(REPORT)
+        self.deploy(4300)
+        for block in blocks(CHECK, "console"):
+            self.check_console(block)
+
+    def test_the_timer_and_the_cronjob_start_the_same_job(self) -> None:
+        service, _ = blocks(SCHEDULE, "ini")
+        (command,) = re.findall(r"ExecStart=(.*)", service)
+        schedule = yaml.safe_load(blocks(SCHEDULE, "yaml")[0])["spec"]
+        (container,) = schedule["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+        self.assertEqual(container["command"], command.split())
+        self.assertIn({"name": "TZ", "value": schedule["timeZone"]}, container["env"])
+
+        job = command.replace("/usr/local/bin/nightly", "./report.sh")
+        self.assertEqual(self.output_of(job), "reporting")
+        self.assertEqual(self.output_of(job), "")
+
     def test_a_success_skips_the_job_until_it_is_forgotten(self) -> None:
         self.assertEqual(self.output_of(REPORT), "reporting")
         self.assertEqual(self.output_of(REPORT), "")
-        of_key, failed, runs, record = map(self.output_of, HISTORY.splitlines())
+        of_key, failed, runs = map(self.output_of, HISTORY.splitlines())
         self.assertIn("skipped", of_key)
         self.assertNotIn("jobs/report", failed)
         self.assertEqual(runs.count("jobs/report"), 1, runs)
-        self.assertIn(self.output_of("date +%F"), record)
+        self.assertIn(self.output_of("date +%F"), self.output_of(SHOW))
 
         self.output_of(FORGET_ID)
         self.assertIn("the report was empty", self.output_of(HISTORY))
@@ -67,7 +92,7 @@ class JobsPageTest(ManualTest):
 
     def test_ids_equal_those_of_date_on_a_system_without_zones(self) -> None:
         self.variables["TZ"] = "Australia/Lord_Howe"
-        text = section("docs/jobs.md", "Choosing the id")
+        text = section("docs/reference/jobs.md", "Choosing the id")
         rows = re.findall(r"`(--every \w+)` \|.*`(date .*)`", text)
         self.assertEqual(len(rows), 4)
         for option, date in rows:

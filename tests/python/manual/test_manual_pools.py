@@ -1,26 +1,24 @@
-"""The examples of docs/pools.md run unchanged, and have the effects that the page describes."""
+"""The examples of the guides to pools, freezes and hotfixes run unchanged, and have the effects that they describe."""
 
 import json
 
-from manual.examples import ManualTest, Terminal, blocks, zone_at_noon
+from manual.examples import (
+    ManualTest,
+    Terminal,
+    blocks,
+    check_output,
+    scripts,
+    shown_commands,
+    zone_at_noon,
+)
 
-(
-    DEFINE,
-    RESIZE,
-    TAKE_OUT,
-    PUT_BACK,
-    TWO_MEMBERS,
-    RESERVE,
-    FREEZE,
-    THAW,
-    FREEZE_UNTIL,
-    LET_THROUGH,
-    FREEZE_KEY,
-    HOTFIX,
-    PROMOTE,
-    THAW_KEY,
-) = blocks("docs/pools.md", "sh")
-(CRON_LINE,) = blocks("docs/pools.md", "text")
+POOL_PAGE = "docs/guides/pool.md"
+FREEZE_PAGE = "docs/guides/freeze.md"
+HOTFIX_PAGE = "docs/guides/hotfix.md"
+DEFINE, _, TWO_MEMBERS, TAKE_OUT, PUT_BACK, RESERVE, RESIZE = scripts(POOL_PAGE)
+FREEZE, _, THAW, FREEZE_UNTIL, LET_THROUGH = scripts(FREEZE_PAGE)
+FREEZE_KEY, HOTFIX, _, PROMOTE, _, THAW_KEY = scripts(HOTFIX_PAGE)
+(CRON_LINE,) = blocks(FREEZE_PAGE, "text")
 TRY_MEMBER = (
     "ticketlock lock staging --permits 1 --no-wait --detach --ttl 10m --quiet -o json"
 )
@@ -61,6 +59,26 @@ class PoolsPageTest(ManualTest):
         status, output = job.finish()
         self.assertEqual(status, 0, output)
         self.assertIn(line, output.splitlines())
+
+    def test_pools_and_freezes_print_what_the_guides_show(self) -> None:
+        self.output_of("ticketlock lock deploy/web --sequence 40 -- true")
+        for block in blocks(POOL_PAGE, "console") + blocks(FREEZE_PAGE, "console"):
+            self.check_console(block, TZ="UTC")
+
+    def test_a_hotfix_prints_what_the_guide_shows(self) -> None:
+        freeze, start, look_up, promote, check, thaw = blocks(HOTFIX_PAGE, "console")
+        self.output_of("ticketlock lock deploy/web --sequence 40 -- true")
+        self.check_console(freeze, TZ="UTC")
+
+        (shown,) = shown_commands(start)
+        hotfix = self.start_waiting(shown.command)
+        check_output(shown.output, "\n".join(hotfix.seen))
+        self.check_console(look_up + promote)
+        self.check_success(hotfix, "deploying")
+        self.check_console(check)
+
+        self.start_deployment(50)
+        self.check_console(thaw)
 
     def test_a_job_gets_the_member_that_has_been_free_for_the_longest_time(
         self,
