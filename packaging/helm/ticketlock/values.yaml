@@ -32,7 +32,7 @@ volume:
   storageClass: ""
 
 # An existing PostgreSQL or etcd. Servers read these secrets when they start, so run `kubectl rollout restart` after a change.
-# To add or remove `url` in an existing release, follow docs/kubernetes.md.
+# To add or remove `url` in an existing release, follow docs/operate/kubernetes-maintenance.md.
 database:
   # postgres://USER@HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT, with the parameters in docs/reference/stores.md, but without a password.
   url: ""

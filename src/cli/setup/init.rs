@@ -164,7 +164,7 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
     ensure!(
         certificates::is_trusted(&chain, &authorities),
         "{} cannot sign for all of {}: it is limited to the names of the first `init` and the names below them, \
-         such as standby.NAME. For other names, create a new authority: see docs/setup.md",
+         such as standby.NAME. For other names, create a new authority: see docs/operate/certificates.md",
         layout.file(AUTHORITY).display(),
         hosts.join(", ")
     );
@@ -331,6 +331,6 @@ fn next_steps(layout: &Layout, args: &InitArgs) -> String {
         "\nStart the server:\n  {start}\n\n\
          Then invite a client with `{invite} jobs --prefix jobs/`.\n\
          A standby needs a shared database, a copy of {folder}, and one of these names or a name below them: \
-         see docs/setup.md."
+         see docs/operate/certificates.md."
     )
 }

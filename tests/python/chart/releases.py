@@ -357,9 +357,12 @@ class Helm4Test(unittest.TestCase):
 
     def test_the_manual_moves_from_a_volume_to_a_database(self) -> None:
         """Runs the commands that need no container. servers.py takes the backup and restores it."""
-        (self.folder / "server.pem").symlink_to(cluster.folder / "api.crt")
-        (self.folder / "server.key").symlink_to(cluster.folder / "api.key")
-        (self.folder / "access.toml").touch()
+        files = self.folder / "locks"
+        files.mkdir()
+        for name in "server.pem", "ca.pem":
+            (files / name).symlink_to(cluster.folder / "api.crt")
+        (files / "server.key").symlink_to(cluster.folder / "api.key")
+        (files / "access.toml").touch()
         self.shell(example("helm install").replace("REGISTRY", "registry.example"))
 
         self.shell(example("kubectl debug"))

@@ -26,8 +26,9 @@ MONITORING: Tree = {
 
 def example(marker: str) -> str:
     """Returns the only block of code in the chart's manual that contains `marker`."""
-    page = (ROOT / "docs/kubernetes.md").read_text(encoding="utf-8")
-    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    pages = (ROOT / "docs/operate").glob("kubernetes*.md")
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
+    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", text, re.DOTALL)
     (block,) = (it for it in blocks if marker in it)
     return block
 

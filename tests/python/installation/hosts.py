@@ -8,13 +8,15 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from manual.examples import Terminal
+from manual.examples import Terminal, check_output, shown_commands
 from processes import Child
 from support.commands import run
 from support.paths import ROOT, TARGET
 
 PACKAGES = TARGET / "package"
 DEBIAN_PACKAGES = f"'{PACKAGES}'/*_amd64.deb"
+# The languages of the blocks that `Account.follow` runs.
+SHELL = "(?:sh|console)"
 
 
 def shell(script: str, *prefix: str, folder: Path = ROOT) -> str:
@@ -29,6 +31,11 @@ def invitations(output: str) -> list[str]:
 def with_input(script: str, line: str) -> str:
     """Returns a script that gets this line on its standard input."""
     return f"{{\n{script}\n}} <<<{shlex.quote(line)}"
+
+
+def without_ids(output: str) -> str:
+    """Hides the ids of invitations, which are random, and which of two servers is active."""
+    return re.sub(r"(?m)^[0-9a-f]{8}\b|\blocks[12]\b", "ID", output)
 
 
 class Host:
@@ -102,6 +109,19 @@ class Account:
     def type(self, script: str) -> str:
         """Runs commands that have to succeed."""
         return shell(f"set -o pipefail; cd\n{script}", *self.enter)
+
+    def follow(self, block: str, pasted: str = "") -> str:
+        """Runs a block of the manual with this input. If the block shows output, the commands have to print that."""
+        commands = shown_commands(block)
+        if not commands:
+            return self.type(with_input(block, pasted))
+
+        printed = ""
+        for command, shown in commands:
+            output = self.type(f"{with_input(command, pasted)} 2>&1")
+            check_output(without_ids(shown), without_ids(output))
+            printed += output
+        return printed
 
     def fail(self, status: int, command: str) -> str:
         return self.type(f"status=0; {command} || status=$?; test $status = {status}")

@@ -15,6 +15,7 @@ from installation.guides import Guides
 from installation.hosts import (
     DEBIAN_PACKAGES,
     PACKAGES,
+    SHELL,
     Account,
     Host,
     HostsTest,
@@ -24,9 +25,14 @@ from installation.hosts import (
 )
 
 NIGHTS = 20
-ON_SERVER, ON_OTHERS, JOIN, CRON_JOB = blocks(
-    "docs/jobs.md", "sh", "A job on several hosts"
-)
+*ON_SERVER, ON_OTHERS, JOIN, CHECK = blocks("docs/start/server.md", SHELL)
+(CRON_JOB,) = blocks("docs/guides/scheduled-jobs.md", "sh", "With cron")
+
+
+def set_up_server(server: Account) -> str:
+    """Returns the invitation."""
+    (invitation,) = invitations("".join(map(server.follow, ON_SERVER)))
+    return invitation
 
 
 class JobHost(Host):
@@ -75,16 +81,26 @@ class PackagesTest(HostsTest):
     def test_three_commands_let_two_machines_exclude_each_other(self) -> None:
         hosts = [JobHost(self, number) for number in (1, 2)]
         server, other = (Account(self, host, "root") for host in hosts)
-        (invitation,) = invitations(server.type(ON_SERVER))
+        invitation = set_up_server(server)
         other.type(ON_OTHERS)
         for account in other, server:
-            account.type(with_input(JOIN, invitation))
+            account.follow(JOIN, invitation)
+        other.follow(CHECK)
         self.check_exclusion(server, other, "https://locks.example.com:8476")
         Guides(self, server, other).follow()
 
-        server.type("""ticketlock freeze other/ --for 1h --reason holiday; ticketlock backup backup
-            systemctl stop ticketlock; rm -r /var/lib/ticketlock/store
-            ticketlock restore backup /var/lib/ticketlock/store; systemctl start ticketlock""")
+    def test_the_guides_for_access_and_backups_work_on_one_server(self) -> None:
+        server = Account(self, JobHost(self, 1), "root")
+        set_up_server(server)
+        for block in blocks("docs/operate/access.md", "console"):
+            server.follow(block)
+
+        backups = "docs/operate/backups.md"
+        (hourly,) = blocks(backups, "sh", "Take a backup each hour")
+        self.assertRegex(server.follow(hourly), r"(?m)^\d\S+\.backup$")
+        server.type("ticketlock freeze other/ --for 1h --reason holiday")
+        for block in blocks(backups, "console"):
+            server.follow(block)
         self.assertIn("holiday", server.type("ticketlock freezes"))
 
     def test_three_commands_work_without_root(self) -> None:
@@ -105,7 +121,7 @@ class PackagesTest(HostsTest):
 
     def test_a_nightly_job_runs_once(self) -> None:
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
-        (invitation,) = invitations(server.run(ON_SERVER))
+        invitation = set_up_server(Account(self, server, "root"))
         self.assertIn(
             "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
         )
@@ -118,10 +134,10 @@ class PackagesTest(HostsTest):
         for host in others:
             host.run(
                 ON_OTHERS
-                + "test -s /usr/share/doc/ticketlock/docs/jobs.md; ! pgrep -x ticketlock"
+                + "test -s /usr/share/doc/ticketlock/docs/start/server.md; ! pgrep -x ticketlock"
             )
         for host in hosts:
-            host.run(with_input(JOIN, invitation))
+            Account(self, host, "root").follow(JOIN, invitation)
             host.run(CRON_JOB)
         with ThreadPoolExecutor() as threads:
             for night in range(NIGHTS):

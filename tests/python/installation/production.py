@@ -1,4 +1,4 @@
-"""Follows docs/production.md with the packages that `make release` has built: unchanged, in its order, and on one host for each machine."""
+"""Follows the guides for two servers with the packages that `make release` has built: unchanged, and on one host for each machine."""
 
 import json
 import re
@@ -9,22 +9,23 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import yaml
-from manual.examples import blocks
+from manual.examples import blocks, scripts
 from support.paths import ROOT
 from support.pauses import wait_for
 
 from installation.guides import Guides
 from installation.hosts import (
     DEBIAN_PACKAGES,
+    SHELL,
     Account,
     Host,
     HostsTest,
     invitations,
     shell,
-    with_input,
 )
 
-PAGE = "docs/production.md"
+PAGE = "docs/operate/standby.md"
+BACKUPS = "docs/operate/backups.md"
 COMPUTER = "computer"
 SERVERS = ["locks1", "locks2"]
 MACHINES = [COMPUTER, *SERVERS, "db", "monitor", "app"]
@@ -59,7 +60,7 @@ class LengthTest(unittest.TestCase):
         """A pipeline counts as one command, and a block counts once even if it is for two machines."""
         steps = re.findall(r"(?m)^## ([1-5]\. .*)", (ROOT / PAGE).read_text())
         self.assertEqual(len(steps), 5)
-        script = "".join(block for step in steps for block in blocks(PAGE, "sh", step))
+        script = "".join(scripts(PAGE))
         self.assertNotIn("openssl", script)
 
         script = re.sub(r"(?s)<<END\n.*?\nEND|# On [^\n]*\n|[|\\]\n", "", script)
@@ -69,7 +70,14 @@ class LengthTest(unittest.TestCase):
 class ProductionTest(HostsTest):
     def setUp(self) -> None:
         super().setUp()
-        self.unused = blocks(PAGE, "sh")
+        self.unused = [
+            *blocks(PAGE, SHELL),
+            *blocks("docs/operate/monitoring.md", "sh"),
+            *blocks(BACKUPS, SHELL, "Take a backup each hour"),
+            *blocks("docs/operate/drill.md", SHELL),
+            *blocks("docs/operate/access.md", SHELL, "With a standby"),
+            *blocks(BACKUPS, SHELL, "Restore two servers on PostgreSQL"),
+        ]
         self.machines = {name: Machine(self, name) for name in MACHINES}
         self.computer = self.machines[COMPUTER]
         self.app = self.machines["app"]
@@ -89,18 +97,18 @@ class ProductionTest(HostsTest):
         )
 
     def next_block(self, place: str) -> str:
-        """Returns the next block of the page, which has to be for this place."""
+        """Returns the next block of the guides, which has to be for this place."""
         block = self.unused.pop(0)
         self.assertEqual(block.splitlines()[0], f"# On {place}")
         return block
 
     def on(self, name: str, pasted: str = "") -> str:
         place = "your computer" if name == COMPUTER else name
-        return self.machines[name].type(with_input(self.next_block(place), pasted))
+        return self.machines[name].admin.follow(self.next_block(place), pasted)
 
     def on_both_servers(self, pasted: str = "") -> list[str]:
-        block = with_input(self.next_block("locks1 and locks2"), pasted)
-        return [self.machines[name].type(block) for name in SERVERS]
+        block = self.next_block("locks1 and locks2")
+        return [self.machines[name].admin.follow(block, pasted) for name in SERVERS]
 
     def wait_for_roles(self, other_role: str = "STANDBY") -> list[str]:
         """Waits until one server is active and the other has this role. Returns their names in that order."""
@@ -182,9 +190,8 @@ class ProductionTest(HostsTest):
         for machine in self.computer, self.app:
             machine.type(install)
         self.on(COMPUTER, pasted=ann)
-        self.assertRegex(
-            self.on(COMPUTER), r"(?m)^SERVING https://locks\d.example.com:8476 "
-        )
+        self.on("app", pasted=jobs)
+        self.on(COMPUTER)
         self.computer.type(
             "ticketlock freeze jobs/frozen --for 1h --reason 'first test'"
         )
@@ -195,7 +202,6 @@ class ProductionTest(HostsTest):
         )
         self.assertRegex(audit, r'(?m)^(?=.*"identity":"ann").*first test')
 
-        self.on("app", pasted=jobs)
         for command in ["lock other -- true", "hold jobs/other --for 1m --reason test"]:
             self.app.superuser.fail(77, f"ticketlock {command}")
         self.app.type("sudo ticketlock lock jobs/nightly --once first -- true")
@@ -215,7 +221,7 @@ class ProductionTest(HostsTest):
         """Grafana cannot be installed here. So this reads the files in its place, and skips the block that starts it."""
         self.on("monitor")
         self.assertIn("restart grafana-server", self.next_block("monitor"))
-        self.assertIn("grafana-server", (ROOT / "docs/tested.md").read_text())
+        self.assertIn("grafana-server", (ROOT / "docs/reference/tested.md").read_text())
 
         folder = "/etc/grafana/provisioning"
         (source,) = yaml.safe_load(self.monitor.type(f"cat {folder}/datasources/*"))[
@@ -245,7 +251,8 @@ class ProductionTest(HostsTest):
     def take_backup(self) -> str:
         """Returns the name of the server that has the backup."""
         active, standby = self.wait_for_roles()
-        outputs = dict(zip(SERVERS, self.on_both_servers(), strict=True))
+        block = self.next_block("each server")
+        outputs = {name: self.machines[name].type(block) for name in SERVERS}
         self.assertRegex(outputs[active], r"(?m)^\d\S+\.backup$")
         self.assertNotRegex(outputs[standby], r"(?m)^\d\S+\.backup$")
         self.assertIn(
@@ -324,8 +331,9 @@ class ProductionTest(HostsTest):
             )
 
         before = {name: served(name) for name in SERVERS}
-        self.on_both_servers()
+        (renew,) = blocks("docs/operate/certificates.md", SHELL)
         for name in SERVERS:
+            self.machines[name].admin.follow(renew)
             wait_for(
                 f"the new certificate of {name}",
                 partial(has_new_certificate, name),

@@ -28,16 +28,16 @@ class ProductionTest(ManualTest):
     def setUp(self) -> None:
         super().setUp()
         for name, page in [
-            ("ticketlock.toml", "operations"),
-            ("access.toml", "security"),
+            ("ticketlock.toml", "reference/server"),
+            ("access.toml", "reference/access"),
             ("client.toml", "reference/settings"),
         ]:
             (text,) = blocks(f"docs/{page}.md", "toml")
             (self.folder / name).write_text(self.localised(text))
         self.output_of(f"{CERTIFICATE} && cp server.pem ca.pem")
-        self.output_of(blocks("docs/security.md", "sh")[1])
+        self.output_of(blocks("docs/reference/access.md", "sh")[1])
         check = (
-            blocks("docs/operations.md", "sh")[0]
+            blocks("docs/reference/server.md", "sh")[0]
             .splitlines()[0]
             .removeprefix("sudo -u ticketlock ")
         )

@@ -1,4 +1,4 @@
-"""Runs nginx and HAProxy with the configurations of docs/scaling.md.
+"""Runs nginx and HAProxy with the configurations of docs/operate/proxies.md.
 
 Only addresses, timeouts and the locations of files are replaced. Each client has its own port, so that an access log shows
 what has happened to each one.
@@ -52,7 +52,7 @@ class ReverseProxy(abc.ABC):
     def start(self, timeout_seconds: int = 60, refusal: int | None = None) -> None:
         """With `refusal`, the proxy first answers all requests with this status of HTTP, or with UNIMPLEMENTED of gRPC."""
         text = (
-            (ROOT / "docs/scaling.md")
+            (ROOT / "docs/operate/proxies.md")
             .read_text(encoding="utf-8")
             .split(f"```{self.name}\n")[1]
             .split("```")[0]

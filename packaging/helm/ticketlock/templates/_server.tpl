@@ -54,7 +54,7 @@
   {{- $hadVolume := not (empty .spec.volumeClaimTemplates) -}}
   {{- $hasVolume := empty $.Values.database.url -}}
   {{- if ne $hadVolume $hasVolume -}}
-    {{- fail (printf "\n- an upgrade cannot add or remove database.url: keep its value, or take a backup and run `kubectl delete statefulset,service %s --namespace %s` first, as docs/kubernetes.md describes" $name $.Release.Namespace) -}}
+    {{- fail (printf "\n- an upgrade cannot add or remove database.url: keep its value, or take a backup and run `kubectl delete statefulset,service %s --namespace %s` first, as docs/operate/kubernetes-maintenance.md describes" $name $.Release.Namespace) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
