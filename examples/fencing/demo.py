@@ -172,7 +172,7 @@ def run_rounds(ticketlock, folder, environment, fencing, rounds):
 def main():
     parser = argparse.ArgumentParser(description="A paused lock holder corrupts a file; a fencing token prevents it.")
     parser.add_argument("--ticketlock", metavar="PATH", default="ticketlock", help="the command (default: on PATH)")
-    parser.add_argument("--rounds", type=int, default=20, help="paused writers per mode (default: 20)")
+    parser.add_argument("--rounds", type=int, default=20, help="stalled writers per mode (default: 20)")
     arguments = parser.parse_args()
     ticketlock = shutil.which(arguments.ticketlock)
     if ticketlock is None:
@@ -186,9 +186,9 @@ def main():
     temporary = tempfile.TemporaryDirectory(prefix="ticketlock-fencing-")
     with temporary as folder, server(ticketlock) as environment:
         off = run_rounds(ticketlock, folder, environment, "off", n)
-        print(f"fencing off: {n} paused writers, {off[0]} updates lost", flush=True)
+        print(f"fencing off: {n} stalled writers, {off[0]} updates lost", flush=True)
         on = run_rounds(ticketlock, folder, environment, "on", n)
-        print(f"fencing on: {n} paused writers, {on[0]} updates lost, {on[1]} stale writes refused", flush=True)
+        print(f"fencing on: {n} stalled writers, {on[0]} updates lost, {on[1]} stale writes refused", flush=True)
     if off != (n, 0) or on != (0, n):
         sys.exit(f"expected {n} lost and 0 refused without fencing, 0 lost and {n} refused with it; got {off} and {on}")
 

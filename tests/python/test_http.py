@@ -1,4 +1,4 @@
-"""Tests the HTTP API and its OpenAPI description. test_manual.py runs the examples of docs/http.md."""
+"""Tests the HTTP API and its OpenAPI description. test_manual.py runs the examples of docs/reference/http.md."""
 
 import json
 import pathlib

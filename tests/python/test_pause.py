@@ -57,5 +57,5 @@ class PauseTest(unittest.TestCase):
         command = [sys.executable, DEMO, "--rounds", "5", "--ticketlock", binary("TICKETLOCK_BIN")]
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, timeout=120)
         self.assertEqual(done.returncode, 0, done.stderr)
-        self.assertIn("fencing off: 5 paused writers, 5 updates lost", done.stdout)
-        self.assertIn("fencing on: 5 paused writers, 0 updates lost, 5 stale writes refused", done.stdout)
+        self.assertIn("fencing off: 5 stalled writers, 5 updates lost", done.stdout)
+        self.assertIn("fencing on: 5 stalled writers, 0 updates lost, 5 stale writes refused", done.stdout)

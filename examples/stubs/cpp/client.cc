@@ -1,4 +1,4 @@
-// Works under a lock, with generated gRPC stubs. docs/grpc.md explains the recipe.
+// Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 
 #include <grpcpp/grpcpp.h>
 
@@ -81,7 +81,7 @@ void Unlock(v1::LockService::Stub& locks, uint64_t token) {
 void WorkUnderLock(v1::LockService::Stub& locks) {
   const uint64_t token = Acquire(locks);
   try {
-    Renew(locks, token);  // The grant can be old if this process was paused.
+    Renew(locks, token);  // The grant can be old if this process has stalled.
     for (int step : {1, 2, 3}) {
       Work(step, token);
       Renew(locks, token);

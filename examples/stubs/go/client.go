@@ -1,4 +1,4 @@
-// Works under a lock, with generated gRPC stubs. docs/grpc.md explains the recipe.
+// Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 package main
 
 import (
@@ -96,7 +96,7 @@ func workUnderLock(locks v1.LockServiceClient) (err error) {
 		}
 	}()
 
-	// The grant can be old if this process was paused.
+	// The grant can be old if this process has stalled.
 	if err := renew(locks, token); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-// Works under a lock, with generated gRPC stubs. docs/grpc.md explains the recipe.
+// Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 
 import { execFileSync } from "node:child_process";
 import { setTimeout } from "node:timers/promises";
@@ -79,7 +79,7 @@ const locks = new LockService(SERVER, credentials, KEEPALIVE);
 
 const token = await acquire(locks);
 try {
-  await renew(locks, token); // The grant can be old if this process was paused.
+  await renew(locks, token); // The grant can be old if this process has stalled.
   for (const step of [1, 2, 3]) {
     await work(step, token);
     await renew(locks, token);

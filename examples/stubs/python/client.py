@@ -1,4 +1,4 @@
-"""Works under a lock, with generated gRPC stubs. docs/grpc.md explains the recipe."""
+"""Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe."""
 
 import os
 import time
@@ -67,7 +67,7 @@ with grpc.insecure_channel(SERVER, KEEPALIVE) as channel:
     locks = LockServiceStub(channel)
     token = acquire(locks)
     try:
-        renew(locks, token)  # The grant can be old if this process was paused.
+        renew(locks, token)  # The grant can be old if this process has stalled.
         for step in (1, 2, 3):
             work(step, token)
             renew(locks, token)

@@ -1,4 +1,4 @@
-# Works under a lock, with generated gRPC stubs. docs/grpc.md explains the recipe.
+# Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 
 require "ticketlock/v1/service_services_pb"
 
@@ -59,7 +59,7 @@ end
 locks = V1::LockService::Stub.new(SERVER, :this_channel_is_insecure, channel_args: KEEPALIVE)
 token = acquire(locks)
 begin
-  renew(locks, token) # The grant can be old if this process was paused.
+  renew(locks, token) # The grant can be old if this process has stalled.
   (1..3).each do |step|
     work(step, token)
     renew(locks, token)

@@ -1,4 +1,4 @@
-"""Tests docs/grpc.md: its table of calls, its lines for protoc and buf, and its client."""
+"""Tests the table of calls and the lines for protoc and buf in the gRPC reference, and the guide to stubs."""
 
 import json
 import re
@@ -9,9 +9,11 @@ from support.paths import ROOT
 
 from manual.examples import ManualTest, blocks
 
-PROTOC, BUF = blocks("docs/grpc.md", "sh")
+GUIDE = "docs/guides/stubs.md"
+REFERENCE = "docs/reference/grpc.md"
+GRPCURL, PROTOC, BUF = blocks(REFERENCE, "sh")
 LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
-(CLIENT,) = blocks("docs/grpc.md", "python")
+(CLIENT,) = blocks(GUIDE, "python")
 API = "".join(path.read_text() for path in ROOT.glob("proto/ticketlock/v1/*.proto"))
 MESSAGES = ["DeadlockStep", "Welcome", "DrainRequest", "HoldRequest"]
 SERVICES = [f"ticketlock.v1.{name}Service" for name in ("Lock", "Admin", "Operator")]
@@ -47,7 +49,7 @@ class StubsTest(ManualTest):
 
     def test_the_page_lists_all_calls(self) -> None:
         cells = re.findall(
-            r"^\| (`.*?) \|", (ROOT / "docs/grpc.md").read_text(), re.MULTILINE
+            r"^\| (`.*?) \|", (ROOT / REFERENCE).read_text(), re.MULTILINE
         )
         self.assertEqual(
             set(re.findall(r"\w+", " ".join(cells))),
@@ -95,11 +97,15 @@ class StubsTest(ManualTest):
             re.sub(r"token \d+", "token [0-9]+", shown.strip()),
         )
 
+    def test_the_guide_shows_the_output_of_its_client(self) -> None:
+        (self.folder / "client.py").write_text(CLIENT)
+        (commands,) = blocks(GUIDE, "console")
+        self.check_console(commands)
+
     def test_by_default_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
-        (command,) = blocks("docs/grpc.md", "console")
         losses = "curl -sS localhost:8477/metrics | grep '^ticketlock_losses_total.*disconnected' | cut -d ' ' -f 2"
         for unlocks, expected in [(True, "0"), (False, "1")]:
-            holder = self.start(command.removeprefix("$ "))
+            holder = self.start(GRPCURL)
             token = holder.expect(r'"fencing_?[tT]oken": "(\d+)"')[1]
             if unlocks:
                 self.output_of(f"ticketlock unlock deploy/web --token {token}")

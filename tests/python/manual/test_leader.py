@@ -1,5 +1,6 @@
-"""The two leaders of docs/clients.md and the Rust example behave as its table says."""
+"""The two leaders of docs/guides/leader.md and the Rust example behave as its table says."""
 
+import configparser
 import contextlib
 import os
 import signal
@@ -12,10 +13,11 @@ from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
-from manual.examples import blocks
+from manual.examples import ManualTest, blocks
 
-(COMMAND,) = blocks("docs/clients.md", "sh", "Leader election")
-(PROGRAM,) = blocks("docs/clients.md", "python", "Leader election")
+PAGE = "docs/guides/leader.md"
+(COMMAND,) = blocks(PAGE, "sh")
+(PROGRAM,) = blocks(PAGE, "python")
 
 
 def check(command: list) -> None:
@@ -67,3 +69,27 @@ class LeaderTest(unittest.TestCase):
         ]
         with ThreadPoolExecutor() as threads:
             list(threads.map(check, commands))
+
+
+class UnitTest(ManualTest):
+    def test_a_stopped_worker_hands_over_and_counts_as_a_success(self) -> None:
+        unit = configparser.ConfigParser()
+        unit.read_string(blocks(PAGE, "ini")[0])
+        service = unit["Service"]
+        command = service["ExecStart"].replace(
+            "/usr/local/bin/mailer", "sh -c 'echo working; exec sleep infinity'"
+        )
+        show, history = blocks(PAGE, "console")
+
+        leader = self.start(f"exec {command}")
+        leader.expect("^working")
+        candidate = self.start(f"exec {command}")
+        candidate.expect("waiting for")
+        self.check_console(show)
+
+        # Like systemd, this signals all processes of the worker.
+        os.killpg(leader.process.pid, signal.SIGTERM)
+        status, output = leader.finish()
+        self.assertEqual(status, service.getint("SuccessExitStatus"), output)
+        candidate.expect("^working")
+        self.check_console(history)

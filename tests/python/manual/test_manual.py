@@ -1,4 +1,4 @@
-"""The examples of the README and of docs/http.md do what the pages show, and no example of the manual works without its lock."""
+"""The examples of the README and of docs/reference/http.md do what the pages show, and no example of the manual works without its lock."""
 
 import json
 import os
@@ -106,7 +106,7 @@ class ReadmeTest(ManualTest):
     def test_curl_shows_the_events(self) -> None:
         for key, command in [
             ("deploy/web", blocks("README.md", "sh")[2]),
-            ("backup", blocks("docs/http.md", "sh")[1]),
+            ("backup", blocks("docs/reference/http.md", "sh")[1]),
         ]:
             release = self.take(key)
             curl = self.start(command)
@@ -188,7 +188,7 @@ class RefusalTest(ManualTest):
             {
                 "README.md",
                 "docs/reference/running-a-command.md",
-                "docs/http.md",
+                "docs/reference/http.md",
                 "docs/guides/scheduled-jobs.md",
             },
             {it.page for it in examples},
@@ -214,7 +214,7 @@ class RefusalTest(ManualTest):
                 self.check_refusal(key, command)
         for key, (program,) in [
             ("reports/daily", blocks("clients/python/README.md", "python")[:1]),
-            ("leader/mailer", blocks("docs/clients.md", "python", "Leader election")),
+            ("leader/mailer", blocks("docs/guides/leader.md", "python")),
         ]:
             with self.subTest(key):
                 self.check_refusal(
@@ -232,7 +232,7 @@ class RefusalTest(ManualTest):
         ]
         self.assertEqual(
             [example.page for example in examples],
-            ["docs/reference/running-a-command.md", "docs/http.md"],
+            ["docs/reference/http.md", "docs/reference/running-a-command.md"],
         )
         for page, key, script in examples:
             with self.subTest(page):

@@ -1,18 +1,24 @@
-"""The first examples of docs/clients.md and docs/grpc.md do what the pages say."""
+"""The examples for programs, grpcurl, fencing and other locks do what their pages say."""
+
+import contextlib
+import sqlite3
 
 from support.paths import ROOT
 
 from manual.examples import ManualTest, blocks
 
+PROGRAM_GUIDE = "docs/guides/program.md"
+PYTHON_CLIENT = str(ROOT / "clients/python/src")
+
 
 class FirstExampleTest(ManualTest):
     def test_the_program_waits_works_and_unlocks(self) -> None:
-        program = blocks("docs/clients.md", "python")[0]
+        program = blocks(PROGRAM_GUIDE, "python")[0]
         release = self.take("reports/daily")
         client = self.start(
             'python3 -c "$PROGRAM"',
             PROGRAM=program,
-            PYTHONPATH=str(ROOT / "clients/python/src"),
+            PYTHONPATH=PYTHON_CLIENT,
         )
         self.assertIsNotNone(self.wait_for_ticket("reports/daily", client))
         self.output_of(release)
@@ -22,11 +28,52 @@ class FirstExampleTest(ManualTest):
         self.output_of("ticketlock lock reports/daily --no-wait -- true")
 
     def test_grpcurl_waits_and_holds_the_lock_until_it_is_stopped(self) -> None:
-        (command,) = blocks("docs/grpc.md", "console")
+        command = blocks("docs/reference/grpc.md", "sh")[0]
         release = self.take("deploy/web")
-        grpcurl = self.start(command.removeprefix("$ "))
+        grpcurl = self.start(command)
         grpcurl.expect("queued")
         self.output_of(release)
         grpcurl.expect("granted")
         grpcurl.stop()
         self.output_of("ticketlock wait deploy/web")
+
+
+class GuidesTest(ManualTest):
+    def test_the_program_appears_in_the_history(self) -> None:
+        (self.folder / "report.py").write_text(blocks(PROGRAM_GUIDE, "python")[0])
+        self.check_console(
+            "".join(blocks(PROGRAM_GUIDE, "console")), PYTHONPATH=PYTHON_CLIENT
+        )
+
+    def test_long_work_stops_after_a_loss(self) -> None:
+        (self.folder / "pages.py").write_text(blocks(PROGRAM_GUIDE, "python")[1])
+        program = self.start("python3 pages.py", PYTHONPATH=PYTHON_CLIENT)
+        program.expect("writing page")
+
+        token = self.output_of(
+            "curl -sS localhost:8476/v1/locks/reports/daily | jq -r '.lock.holders[0].fencing_token'"
+        )
+        self.output_of(
+            f"ticketlock force-unlock reports/daily --token {token} --reason test"
+        )
+        status, output = program.finish()
+        self.assertEqual(status, 1, output)
+        self.assertIn("LockLost", output)
+
+    def test_the_database_refuses_a_former_holder(self) -> None:
+        page = "docs/guides/fencing.md"
+        (self.folder / "deposit.py").write_text(blocks(page, "python")[0])
+        self.check_console("".join(blocks(page, "console")))
+
+        with contextlib.closing(sqlite3.connect(self.folder / "bank.db")) as database:
+            balances = database.execute("SELECT balance FROM accounts").fetchall()
+        self.assertEqual(balances, [(1,)])
+
+    def test_a_job_holds_both_locks_during_a_switch(self) -> None:
+        page = "docs/guides/other-locks.md"
+        script = self.folder / "report.sh"
+        script.write_text("#!/bin/sh\n! flock -n report true\n")
+        script.chmod(0o755)
+
+        self.output_of(blocks(page, "sh")[0].replace("/var/lock/", ""))
+        self.check_console(blocks(page, "console")[0])
