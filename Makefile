@@ -38,7 +38,7 @@
 #   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
-#   package          runs `release`, uses each kind of its files, and follows docs/production.md with them.
+#   package          runs `release`, uses each kind of its files, and follows docs/operate/standby.md with them.
 #   image            builds the container image without Docker, and tests it.
 #
 # Others:

@@ -193,7 +193,7 @@ packages() {
   DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"
 }
 
-# Builds the clients that cargo does not build. Debian's plugins and libraries are for the stubs in docs/grpc.md.
+# Builds the clients that cargo does not build. Debian's plugins and libraries are for the stubs in docs/reference/grpc.md.
 clients() {
   packages default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java libprotobuf-java \
     libguava-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go protoc-gen-go-grpc

@@ -29,7 +29,7 @@ const noReason = "UNAVAILABLE"
 
 // Error is a failed request.
 type Error struct {
-	// Reason is a name for programs, such as WAIT_TIMEOUT. docs/errors.md of the server lists them.
+	// Reason is a name for programs, such as WAIT_TIMEOUT. docs/reference/errors.md of the server lists them.
 	Reason  string
 	Message string
 	// RetryAfter is the pause before a retry that the server requests, or 0.

@@ -167,7 +167,7 @@ def run(name, program, folder, with_tokens):
     kept_max = {"holds": 256, "lost_locks": 96}.get(name, 64)
     # Each of its 400 connections may keep about 1 MiB of requests and responses.
     memory_max = 512 if name == "unread_requests" else 256
-    # docs/security.md describes these two exceptions.
+    # docs/reference/access.md describes these two exceptions.
     p99_max = 1000 if name in ("holds", "absent_waiters") else max(3 * usual_p99, 50)
     limits = {
         "p99 ms": p99_max, "errors": 0, "lost jobs": 0, "healthz s": 1, "memory MiB": memory_max, "kept MiB": kept_max,

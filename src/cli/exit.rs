@@ -1,4 +1,4 @@
-//! Exit codes of `ticketlock`. docs/command.md documents them for users.
+//! Exit codes of `ticketlock`. docs/reference/running-a-command.md documents them for users.
 
 use std::process::{ExitCode, ExitStatus};
 

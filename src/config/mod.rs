@@ -30,7 +30,7 @@ pub struct ServerConfig {
     pub trust_owners: bool,
     /// The certificate for encrypted connections. `None` disables TLS. Default `None`.
     pub tls: Option<TlsFiles>,
-    /// The file with tokens and rules, as in docs/security.md. `None` allows everything to all clients. Default `None`.
+    /// The file with tokens and rules, as in docs/reference/access.md. `None` allows everything to all clients. Default `None`.
     pub access: Option<PathBuf>,
     /// The clients that can call `AdminService`. Default: the user of this process, over a unix socket.
     pub admin: AdminAccess,

@@ -231,7 +231,7 @@ fn reference(message: &MessageDescriptor) -> Value {
 fn problem_schema() -> Value {
     json!({
         "type": "object",
-        "description": "An error. docs/errors.md explains the reasons.",
+        "description": "An error. docs/reference/errors.md explains the reasons.",
         "required": ["status", "title", "detail"],
         "properties": {
             "status": { "type": "integer", "description": "The HTTP status." },

@@ -1,4 +1,4 @@
-//! The table of all metrics of the server. A test compares it with `docs/metrics.md`.
+//! The table of all metrics of the server. A test compares it with `docs/reference/metrics.md`.
 //!
 //! Values are in base units, and the names of counters end in `_total`. Each label may only have few, fixed values. So
 //! owners are never labels, and keys only if a setting names them.
@@ -21,7 +21,7 @@ pub struct Metric {
     pub kind: MetricKind,
     /// The names of the labels. Their values are given in the same order.
     pub labels: &'static [&'static str],
-    /// The description for users, the same as in `docs/metrics.md`.
+    /// The description for users, the same as in `docs/reference/metrics.md`.
     pub help: &'static str,
 }
 

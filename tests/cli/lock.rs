@@ -327,7 +327,7 @@ fn wrong_usage_has_its_own_exit_codes() {
     );
 }
 
-/// Goal: each failure has the exit code from the table in docs/command.md. The codes of commands and signals are tested above.
+/// Goal: each failure has the exit code from the table in docs/reference/running-a-command.md. The codes of commands and signals are tested above.
 #[test]
 fn each_failure_has_its_exit_code() {
     let dir = tempfile::tempdir().expect("a directory");

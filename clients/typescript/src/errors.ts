@@ -1,4 +1,4 @@
-// The errors of the client. `reason` is a name for programs: see docs/errors.md of the server.
+// The errors of the client. `reason` is a name for programs: see docs/reference/errors.md of the server.
 
 import { toRecord, type Refused, type SessionEvent } from "./api.js";
 

@@ -14,7 +14,7 @@ image:
 tls:
   secret: ""
 
-# Required: the file with tokens and rules (docs/security.md). Servers load a changed one without a restart.
+# Required: the file with tokens and rules (docs/reference/access.md). Servers load a changed one without a restart.
 access:
   secret: ""
   key: access.toml

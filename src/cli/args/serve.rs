@@ -65,7 +65,7 @@ pub struct ServeArgs {
     /// PEM file with certificate authorities. Only clients with a certificate of one of them can connect.
     #[arg(long, env = "TICKETLOCK_TLS_CLIENT_CA", value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// File with tokens and rules, which determine who may use which keys: see docs/security.md. `ticketlock new-token`
+    /// File with tokens and rules, which determine who may use which keys: see docs/reference/access.md. `ticketlock new-token`
     /// adds tokens to it. It is loaded again when it changes. Default: all clients may use all keys.
     #[arg(long, env = "TICKETLOCK_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
@@ -86,7 +86,7 @@ pub struct ServeArgs {
     /// Storage for the locks. file:DIR keeps them in a directory. postgres://USER:PASSWORD@HOST/DATABASE keeps them in
     /// a database that several servers can use: one of them is active, and another one takes over if it fails.
     /// etcd://HOST:PORT,… does the same with an etcd cluster. With ?partition=NAME, both can have several active
-    /// servers: see docs/scaling.md. memory: loses them when the server stops.
+    /// servers: see docs/operate/partitions.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
     /// When the file store syncs a change to the disk. `always` does that before it answers. `background` answers

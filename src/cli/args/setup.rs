@@ -12,7 +12,7 @@ use crate::cli::invitation::is_endpoint;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  sudo ticketlock init locks.example.com\n  \
     ticketlock init --dir ~/locks locks.example.com 192.0.2.7\n\n\
-    Existing keys and settings are kept, so it is safe to run this again. See docs/setup.md.")]
+    Existing keys and settings are kept, so it is safe to run this again. See docs/reference/setup.md.")]
 pub struct InitArgs {
     /// Host names or IP addresses at which clients reach this server and its standbys, each with an optional :PORT.
     /// The first one is this machine.

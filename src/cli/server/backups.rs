@@ -56,7 +56,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
     anyhow::ensure!(
         !backup.starts_with(b"redb"),
-        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {} NEW-BACKUP`: see docs/updates.md",
+        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {} NEW-BACKUP`: see docs/operate/updates.md",
         shell_word(&file.to_string())
     );
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;

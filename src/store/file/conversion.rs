@@ -38,7 +38,7 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
     }
 
     let problem = format!(
-        "it contains a store of version 0.1. Convert it with `ticketlock-migrate {}`: see docs/updates.md",
+        "it contains a store of version 0.1. Convert it with `ticketlock-migrate {}`: see docs/operate/updates.md",
         dir.display()
     );
     Err(io_error(dir, io::Error::other(problem)))

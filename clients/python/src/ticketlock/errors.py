@@ -1,4 +1,4 @@
-"""The errors of both clients. `reason` is a name for programs, such as `WAIT_TIMEOUT`. docs/errors.md of the server lists all reasons."""
+"""The errors of both clients. `reason` is a name for programs, such as `WAIT_TIMEOUT`. docs/reference/errors.md of the server lists all reasons."""
 
 from __future__ import annotations
 

@@ -247,7 +247,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} refuses requests: {{ $labels.reason }}"
-          description: "More than one request per second fails. docs/errors.md explains the reason."
+          description: "More than one request per second fails. docs/reference/errors.md explains the reason."
       - alert: TicketlockFileDescriptors
         expr: >-
           max by (job, instance) (process_open_fds{job="ticketlock"} / process_max_fds{job="ticketlock"}) > 0.8

@@ -33,7 +33,7 @@ public class TicketlockException extends RuntimeException {
   }
 
   /**
-   * The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/errors.md of the server
+   * The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/reference/errors.md of the server
    * lists them.
    */
   public String reason() {
