@@ -4,14 +4,14 @@
 //! the next commits or shard acquisitions fail. A failed commit can be refused, or its result can be unknown, whether
 //! it was written or not. Without faults, the store behaves like the wrapped one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock::store::journal::Partition;
 use ticketlock::store::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, ExplainedTicket, HistoryQuery, MemoryStore, PastTicket,
-    Role, Store, StoreError, StoreUsage,
+    Role, Store, StoreCondition, StoreError, StoreUsage,
 };
 use ticketlock::sync::{Handle, Mutex, Notify, watch};
 use ticketlock_core::options::RequestOptions;
@@ -362,6 +362,18 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn problem(&self) -> Option<String> {
         self.inner.problem()
+    }
+
+    fn condition(&self) -> StoreCondition {
+        self.inner.condition()
+    }
+
+    fn set_monitored_jobs(&self, listed_at: BTreeMap<String, u64>) {
+        self.inner.set_monitored_jobs(listed_at);
+    }
+
+    fn monitored_since(&self, key: &str) -> Option<u64> {
+        self.inner.monitored_since(key)
     }
 
     fn set_access_digest(&self, digest: u64) {
