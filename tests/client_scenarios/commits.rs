@@ -1,4 +1,5 @@
-//! Goal: a hand-over on the file store takes one commit, even if the former holder has queued again.
+//! Goal: a hand-over on the file store takes one commit, even if the former holder has queued again. A commit that
+//! hangs only fails the calls that need it.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -67,6 +68,47 @@ impl HeldKey {
     }
 }
 
+fn lease_ms(agent: &mut Agent, name: &str) -> f64 {
+    agent.ask(&format!("lease {name}"), "lease").parse().expect("a number")
+}
+
+pub fn a_hanging_disk_fails_calls_but_no_holder(language: Language) {
+    let runtime = Runtime::new().expect("a runtime");
+    let key = runtime.block_on(HeldKey::start());
+    let mut command = language.agent(&key.server.endpoint);
+    let mut agent = Agent::spawn(language, command.env("AGENT_TIMEOUT_MS", "8000"));
+    // The time between its heartbeats is longer than a server may be silent.
+    agent.ask("lock kept kept 9000 -", "granted");
+    agent.ask("lock released released 600000 -", "granted");
+    agent.ask("lock queued kept 600000 3000", "queued");
+
+    key.faults.hold_all_commits();
+    agent.send("lock tried tried 600000 0");
+    agent.send("lock limited limited 600000 1000");
+    agent.ask("unlock released", "failed");
+    for name in ["queued", "tried", "limited"] {
+        let (kind, value) = agent.next_event(name);
+        assert!(["refused", "failed"].contains(&kind.as_str()), "{name} {kind} {value}");
+    }
+
+    // The first renewal may have begun before the calls have failed.
+    for _ in 0..2 {
+        let mut left_ms = lease_ms(&mut agent, "kept");
+        wait_until("the lease is renewed", || {
+            let before_ms = left_ms;
+            left_ms = lease_ms(&mut agent, "kept");
+            left_ms > before_ms
+        });
+    }
+
+    key.faults.release_all_commits();
+    agent.unlock("kept");
+    let mut next = Agent::start(Language::Rust, &key.server.endpoint);
+    for name in ["kept", "released", "tried", "limited"] {
+        next.lock(name, name);
+    }
+}
+
 pub fn a_hand_over_takes_one_commit(language: Language) {
     let runtime = Runtime::new().expect("a runtime");
     let mut key = runtime.block_on(HeldKey::start());
@@ -76,8 +118,7 @@ pub fn a_hand_over_takes_one_commit(language: Language) {
 
     agent.expect_grant("next");
     wait_until("the client has its full lease", || {
-        let lease_ms: f64 = agent.ask("lease next", "lease").parse().expect("a number");
-        lease_ms / 1_000.0 > ACK_TIMEOUT.as_secs_f64()
+        lease_ms(&mut agent, "next") / 1_000.0 > ACK_TIMEOUT.as_secs_f64()
     });
     assert_eq!(key.faults.held_commits().len(), 1, "only the new request is left");
 }

@@ -263,6 +263,7 @@ macro_rules! test_clients {
 test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go: Go; [
     a_request_waits_in_the_queue,
     a_hand_over_takes_one_commit,
+    a_hanging_disk_fails_calls_but_no_holder,
     a_request_does_not_wait_too_long,
     an_error_has_a_reason,
     a_cancelled_request_leaves_the_queue,

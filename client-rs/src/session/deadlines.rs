@@ -172,8 +172,11 @@ impl<C: LockObserver> SessionState<C> {
             Some(OnDisconnect::Lease) => entry.is_held(),
             Some(OnDisconnect::Release) => false,
         };
-        let is_silent = self.unanswered_since.is_some_and(|since| since + SILENT_AFTER <= now);
-        is_silent && !self.is_plain && self.locks.values().all(survives)
+        self.is_silent(now) && !self.is_plain && self.locks.values().all(survives)
+    }
+
+    pub(super) fn is_silent(&self, now: Duration) -> bool {
+        self.unanswered_since.is_some_and(|since| since + SILENT_AFTER <= now)
     }
 
     /// Fails requests because no server can be reached, or because the server will never accept this session. If a

@@ -411,6 +411,9 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn on_error(&mut self, id: u64, error: Error, now: Duration) {
         match self.pending_calls.remove(&id) {
             Some(PendingCall::Unlock(mut unlock)) => {
+                // The stream has stayed while this unlock waited for the store. Now its heartbeats could keep the lock.
+                self.has_to_reconnect |= unlock.is_overdue && self.was_sent_once_in_session(&unlock);
+
                 // The server may have rejected the outcome. Try again without it, because the lock must not stay held
                 // for that reason.
                 let without_outcome = !error.is_retryable() && unlock.outcome != Outcome::default();

@@ -66,8 +66,9 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             };
             let error = Error::no_answer("the server did not respond in time".to_owned());
+            let waits_for_store = self.waits_for_store(id, &unlock, now);
             let entry = match self.locks.get_mut(&unlock.lock_id) {
-                Some(entry) if entry.is_held() && !unlock.is_overdue => entry,
+                Some(entry) if (entry.is_held() || waits_for_store) && !unlock.is_overdue => entry,
                 _ => {
                     self.unlock_failed(unlock, error);
                     continue;
@@ -84,9 +85,26 @@ impl<C: LockObserver> SessionState<C> {
 
             unlock.is_overdue = true;
             self.pending_calls.insert(id, PendingCall::Unlock(unlock));
-            // Heartbeats on this stream would keep renewing the lock.
-            self.has_to_reconnect |= self.is_welcomed;
+            // Heartbeats on this stream would keep renewing a lock whose unlock the server has not accepted.
+            self.has_to_reconnect |= self.is_welcomed && !waits_for_store;
         }
+    }
+
+    /// Returns true if the server answers heartbeats, but not the first attempt of this unlock. The stream has to stay
+    /// then, because the other locks would need the store to continue on a new one.
+    fn waits_for_store(&self, id: u64, unlock: &PendingUnlock<C>, now: Duration) -> bool {
+        self.is_welcomed
+            && !self.is_silent(now)
+            && self.was_sent_once_in_session(unlock)
+            && self.retries.iter().all(|&(_, retried)| retried != id)
+    }
+
+    pub(super) fn was_sent_once_in_session(&self, unlock: &PendingUnlock<C>) -> bool {
+        !self.is_plain
+            && self
+                .locks
+                .get(&unlock.lock_id)
+                .is_some_and(|entry| entry.unlocks_sent == 1)
     }
 }
 
