@@ -24,7 +24,7 @@
 #   verify           checks documentation, API style and dependencies.
 #   compatibility    builds the releases from the history, and tests their crates, clients and servers with this version.
 #                    ONLY=NAME selects tests.
-#   test-databases   runs the tests of databases on MySQL, Valkey, Redis and PostgreSQL from conda-forge.
+#   test-databases   runs the tests of databases on MySQL, Valkey, Redis, a newer PostgreSQL and etcd, and PgBouncer.
 #   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
 #   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine. ONLY=NAME selects tests.
 #   test-systems     compiles the crates for macOS, Windows and Linux on arm64.

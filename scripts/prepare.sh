@@ -11,7 +11,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goals="check test servers chart kubernetes pipelines action systems lint verify dependencies crates compatibility"
-goals+=" stubs image release arm64 package bench"
+goals+=" databases stubs image release arm64 package bench"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
@@ -68,6 +68,25 @@ unpack() {
 servers() {
   unpack servers 'redis|mariadb|galera|postgresql|etcd|lib' redis-server redis-tools mariadb-server mariadb-server-core \
     postgresql-15 postgresql-client-15 etcd-server etcd-client
+}
+
+# Unpacks the etcd of Debian 13, because Debian 12 and conda-forge only have 3.4. The system's package lists stay as they are.
+newer_etcd() {
+  if [ -d "$tools/etcd-3.5" ]; then return; fi
+  apt_update
+  local new mirror
+  new=$(realpath "$tools")/etcd-3.5.new
+  mirror=$(apt-get indextargets --format "\$(REPO_URI)" 'Origin: Debian' 'Codename: bookworm' | sed -n 1p)
+  rm -rf "$new"
+  mkdir -p "$new/lists/partial"
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >"$new/sources.list"
+
+  local apt=(apt-get -q -o Dir::Etc::SourceList="$new/sources.list" -o Dir::Etc::SourceParts=-
+    -o Dir::State::Lists="$new/lists" -o Dir::Cache="$new")
+  "${apt[@]}" update
+  (cd "$new" && "${apt[@]}" download etcd-server && dpkg-deb -x etcd-server_*.deb .)
+  mv "$new/usr" "$tools/etcd-3.5"
+  rm -r "$new"
 }
 
 # offline_packages NAMES…: makes a copy of the minimal Debian system that can install these packages without a network.
@@ -288,6 +307,10 @@ case $goal in
     ;;
   servers)
     servers
+    ;;
+  databases)
+    newer_etcd
+    unpack pgbouncer 'pgbouncer|lib' pgbouncer
     ;;
   stubs)
     packages g++ pkg-config libgrpc++-dev ruby ruby-grpc

@@ -1,26 +1,48 @@
 #!/usr/bin/env bash
-# test-databases.sh [PACKAGE=VERSION…]: runs the tests of databases on servers from conda-forge instead of those of Debian.
-# Needs micromamba, and the programs that `scripts/prepare.sh test` installs.
+# test-databases.sh [SERVER…]: runs the tests of databases on other servers than `make test` does.
+# A server is etcd-3.5, pgbouncer, or PACKAGE=VERSION from conda-forge.
+# Needs micromamba, and what `make test-programs` installs and builds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v micromamba >/dev/null || { echo "test-databases: install micromamba, which downloads the servers" >&2; exit 1; }
-[ $# -gt 0 ] || set -- postgresql=18 mysql-server=8.4 mysql-server=9 valkey-server=9 redis-server=8 redis-server=6.2
-failed=()
-for package in "$@"; do
-  case $package in
-    postgresql=*) tests=(--test databases --test failovers --test long postgres) ;;
-    mysql-server=*) tests=(--test databases --test failovers --test system mysql) ;;
-    redis-server=* | valkey-server=*) tests=(--test databases --test failovers redis) ;;
-    *) echo "test-databases: $package is not postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2; exit 1 ;;
-  esac
-  folder=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/conda/${package/=/-}")
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+# test_folder FOLDER SELECTION…: runs tests on the server in FOLDER/bin.
+test_folder() {
+  # The same packages as in run_tests.py, so that nothing is built again.
+  TICKETLOCK_TEST_SERVERS=$1 cargo test --locked --no-fail-fast --workspace --test databases "${@:2}"
+}
+
+# test_conda PACKAGE=VERSION SELECTION…: installs a server from conda-forge, and runs tests on it.
+test_conda() {
+  local folder=$target/tools/conda/${1/=/-}
   if [ ! -e "$folder/installed" ]; then
-    micromamba create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "$package"
+    micromamba create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "$1" || return
     touch "$folder/installed"
   fi
-  echo "test-databases: $package"
-  # The same packages as in run_tests.py, so that nothing is built again.
-  TICKETLOCK_TEST_SERVERS=$folder cargo test --locked --no-fail-fast --workspace "${tests[@]}" || failed+=("$package")
+  test_folder "$folder" --test failovers "${@:2}"
+}
+
+test_pgbouncer() {
+  (cd tests/python && TICKETLOCK_BIN=$target/debug/ticketlock "$target/venv/bin/python" -B -m unittest --verbose faults.pgbouncer)
+}
+
+scripts/prepare.sh databases
+[ $# -gt 0 ] || set -- postgresql=18 mysql-server=8.4 mysql-server=9 valkey-server=9 redis-server=8 redis-server=6.2 etcd-3.5 pgbouncer
+failed=()
+for server in "$@"; do
+  echo "test-databases: $server"
+  case $server in
+    postgresql=*) test_conda "$server" --test long postgres ;;
+    mysql-server=*) test_conda "$server" --test system mysql ;;
+    redis-server=* | valkey-server=*) test_conda "$server" redis ;;
+    etcd-3.5) test_folder "$target/tools/etcd-3.5" etcd ;;
+    pgbouncer) test_pgbouncer ;;
+    *)
+      echo "test-databases: $server is not etcd-3.5, pgbouncer, or postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2
+      exit 1
+      ;;
+  esac || failed+=("$server")
 done
 echo "test-databases: failed servers: ${failed[*]:-none}"
 [ ${#failed[@]} = 0 ]

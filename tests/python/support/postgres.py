@@ -18,13 +18,17 @@ ENVIRONMENT = {
 }
 
 
+def without_root() -> list[str]:
+    """Returns the start of a command line for PostgreSQL or PgBouncer, which refuse to run as root."""
+    if os.geteuid() != 0:
+        return []
+    return ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
+
+
 @contextlib.contextmanager
 def empty_postgres() -> Iterator[str]:
     """Runs a new server, and returns its URL."""
-    # PostgreSQL refuses to run as root.
-    user = []
-    if os.geteuid() == 0:
-        user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
+    user = without_root()
     with tempfile.TemporaryDirectory() as data:
         options = "--username=postgres --no-sync --locale=C --encoding=UTF8".split()
         run(

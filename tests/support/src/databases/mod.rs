@@ -317,7 +317,7 @@ fn postgres_server(folder: &Path, data: &Path, port: u16, tls: Option<Certificat
 fn etcd(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) -> Command {
     let peers = format!("http://127.0.0.1:{}", free_port());
     let mut urls = format!("http://127.0.0.1:{port}");
-    let mut command = program("bin/etcd");
+    let mut command = replacement("etcd").map_or_else(|| program("bin/etcd"), Command::new);
     if let Some(tls) = tls {
         urls = format!("{urls},https://127.0.0.1:{tls_port}");
         command
