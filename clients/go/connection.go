@@ -213,6 +213,10 @@ func (c *connection) onTimer() {
 		c.link.cancel()
 		c.fail(c.link.silenceError(), false)
 	}
+	// A response on the stream must not hide that another socket is dead.
+	if c.link != nil && (!c.link.hasSeveralSockets || c.session.expectsMessage()) {
+		c.session.testServer(c.link.silentSince)
+	}
 	c.step(now)
 }
 

@@ -10,6 +10,8 @@ const (
 	connectTimeout = 5 * time.Second
 	// Without a server, a request with a wait timeout fails this long after its timeout. This is enough to try a second server.
 	extraTime = 3 * time.Second
+	// The same for a server that keeps its stream alive.
+	owedMax = 5 * time.Second
 )
 
 // onStreamLost also reports a failed attempt to open a stream.
@@ -134,6 +136,34 @@ func (s *session) onCallError(c *call, err *Error, now time.Duration) {
 		c.failure = err
 		s.outbox.addLater(c, now+retryPause)
 	}
+}
+
+// failOverdue keeps the time limits while the disk of the server hangs. It still answers renewals then, so the stream
+// does not fail. The time before a call is sent does not count while the server answers others.
+func (s *session) failOverdue(now time.Duration) {
+	s.hasLateRequest = false
+	if !s.welcomed {
+		return
+	}
+
+	for t := range s.tickets {
+		if t.phase != waiting && t.phase != granted || now < t.waitEnd {
+			continue
+		}
+		s.hasLateRequest = true
+		if t.owedSince == never || s.hasProgress && t.callID == 0 {
+			t.owedSince = s.runTime
+		} else if s.hasWaited(t.owedSince, owedMax) {
+			s.failRequest(t, orSilence(nil), now)
+		}
+	}
+
+	s.outbox.eachOfStream(func(c *call) {
+		if !c.wasSent && c.failure == nil && (s.hasProgress || c.unservedSince == never) {
+			c.unservedSince = s.waitStart()
+		}
+	})
+	s.hasProgress = false
 }
 
 // checkTimeout tells the caller if no server has served a call for the timeout of the client. Only an unlock continues then.

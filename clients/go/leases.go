@@ -70,6 +70,21 @@ func (s *session) startRound(now time.Duration) {
 	}
 }
 
+// testServer renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new one, the
+// locks would need the disk.
+func (s *session) testServer(silentSince time.Duration) {
+	if !s.hasWaited(later(silentSince, s.testedAt), testPause) {
+		return
+	}
+	s.testedAt = s.runTime
+	for _, t := range s.attached {
+		if t.isRenewed() && t.onStream && !t.renewing {
+			s.renew(t)
+			return
+		}
+	}
+}
+
 func (s *session) renew(t *ticket) {
 	t.renewing = true
 	s.add(&call{kind: renewCall, ticket: t, token: t.token})

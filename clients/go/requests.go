@@ -15,6 +15,7 @@ var errSessionFull = errors.New("the session has reached the limits of the serve
 func (s *session) lock(t *ticket) {
 	s.requested++
 	t.number = s.requested
+	t.owedSince = never
 	t.unservedSince = never
 	s.tickets[t] = struct{}{}
 	if s.welcomed {
@@ -70,7 +71,7 @@ func (s *session) unlockAll(now time.Duration) {
 	}
 }
 
-// add accepts a new call. While the stream works, the time until the call is sent does not count for the timeout.
+// add accepts a new call. While the server answers others, the time until the call is sent does not count for the timeout.
 func (s *session) add(c *call) {
 	c.unservedSince = never
 	if !s.welcomed {
@@ -101,6 +102,7 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 		s.attached[id] = t
 		t.callID = id
 		t.mayExist = true
+		t.owedSince = never
 	}
 }
 

@@ -16,6 +16,10 @@ const (
 	tickMax      = 120 * time.Millisecond
 	// The time for which a grant may wait for a paused client. After that, the server would close the connection anyway.
 	ackPatience = 15 * time.Second
+	// The run time before each renewal that tests a silent server.
+	testPause = 400 * time.Millisecond
+	// The minimum time between two searches for overdue requests.
+	searchPause = 500 * time.Millisecond
 )
 
 // session is the state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or goroutine.
@@ -38,6 +42,12 @@ type session struct {
 	runTime, lastTick time.Duration
 	// The run time of the next search for calls whose timeout is over.
 	timeoutCheckAt time.Duration
+	// The time of the next failOverdue, and the run time of the last test of a silent server.
+	searchAt, testedAt time.Duration
+	// A call other than a renewal was answered since the last failOverdue.
+	hasProgress bool
+	// That has found a request whose wait is over.
+	hasLateRequest bool
 	// The next round of renewals, the next search for expired locks, and the maximum time between two rounds.
 	roundAt, expiryAt, roundInterval time.Duration
 
@@ -105,7 +115,7 @@ func (s *session) hasWaited(start, duration time.Duration) bool {
 
 func (s *session) nextDeadline(now time.Duration) time.Duration {
 	deadline := earlier(s.expiryAt, s.outbox.nextRetry())
-	if s.outbox.nextRetry() != never || s.hasWork() && s.expectsResponse() {
+	if s.outbox.nextRetry() != never || s.hasLateRequest || s.hasWork() && s.expectsResponse() {
 		deadline = earlier(deadline, now+tickInterval)
 	}
 	if s.welcomed {
@@ -130,6 +140,10 @@ func (s *session) tick(now time.Duration) {
 		if s.welcomed || c.kind != lockCall {
 			s.outbox.add(c)
 		}
+	}
+	if now >= s.searchAt {
+		s.searchAt = now + searchPause
+		s.failOverdue(now)
 	}
 	if s.welcomed && now >= s.roundAt {
 		s.startRound(now)
@@ -194,6 +208,7 @@ func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 		}
 		c := s.outbox.inFlight[event.Id]
 		delete(s.outbox.inFlight, event.Id)
+		s.hasProgress = s.hasProgress || c != nil && c.kind != renewCall
 		if t := s.attached[event.Id]; t != nil {
 			s.onLockEvent(t, c, event, now)
 		} else if c != nil {
@@ -209,6 +224,7 @@ func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 // onUnaryResult must follow each result of nextUnary, even after onStreamLost.
 func (s *session) onUnaryResult(c *call, response any, err *Error, now time.Duration) {
 	delete(s.outbox.unaryInFlight, c)
+	s.hasProgress = true
 	if err == nil {
 		c.finish(response, nil)
 	} else {

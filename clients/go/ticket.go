@@ -65,6 +65,8 @@ type ticket struct {
 	delayed bool
 	// The run time since which the request has had no server, or never.
 	unservedSince time.Duration
+	// The run time since which the present stream has owed the end of the wait, or never.
+	owedSince time.Duration
 
 	token   uint64
 	slot    uint32

@@ -212,6 +212,7 @@ export class Connection {
       this.fail(stream, stream.transport.silenceError());
       return;
     }
+    session.testServer(stream.silentSince);
     if (session.isEmpty && now > this.usedAt + IDLE_MS) {
       this.disconnect(endedEarly());
       return;

@@ -61,6 +61,17 @@ export class Leases {
     }
   }
 
+  /** Schedules a `renew` call for one lock of the stream, if there is one that may get it. */
+  renewAny(): void {
+    for (const ticket of this.outbox.attached.values()) {
+      const isHeld = ticket.phase === "held" && ticket.attachment === "granted";
+      if (isHeld && ticket.request.autoRenew && !ticket.isRenewing) {
+        this.renew(ticket);
+        return;
+      }
+    }
+  }
+
   /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
   check(tickets: Iterable<Ticket>, now: number): Ticket[] {
     const expired: Ticket[] = [];

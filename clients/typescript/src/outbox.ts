@@ -304,6 +304,7 @@ export class Outbox {
       ticket.callId = this.lastId;
       ticket.sentAt = now;
       ticket.attempts += 1;
+      ticket.owedSince = undefined;
       this.attached.set(ticket.callId, ticket);
       this.setAttachment(ticket, "unanswered");
       this.batch.push({ id: ticket.callId, lock: message });

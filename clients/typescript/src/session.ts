@@ -17,6 +17,7 @@ import {
   invalidTtl,
   isTemporary,
   LockLost,
+  noResponse,
   notAcquired,
   TicketlockError,
   Unavailable,
@@ -29,6 +30,12 @@ import { Unlocks } from "./unlocks.js";
 const CONNECT_MS = 5_000;
 /** A request whose wait has ended fails after this time without a server. */
 const EXTRA_MS = 3_000;
+/** The same for a server that keeps its stream alive. */
+const OWED_MS = 5_000;
+/** The minimum time between two searches for such requests. */
+const SEARCH_MS = 500;
+/** On `runMs`: the time before each renewal that tests a silent server. */
+const TEST_MS = 500;
 /** The time for which the server keeps a grant while this program is too busy to acknowledge it. The lease limits it, too. */
 const ACK_PATIENCE_MS = 15_000;
 /** Applies until a server has sent its own limits. */
@@ -52,6 +59,14 @@ export class Session {
   private tickedAt = 0;
   /** On `runMs`: the time of the last event. */
   private answeredAt = 0;
+  /** On `runMs`: the time of the last test of a silent server. */
+  private testedAt = 0;
+  /** The time of the next `failOverdue`. */
+  private searchAt = 0;
+  /** A `lock` call has had an event since the last `failOverdue`. */
+  private hasProgress = false;
+  /** That has found a request whose wait is over. */
+  private hasLateRequest = false;
   /** The latest reason why a renewal may have failed. */
   private lastError: TicketlockError | undefined;
   private storeId = "";
@@ -197,6 +212,7 @@ export class Session {
       const id = event.id ?? 0;
       const ticket = this.outbox.attached.get(id);
       if (ticket) {
+        this.hasProgress = true;
         this.onLockEvent(ticket, event, now);
       } else {
         const error = event.error ? fromStatus(event.error) : undefined;
@@ -248,8 +264,23 @@ export class Session {
     this.unlocks.reportOverdue(this.runMs, (ticket, error) =>
       this.notify(ticket, { kind: "overdue", error }),
     );
+    if (now >= this.searchAt) {
+      this.searchAt = now + SEARCH_MS;
+      this.failOverdue(now);
+    }
     if (now >= this.quietEnd) {
       this.keepStreamAlive();
+    }
+  }
+
+  /**
+   * Renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new one, the locks would
+   * need the disk.
+   */
+  testServer(silentSince: number): void {
+    if (this.runMs - Math.max(silentSince, this.testedAt) >= TEST_MS) {
+      this.testedAt = this.runMs;
+      this.leases.renewAny();
     }
   }
 
@@ -294,13 +325,40 @@ export class Session {
     // Timeouts count on `runMs`, which needs a `tick` for each step.
     const hasTimeout =
       this.unlocks.pending.size > 0 || (this.isAwaiting && !this.isEmpty);
-    const step = hasTimeout ? now + STEP_MS : Infinity;
+    const step = hasTimeout || this.hasLateRequest ? now + STEP_MS : Infinity;
     return Math.min(
       step,
       this.outbox.retryAt,
       this.leases.checkAt,
       this.quietEnd,
     );
+  }
+
+  /**
+   * Keeps the time limits of requests while the disk of the server hangs. It still answers renewals then, so the stream
+   * does not fail. The time before a request is sent does not count while the server answers others.
+   */
+  private failOverdue(now: number): void {
+    this.hasLateRequest = false;
+    if (!this.isWelcomed) {
+      return;
+    }
+
+    for (const ticket of this.tickets) {
+      const isWaiting =
+        ticket.phase === "waiting" || ticket.phase === "granted";
+      if (!isWaiting || now < ticket.request.waitEnd) {
+        continue;
+      }
+      this.hasLateRequest = true;
+      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
+      if (ticket.owedSince === undefined || isBehindOthers) {
+        ticket.owedSince = this.runMs;
+      } else if (this.runMs - ticket.owedSince >= OWED_MS) {
+        this.giveUp(ticket, noResponse());
+      }
+    }
+    this.hasProgress = false;
   }
 
   private startTimeout({ unlock }: Ticket): void {

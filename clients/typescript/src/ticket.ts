@@ -75,6 +75,8 @@ export class Ticket {
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
   createdAt = 0;
   failingSince: number | undefined;
+  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
+  owedSince: number | undefined;
   token = 0;
   slot: number | undefined;
   members: readonly string[] = [];

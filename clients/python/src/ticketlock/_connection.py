@@ -185,6 +185,8 @@ class Connection:
                 > _SILENCE_SECONDS
             ):
                 self._on_silence(link)
+        if self._main and self._main.silent_since is not None:
+            self.session.test_server(self._main.silent_since)
         self._step()
 
     def _on_silence(self, link: Link) -> None:

@@ -89,6 +89,14 @@ class Leases:
                 due.append(ticket)
         return allows_heartbeat, due
 
+    def any_renewable(self) -> Ticket | None:
+        """Returns a lock of the stream that may get a `renew` call now."""
+        for ticket in self._held:
+            is_on_stream = ticket.granted_as_of < math.inf
+            if is_on_stream and ticket.auto_renew and not ticket.is_renewing:
+                return ticket
+        return None
+
     def on_heartbeat(
         self, done: _messages.HeartbeatDone, sent: float, now: float
     ) -> None:

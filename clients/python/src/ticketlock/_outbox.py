@@ -73,7 +73,18 @@ class Outbox:
         at, _, _ = self._delayed[0]
         return at
 
+    def sent(self) -> list[Call]:
+        return [*self.in_flight.values(), *self._unary_in_flight.values()]
+
+    def unsent(self) -> list[Call]:
+        """Leaves out the requests for new locks, and the delayed calls."""
+        return [*self._urgent, *self._unary]
+
+    def drop_obsolete_unary(self) -> None:
+        self._unary = deque(call for call in self._unary if not call.is_obsolete())
+
     def add(self, call: Call) -> None:
+        call.owed_since = math.inf
         if not call.ticket:
             self._unary.append(call)
         elif call.kind == "lock" and not call.ticket.may_exist:

@@ -39,6 +39,8 @@ _CONNECT_SECONDS = 5.0
 # Without a server, a request with a wait timeout fails this long after its timeout.
 # This is enough to try a second server.
 _EXTRA_SECONDS = 3.0
+# The same for a server that keeps its stream alive.
+_OWED_SECONDS = 5.0
 # Unlike the default generator, this one does not depend on a seed of the application.
 _random = random.SystemRandom()
 # Functions of the layer above with their arguments.
@@ -59,6 +61,10 @@ class Requests:
         self.is_welcomed = False
         # Set if the stream must be replaced.
         self.failure: Error | None = None
+        # A call other than a renewal was answered since the last `fail_overdue`.
+        self.has_progress = False
+        # That has found a request whose wait is over.
+        self.has_late_request = False
         # From `Welcome`.
         self.tickets_max = math.inf
         # In the order of their requests.
@@ -161,6 +167,7 @@ class Requests:
         self._attached[call_id] = ticket
         ticket.call_id = call_id
         ticket.may_exist = True
+        ticket.owed_since = math.inf
         return True
 
     def renew(self, ticket: Ticket) -> None:
@@ -212,6 +219,8 @@ class Requests:
                 continue
             call_id = event.id
             call = self._outbox.in_flight.pop(call_id, None)
+            if call and call.kind != "renew":
+                self.has_progress = True
             if ticket := self._attached.get(call_id):
                 self._on_lock_event(ticket, call, kind, event, now)
             elif call and call.ticket:
@@ -238,7 +247,7 @@ class Requests:
     def on_stream_lost(self, error: Error, now: float) -> None:
         """Keeps the tickets and calls for the next stream, or fails them.
 
-        Requests only run out of patience here, or after an error of their own.
+        Requests run out of patience here, in `fail_overdue`, or after their own errors.
         """
         # A stream that has worked is opened again in any case, because there may be a
         # new token.
@@ -287,6 +296,53 @@ class Requests:
         for ticket in waiting:
             if is_final or self._is_out_of_patience(ticket, now):
                 self._fail_request(ticket, error, now)
+
+    def fail_overdue(self, now: float) -> None:
+        """Keeps the time limits while the disk of the server hangs. It still answers
+        renewals then, so the stream does not fail.
+
+        The time before a call is sent does not count while the server answers others.
+        """
+        self.has_late_request = False
+        if not self.is_welcomed:
+            return
+
+        late = [
+            ticket
+            for ticket in self.tickets
+            if ticket.phase in (WAITING, GRANTED) and now >= ticket.wait_end
+        ]
+        self.has_late_request = bool(late)
+        for ticket in late:
+            if self.has_progress and not ticket.call_id:
+                ticket.owed_since = math.inf
+            elif self._is_owed_for(ticket, _OWED_SECONDS):
+                self._fail_request(ticket, _no_response(), now)
+
+        for call in self._outbox.sent():
+            self._check_timeout(call)
+        for call in self._outbox.unsent():
+            if self.has_progress:
+                call.owed_since = math.inf
+            else:
+                self._check_timeout(call)
+        self._outbox.drop_obsolete_unary()
+        self.has_progress = False
+
+    def _check_timeout(self, call: Call) -> None:
+        if not self._is_owed_for(call, self._timeout):
+            return
+        call.owed_since = self.run_time
+        if call.done:
+            self._notifications.append((call.done, _no_response()))
+            call.done = None
+        elif call.ticket and call.kind == "unlock":
+            notify = call.ticket.observer.on_unlock_overdue
+            self._notifications.append((notify, _no_response()))
+
+    def _is_owed_for(self, waiting: Ticket | Call, seconds: float) -> bool:
+        waiting.owed_since = min(waiting.owed_since, self.run_time)
+        return self.run_time - waiting.owed_since >= seconds
 
     def _add(self, call: Call) -> None:
         call.unserved_since = None if self.is_welcomed else self.run_time
@@ -576,6 +632,10 @@ class Requests:
         ticket.call_id = 0
         self.tickets.pop(ticket, None)
         self._leases.remove(ticket)
+
+
+def _no_response() -> Unavailable:
+    return Unavailable("DEADLINE_EXCEEDED", "the server does not respond")
 
 
 def invalid_ttl(ttl: float | None) -> Error:

@@ -39,6 +39,10 @@ _STEP_MAX_SECONDS = 0.12
 # The time for which a grant may wait for a paused client. After that, the server would
 # close the connection anyway.
 _ACK_PATIENCE_SECONDS = 15.0
+# The run time before each renewal that tests a silent server.
+_TEST_SECONDS = 0.5
+# The minimum time between two searches for overdue calls.
+_SEARCH_SECONDS = 0.5
 
 
 class Session:
@@ -60,6 +64,9 @@ class Session:
         # The time of the heartbeat that has no response yet.
         self._heartbeat_sent: float | None = None
         self._last_tick = -math.inf
+        self._search_at = 0.0
+        # The run time of the last test of a silent server.
+        self._tested_at = 0.0
 
     def has_work(self) -> bool:
         return bool(self.requests.tickets) or not self._outbox.is_empty()
@@ -87,7 +94,8 @@ class Session:
     def next_deadline(self, now: float) -> float:
         next_retry = self._outbox.next_retry()
         deadline = min(self._leases.expiry_at, next_retry)
-        if next_retry < math.inf or (self.expects_response() and self.has_work()):
+        is_waiting = next_retry < math.inf or self.requests.has_late_request
+        if is_waiting or (self.expects_response() and self.has_work()):
             deadline = min(deadline, now + STEP_SECONDS)
         if self.requests.is_welcomed:
             deadline = min(deadline, self._leases.round_at)
@@ -103,7 +111,20 @@ class Session:
                 call.ticket.is_delayed = False
             if self.requests.is_welcomed or call.kind != "lock":
                 self._outbox.add(call)
+        if now >= self._search_at:
+            self._search_at = now + _SEARCH_SECONDS
+            self.requests.fail_overdue(now)
         self.renew_if_due(now)
+
+    def test_server(self, silent_since: float) -> None:
+        """Renews a lock early. A server whose disk hangs answers that, and so keeps
+        the stream. On a new one, the locks would need the disk.
+        """
+        run_time = self.requests.run_time
+        if run_time - max(silent_since, self._tested_at) >= _TEST_SECONDS:
+            self._tested_at = run_time
+            if ticket := self._leases.any_renewable():
+                self.requests.renew(ticket)
 
     def renew_if_due(self, now: float) -> bool:
         """The part of `tick` that needs no messages to be read first.
@@ -169,6 +190,7 @@ class Session:
         self, call_id: int, result: _messages.Message | Error, now: float
     ) -> None:
         call = self._outbox.pop_unary(call_id)
+        self.requests.has_progress = True
         if isinstance(result, Error):
             self.requests.on_call_error(call, result, now)
         elif call.done:

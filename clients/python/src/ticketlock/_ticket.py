@@ -102,6 +102,8 @@ class Ticket:
     was_served: bool = False
     # The run time since which the request has had no server.
     unserved_since: float | None = None
+    # The run time since which the present stream has owed the end of the wait.
+    owed_since: float = math.inf
     # A server has reported a position or a grant for this request id.
     was_in_queue: bool = False
     # The request is sent again after a pause, and not earlier because of a new stream.
@@ -247,13 +249,15 @@ class Call:
     attempts: int = 0
     # The run time of the first failure.
     unserved_since: float | None = None
+    # The run time since which the present stream has owed the response.
+    owed_since: float = math.inf
     # The server has refused the outcome of an unlock. The caller gets this error after
     # the unlock without it.
     refusal: Error | None = None
 
     def is_obsolete(self) -> bool:
         if not self.ticket:
-            return False
+            return not self.done
         if self.kind == "unlock":
             return self.ticket.phase not in (UNLOCKING, GIVEN_UP)
         if self.kind == "renew":

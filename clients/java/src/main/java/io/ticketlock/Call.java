@@ -35,8 +35,8 @@ final class Call {
   /** Null for unary calls. */
   final Ticket ticket;
 
-  /** Set if a caller waits for an extension or a unary call. */
-  final Done done;
+  /** Set as long as a caller waits for an extension or a unary call. */
+  Done done;
 
   Message body;
 
@@ -50,6 +50,9 @@ final class Call {
 
   /** The run time of the first failure. */
   long unservedSince = Clock.NEVER;
+
+  /** The run time since which the present stream has owed the response. */
+  long owedSince = Clock.NEVER;
 
   /**
    * The server has refused the outcome of an unlock. The caller gets this error after the unlock
@@ -81,7 +84,8 @@ final class Call {
       case RENEW ->
           ticket.phase != Phase.GRANTED && ticket.phase != Phase.HELD
               || ((RenewItem) body).getFencingToken() != ticket.token;
-      case PROBE, UNARY -> false;
+      case UNARY -> done == null;
+      case PROBE -> false;
     };
   }
 

@@ -90,6 +90,10 @@ final class Connection implements Transport.Listener {
     if (hasOldToken) {
       replaceToken();
     } else if (transport != null) {
+      // A response on the stream must not hide that another socket is dead.
+      if (!transport.hasSeveralSockets() || session.expectsMessage()) {
+        session.testServer(silentSince);
+      }
       send(now);
     }
     runNotifications();

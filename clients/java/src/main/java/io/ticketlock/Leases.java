@@ -7,6 +7,7 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
 
@@ -93,6 +94,14 @@ final class Leases {
     }
     roundAt = Clock.after(now, Math.max(PAUSE_NANOS, pause));
     return due;
+  }
+
+  /** Returns a lock of the stream that may get a renew call now. */
+  Optional<Ticket> anyRenewable() {
+    return held.stream()
+        .filter(ticket -> ticket.grantedAsOf != Long.MAX_VALUE)
+        .filter(ticket -> ticket.autoRenew && !ticket.isRenewing)
+        .findAny();
   }
 
   /** True if less than 80 % of the lease is left. */

@@ -93,7 +93,25 @@ final class Outbox {
     return delayed.isEmpty() ? Clock.NEVER : delayed.peek().at();
   }
 
+  List<Call> sent() {
+    List<Call> calls = new ArrayList<>(inFlight.values());
+    calls.addAll(unaryInFlight.values());
+    return calls;
+  }
+
+  /** Leaves out the requests for new locks, and the delayed calls. */
+  List<Call> unsent() {
+    List<Call> calls = new ArrayList<>(urgent);
+    calls.addAll(unary);
+    return calls;
+  }
+
+  void dropObsoleteUnary() {
+    unary.removeIf(Call::isObsolete);
+  }
+
   void add(Call call) {
+    call.owedSince = Clock.NEVER;
     if (call.kind == Call.Kind.UNARY) {
       unary.add(call);
     } else if (call.kind == Call.Kind.LOCK && !call.ticket.mayExist) {

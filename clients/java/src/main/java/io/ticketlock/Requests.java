@@ -36,6 +36,9 @@ final class Requests {
    */
   private static final long EXTRA_NANOS = TimeUnit.SECONDS.toNanos(3);
 
+  /** The same for a server that keeps its stream alive. */
+  private static final long OWED_NANOS = TimeUnit.SECONDS.toNanos(5);
+
   /**
    * The shortest wait timeout that is sent for a request that may wait. With a timeout of 0, the
    * reason of a refusal would be another one.
@@ -52,6 +55,12 @@ final class Requests {
   long runTime;
 
   boolean isWelcomed;
+
+  /** A call other than a renewal was answered since the last {@link #failOverdue}. */
+  boolean hasProgress;
+
+  /** That has found a request whose wait is over. */
+  boolean hasLateRequest;
 
   /** From the welcome. */
   int ticketsMax = Integer.MAX_VALUE;
@@ -177,6 +186,7 @@ final class Requests {
     attached.put(id, ticket);
     ticket.callId = id;
     ticket.mayExist = true;
+    ticket.owedSince = Clock.NEVER;
     return true;
   }
 
@@ -214,6 +224,62 @@ final class Requests {
       notifications.add(call.ticket.observer::onUnlockOverdue);
     }
     return true;
+  }
+
+  /**
+   * Keeps the time limits while the disk of the server hangs. It still answers renewals then, so
+   * the stream does not fail. The time before a call is sent does not count while the server
+   * answers others.
+   */
+  void failOverdue(long now) {
+    hasLateRequest = false;
+    if (!isWelcomed) {
+      return;
+    }
+
+    for (Ticket ticket : List.copyOf(tickets)) {
+      if (ticket.isWanted() && ticket.phase != Phase.HELD && now >= ticket.waitEnd) {
+        hasLateRequest = true;
+        checkLateRequest(ticket, now);
+      }
+    }
+
+    outbox.sent().forEach(this::checkTimeout);
+    for (Call call : outbox.unsent()) {
+      if (hasProgress) {
+        call.owedSince = Clock.NEVER;
+      } else {
+        checkTimeout(call);
+      }
+    }
+    outbox.dropObsoleteUnary();
+    hasProgress = false;
+  }
+
+  private void checkLateRequest(Ticket ticket, long now) {
+    if (ticket.owedSince == Clock.NEVER || hasProgress && ticket.callId == 0) {
+      ticket.owedSince = runTime;
+    } else if (runTime - ticket.owedSince >= OWED_NANOS) {
+      failRequest(ticket, noResponse(), now);
+    }
+  }
+
+  private void checkTimeout(Call call) {
+    call.owedSince = Math.min(call.owedSince, runTime);
+    if (runTime - call.owedSince < timeout) {
+      return;
+    }
+    call.owedSince = runTime;
+    if (call.done != null) {
+      answer(call, null, noResponse());
+      call.done = null;
+    } else if (call.kind == Kind.UNLOCK) {
+      notifications.add(call.ticket.observer::onUnlockOverdue);
+    }
+  }
+
+  private static UnavailableException noResponse() {
+    return new UnavailableException("DEADLINE_EXCEEDED", "the server does not respond");
   }
 
   /** Handles an error after which a repetition would not help. */
@@ -296,8 +362,9 @@ final class Requests {
   }
 
   void answer(Call call, Message response, TicketlockException error) {
-    if (call.done != null) {
-      notifications.add(() -> call.done.accept(response, error));
+    Call.Done done = call.done;
+    if (done != null) {
+      notifications.add(() -> done.accept(response, error));
     }
   }
 

@@ -41,6 +41,7 @@ final class Responses {
       return;
     }
     Call call = outbox.takeAnswered(event.getId());
+    requests.hasProgress |= call != null && call.kind != Kind.RENEW;
     Ticket ticket = requests.attached.get(event.getId());
     if (ticket != null) {
       onLockEvent(ticket, call, event, now);
@@ -51,6 +52,7 @@ final class Responses {
 
   void onUnaryResult(long id, Message response, TicketlockException error, long now) {
     Call call = outbox.takeAnsweredUnary(id);
+    requests.hasProgress = true;
     if (call == null) {
       return;
     }

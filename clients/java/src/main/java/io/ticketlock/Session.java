@@ -53,6 +53,12 @@ final class Session {
    */
   private static final Duration ACK_PATIENCE = Duration.ofSeconds(15);
 
+  /** The run time before each renewal that tests a silent server. */
+  private static final long TEST_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
+
+  /** The minimum time between two searches for overdue calls. */
+  private static final long SEARCH_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
+
   /** The layer above runs these when the machine has finished a step. */
   final Queue<Runnable> notifications = new ArrayDeque<>();
 
@@ -74,6 +80,10 @@ final class Session {
 
   private long heardAt;
   private long lastTick;
+  private long searchAt;
+
+  /** The run time of the last test of a silent server. */
+  private long testedAt;
 
   Session(String owner, long timeout) {
     this.owner = owner;
@@ -157,7 +167,7 @@ final class Session {
   long nextDeadline(long now) {
     boolean isWaiting =
         outbox.nextRetry() < Clock.NEVER || (requests.isWelcomed || hasWork()) && expectsResponse();
-    long step = isWaiting ? now + STEP_NANOS : Clock.NEVER;
+    long step = isWaiting || requests.hasLateRequest ? now + STEP_NANOS : Clock.NEVER;
     return Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
   }
 
@@ -174,8 +184,23 @@ final class Session {
         outbox.add(call);
       }
     }
+    if (now >= searchAt) {
+      searchAt = now + SEARCH_NANOS;
+      requests.failOverdue(now);
+    }
     if (now >= nextRound()) {
       startRound(now);
+    }
+  }
+
+  /**
+   * Renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new
+   * one, the locks would need the disk.
+   */
+  void testServer(long silentSince) {
+    if (requests.runTime - TEST_NANOS >= Math.max(silentSince, testedAt)) {
+      testedAt = requests.runTime;
+      leases.anyRenewable().ifPresent(requests::renew);
     }
   }
 
@@ -237,8 +262,8 @@ final class Session {
   }
 
   /**
-   * Also reports a failed attempt to open a stream. Requests only run out of patience here, or
-   * after an error of their own.
+   * Also reports a failed attempt to open a stream. Requests run out of patience here, in {@link
+   * Requests#failOverdue}, or after an error of their own.
    */
   void onStreamLost(TicketlockException cause, long now) {
     // A stream that has worked is opened again in any case, because there may be a new token.

@@ -89,6 +89,9 @@ final class Ticket {
   /** The run time since which the request has had no server. */
   long unservedSince = Clock.NEVER;
 
+  /** The run time since which the present stream has owed the end of the wait. */
+  long owedSince = Clock.NEVER;
+
   /** The request is sent again after a pause, and not earlier because of a new stream. */
   boolean isDelayed;
 
