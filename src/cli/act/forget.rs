@@ -31,7 +31,7 @@ pub struct ForgetArgs {
     /// Remove the success of this id, so that it can run again. White space around it is removed, as in `lock --once`.
     #[arg(long, value_name = "ID", group = "success", value_parser = parse_once)]
     once: Option<String>,
-    /// Count the successes with a higher `--sequence` as this number, so that it and all higher ones can run.
+    /// Count the successes with a higher `--sequence` as this sequence, so that it and all higher ones can run.
     #[arg(long, value_name = "NUMBER", group = "success")]
     lower_to: Option<u64>,
     /// Reason, which the history shows and the server writes to its audit log.

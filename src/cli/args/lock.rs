@@ -37,7 +37,7 @@ Examples:
   ticketlock lock jobs/report --every day -- ./report.sh
 
   # An older deployment never runs after a newer one:
-  ticketlock lock deploy/web --sequence \"$CI_PIPELINE_IID\" -- ./deploy.sh
+  ticketlock lock deploy/web --sequence \"$(git rev-list --count HEAD)\" -- ./deploy.sh
 
   # In a script, hold a lock without a command:
   token=$(ticketlock lock deploy --detach --ttl 5m) || exit
@@ -133,11 +133,11 @@ pub struct LockArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub min_hold: Option<Duration>,
     /// Cancel an older request that is still waiting for the same key and also used this option. Without `--sequence`,
-    /// this request fails if it loses its place during a pause or a disconnect.
+    /// this request fails if it loses its place while it is stalled or disconnected.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
-    /// As `--newest`, but the higher number counts as newer, such as that of the pipeline. The lock is not acquired if
-    /// a higher number waits for it, holds it, or has succeeded.
+    /// As `--newest`, but the higher sequence counts as newer. Use the count of commits, for example. The lock
+    /// is not acquired if a higher sequence waits for it, holds it, or has succeeded.
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["shared", "permits"])]
     pub sequence: Option<u64>,
     /// Maximum time to hold the lock, up to 24h. After this time, the lock is lost, and `--on-lost` applies.

@@ -99,7 +99,7 @@ pub enum Command {
     Release(ReleaseArgs),
     /// Stop a server gracefully.
     ///
-    /// With the file store, its locks and queues are kept for the next start.
+    /// Its locks and queues are kept, except with the memory store.
     Drain(DrainArgs),
     /// Create the certificates and settings of a server for several machines.
     Init(setup::InitArgs),

@@ -52,8 +52,8 @@ pub struct ServeArgs {
     #[arg(long, env = "TICKETLOCK_TRUST_OWNERS", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value = "false", hide_default_value = true, hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     pub trust_owners: bool,
-    /// Address at which clients reach this server, as a URL. Only needed if several servers use the same store: the
-    /// standby servers send clients to this address. Default: the address of `--listen`, or the name of this host.
+    /// Address at which clients reach this server, as a URL. Standby servers send clients there, and the dashboard
+    /// links to it. Default: the address of `--listen`, or the name of this host.
     #[arg(long, env = "TICKETLOCK_ADVERTISE", value_name = "URL", value_parser = parse_address)]
     pub advertise: Option<String>,
     /// PEM file with the certificate of this server, which enables TLS. The files are loaded again when they change.
@@ -79,8 +79,8 @@ pub struct ServeArgs {
     /// $XDG_RUNTIME_DIR, /run or /tmp. If another server uses the path, a number is appended to it.
     #[arg(long, env = "TICKETLOCK_ADMIN_SOCKET", value_name = "FILE")]
     pub admin_socket: Option<PathBuf>,
-    /// File that records who has used these commands, and the results. If it cannot be written, the server refuses
-    /// them. Default: the records are part of the log.
+    /// File that records who has used the commands of operators, and the results. If it cannot be written, the server
+    /// refuses them. Default: the records are part of the log.
     #[arg(long, env = "TICKETLOCK_AUDIT_LOG", value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
     /// Storage for the locks. file:DIR keeps them in a directory. postgres://USER:PASSWORD@HOST/DATABASE keeps them in
