@@ -166,7 +166,7 @@ class ViewsTest(PageTest):
         for variant, options in VARIANTS.items():
             self.page = self.new_page(**options)
             self.page.goto(self.url)
-            expect(self.rows("Needs attention")).to_contain_text(
+            expect(self.rows("Needs attention").first).to_contain_text(
                 "Unusual holddeploy/webteam/ann@laptop (./deploy.sh"
             )
             self.screenshot(f"stuck{variant}")
