@@ -224,7 +224,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 		"INVALID_MAX_HOLD: MaxHold":         with(LockOptions{MaxHold: -1}),
 		"INVALID_LOCK_DELAY: LockDelay":     with(LockOptions{LockDelay: -1}),
 		"INVALID_METADATA: Metadata":        with(LockOptions{Metadata: map[string]string{"a": "\xff"}}),
-		"INVALID_PERMITS: capacity":         with(LockOptions{Permits: 1}),
+		"INVALID_PERMITS: unknown pool":     with(LockOptions{Permits: 1}),
 		"Shared":                            with(LockOptions{Shared: true, Capacity: 2}),
 		"INVALID_KEY: key: \"\\xff":         errorOf(client.Lock(background, "\xff", LockOptions{})),
 		"INVALID_KEY: key: \"\\xfe":         errorOf(client.Get(background, "\xfe")),
