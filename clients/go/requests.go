@@ -209,7 +209,7 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 
 func (s *session) onGrantWithdrawn(t *ticket) {
 	if t.dependsOnArrival() {
-		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was paused when it was granted"))
+		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was stalled when it was granted"))
 		return
 	}
 	t.startAgain()

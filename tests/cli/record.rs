@@ -116,7 +116,7 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
         assert_has(
             &text,
             &[
-                "highest number: sequence 9999 by ann",
+                "highest success: sequence 9999 by ann",
                 "If it is wrong: ticketlock forget",
                 "skipped or replaced: 1 request, the latest: sequence 43 by bob",
             ],
@@ -140,7 +140,7 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
     assert_eq!(show(&server, "it's")["jobs"]["highest"]["sequence"], 43);
     assert_has(
         &check(&server, "history it's --runs", 0),
-        &["lowered the number from 9999 to 43"],
+        &["lowered the sequence from 9999 to 43"],
     );
     check(&server, "lock it's --newest --sequence 42 true", 75);
     assert_eq!(check(&server, "lock it's --newest --sequence 43 echo ran", 0), "ran\n");

@@ -19,7 +19,7 @@ use crate::cli::output::json::{job_json, job_record_json};
 #[command(
     group = clap::ArgGroup::new("success").required(true),
     after_help = "Examples:\n  ticketlock forget jobs/report --once 2030-12-24 --reason \"the report was empty\"\n  \
-    ticketlock forget deploy/web --lower-to 42 --reason \"a mistyped number\"\n\n\
+    ticketlock forget deploy/web --lower-to 42 --reason \"a mistyped sequence\"\n\n\
     `ticketlock show` prints what a key remembers. The history keeps the run, and shows the correction. Skipped jobs do not start again \
     by themselves.\n\n\
     Exit status: 0 corrected, 75 there is no such success, 69 server unavailable."
@@ -70,7 +70,7 @@ pub async fn run(args: ForgetArgs) -> anyhow::Result<ExitCode> {
 fn describe_change(args: &ForgetArgs, run: &JobSummary) -> String {
     let effect = match &args.once {
         Some(id) => format!("the id {id} can run again"),
-        None => format!("the numbers from {} on can run", args.lower_to.unwrap_or_default()),
+        None => format!("the sequences from {} on can run", args.lower_to.unwrap_or_default()),
     };
     format!("{effect}. The corrected run: {}", describe_job(run))
 }

@@ -102,7 +102,7 @@ fn describe_higher_number(args: &LockArgs, winner: &JobSummary) -> String {
     let origin = describe_origin(winner);
     let progress = match winner.state {
         JobState::Succeeded => format!(
-            "has succeeded, run {origin}. If that number is wrong, an operator can lower it: {}",
+            "has succeeded, run {origin}. If that sequence is wrong, an operator can lower it: {}",
             commands::forget_lower_to(&args.key, "NUMBER")
         ),
         JobState::Running => format!("is running, requested {origin}"),

@@ -59,7 +59,10 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
         lines.push(describe_success(success, history));
     }
     if let Some(highest) = &record.highest {
-        let mut line = format!("highest number: {}. Lower numbers are skipped", describe_job(highest));
+        let mut line = format!(
+            "highest success: {}. Lower sequences are skipped",
+            describe_job(highest)
+        );
         if record
             .latest_skip
             .as_ref()
@@ -125,7 +128,7 @@ fn is_successful_run(past: &PastEvent) -> bool {
     past.run.is_some() && outcome.status == OutcomeStatus::Success && !past.details.is_stopped
 }
 
-/// Returns true if a lower number was skipped after the highest one had succeeded, as happens after a mistyped number.
+/// Returns true if a lower number was skipped after the highest one had succeeded, as happens after a mistyped sequence.
 fn is_skipped_by(skip: &JobSummary, highest: &JobSummary) -> bool {
     skip.sequence.is_some() && skip.sequence < highest.sequence && skip.time >= highest.time
 }
@@ -173,7 +176,7 @@ pub fn describe_correction(correction: &Correction) -> String {
         changes.push(format!("removed the success of the id {id}"));
     }
     if let (Some(from), Some(to)) = (correction.lowered_from, correction.lowered_to) {
-        changes.push(format!("lowered the number from {from} to {to}"));
+        changes.push(format!("lowered the sequence from {from} to {to}"));
     }
     printable(&format!(
         "{} has {} at {}: {}",

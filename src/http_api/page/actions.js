@@ -319,18 +319,18 @@ export const ACTIONS = {
     unchanged: () => "Nothing was changed, because no success has this id.",
   },
   "forget number": {
-    label: "Lower the number",
+    label: "Lower the sequence",
     command: "forget",
     isDangerous: true,
     permission: "forget",
     path: "forget",
     inputs: ["number"],
     effect: ({ highest }) =>
-      `This key skips all numbers below ${highest}. Enter the lowest number that may run from now on. This deploys nothing.`,
+      `This key skips all sequences below ${highest}. Enter the lowest sequence that may run from now on. This deploys nothing.`,
     fields: ({ number }) => ({ lower_to: number }),
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>
-      corrected && `Numbers from ${number} on can run again.`,
+      corrected && `Sequences from ${number} on can run again.`,
     unchanged: () =>
       "Nothing was changed, because no success has a higher number.",
   },

@@ -55,7 +55,7 @@ function refusalText({ reason, obstacle, freeze, winner }) {
   if (reason === "REFUSED_REASON_ALREADY_DONE" && winner)
     return `skipped: already done by ${ownerText(winner.owner)}, ${timeText(winner.time)}`;
   if (winner?.sequence != null)
-    return `skipped: number ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
+    return `skipped: sequence ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
     return `replaced by a newer request of ${ownerText(winner.owner)}`;
   if (operator?.by === "server") return `timed out: ${operator.message}`;
@@ -104,6 +104,6 @@ export function correctionText(correction) {
   if (forgotten_once != null)
     changes.push(`removed the success of ${forgotten_once}`);
   if (lowered_from != null)
-    changes.push(`lowered the number ${lowered_from} to ${lowered_to}`);
+    changes.push(`lowered the sequence ${lowered_from} to ${lowered_to}`);
   return `${by || "an operator"} ${changes.join(" and ")} (${timeText(time)}): ${reason}`;
 }

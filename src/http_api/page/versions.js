@@ -22,7 +22,7 @@ export function versionParts({ once, sequence, metadata: { commit, ref } }) {
     commit && `commit ${isHash ? commit.slice(0, COMMIT_LENGTH) : commit}`,
     ref,
     once != null && `id ${once}`,
-    sequence != null && `number ${sequence}`,
+    sequence != null && `sequence ${sequence}`,
   ].filter(Boolean);
 }
 

@@ -58,7 +58,7 @@ class ExplanationsTest(PageTest):
         self.open_key("web")
         for owner, reason in [
             ("twin", "skipped: already done by ann (team)"),
-            ("old", "skipped: number 42 of new (team) was waiting"),
+            ("old", "skipped: sequence 42 of new (team) was waiting"),
             ("new", "cancelled by ops: wrong branch"),
             ("late", "timed out: frozen by ops until"),
         ]:
@@ -97,11 +97,11 @@ class ExplanationsTest(PageTest):
         self.request_lock("web", "bob", newest=True, sequence=42)
         self.open_key("web")
         expect(self.page.locator("#verdict")).to_have_text("Not held.")
-        expect(self.region("Live")).to_contain_text("number 9000team/ann")
-        expect(self.region("Skipped")).to_contain_text("number 42")
+        expect(self.region("Live")).to_contain_text("sequence 9000team/ann")
+        expect(self.region("Skipped")).to_contain_text("sequence 42")
         record = self.rows("Timeline")
         self.operate("forget", key="web", lower_to=41, reason="a typo")
-        expect(record.last).to_contain_text("ops lowered the number 9000 to 41")
+        expect(record.last).to_contain_text("ops lowered the sequence 9000 to 41")
         self.screenshot("record")
         self.operate("forget", key="web", lower_to=0, reason="a new pipeline")
         expect(self.page.locator("#verdict")).to_have_text("Free.")
@@ -298,7 +298,7 @@ class ExplanationsTest(PageTest):
         self.request_lock(
             "deploy/web", "ci", newest=True, sequence=8, metadata={"commit": "c8"}
         )
-        following = "team/ci (commit c8, number 8)"
+        following = "team/ci (commit c8, sequence 8)"
         self.open_key("deploy/web")
         self.sign_in("ops")
 
@@ -309,13 +309,15 @@ class ExplanationsTest(PageTest):
         self.act("Thaw: deploy/", "the sale is over", "No waiting client goes on")
         expect(self.region("Live")).to_contain_text("commit c6v6")
         expect(self.region("Live")).to_contain_text(
-            "a rollback to number 6.Before: commit c7, number 7"
+            "a rollback to sequence 6.Before: commit c7, sequence 7"
         )
         expect(self.page.get_by_role("button", name="Change freeze")).to_be_visible()
         expect(self.region("Live").get_by_role("link")).to_have_text(RUN_URL)
-        expect(self.region("Deploys next")).to_contain_text("commit c8number 8")
+        expect(self.region("Deploys next")).to_contain_text("commit c8sequence 8")
         expect(self.rows("Timeline").first).to_contain_text("livecommit c6, v6")
-        expect(self.page.get_by_role("button", name="Lower the number")).to_be_hidden()
+        expect(
+            self.page.get_by_role("button", name="Lower the sequence")
+        ).to_be_hidden()
         self.screenshot("rollback")
 
         self.open_action("Thaw: deploy/web")

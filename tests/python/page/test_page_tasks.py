@@ -22,7 +22,7 @@ class TasksTest(SceneTest):
             "staging0 of 3 free"
         )
         expect(self.region("Skipped deployments")).to_contain_text(
-            "skipped: number 8700"
+            "skipped: sequence 8700"
         )
         expect(self.rows("Needs attention").first).to_contain_text(
             "Unusual holddeploy/web"
@@ -32,8 +32,8 @@ class TasksTest(SceneTest):
         )
         self.screenshot("manual-overview")
         self.follow("deploy/web")
-        expect(self.region("Live")).to_contain_text("number 41")
-        expect(self.region("Deploying now")).to_contain_text("number 42")
+        expect(self.region("Live")).to_contain_text("sequence 41")
+        expect(self.region("Deploying now")).to_contain_text("sequence 42")
         expect(self.page.locator("#view h2").first).to_have_text("Why it waits")
         self.screenshot("manual-key")
         self.follow("Jobs")
@@ -49,26 +49,26 @@ class TasksTest(SceneTest):
             "unusual hold"
         )
         self.follow("Overview", "deploy/api")
-        expect(self.region("Skipped")).to_contain_text("skipped: number 8700")
+        expect(self.region("Skipped")).to_contain_text("skipped: sequence 8700")
         self.sign_in("ops")
-        expect(self.rows("Timeline").nth(2)).to_contain_text("number 86")
-        self.open_action("Lower the number")
+        expect(self.rows("Timeline").nth(2)).to_contain_text("sequence 86")
+        self.open_action("Lower the sequence")
         self.page.locator("#number").fill("9000")
         self.page.locator("#confirm").click()
         expect(self.page.locator("#action-problem")).to_contain_text(
             "Nothing was changed"
         )
         self.page.keyboard.press("Escape")
-        self.act("Lower the number", "a typo", "Numbers from 87 on", number="87")
+        self.act("Lower the sequence", "a typo", "Sequences from 87 on", number="87")
         expect(self.rows("Timeline").nth(1)).to_contain_text(
-            "ops lowered the number 8700 to 87"
+            "ops lowered the sequence 8700 to 87"
         )
         expect(self.region("Skipped")).to_contain_text("It can run now")
         self.follow("Overview")
         expect(self.region("Skipped deployments")).to_contain_text("It can run now")
         self.follow("deploy/api")
         self.deploy("deploy/api", 88)
-        expect(self.region("Live")).to_contain_text("number 88")
+        expect(self.region("Live")).to_contain_text("sequence 88")
         expect(self.region("Skipped")).to_have_count(0)
 
     def test_a_search_only_offers_what_exists(self) -> None:

@@ -605,7 +605,7 @@ class Requests:
         elif error.reason != "NOT_ACKED":
             self._end(ticket, ticket.observer.on_answer, error)
         elif ticket.depends_on_arrival():
-            text = f"the program was paused when {ticket.key} was granted"
+            text = f"the program was stalled when {ticket.key} was granted"
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
             ticket.start_again()

@@ -118,5 +118,5 @@ pub(super) fn describe_winner(winner: &Winner) -> String {
     {
         text += &format!(" ({} has lowered it from {requested})", correction.notice.by);
     }
-    text + ". If that number is wrong, an operator can lower it with `ticketlock forget`"
+    text + ". If that sequence is wrong, an operator can lower it with `ticketlock forget`"
 }

@@ -17,7 +17,7 @@ import { buttons, clientName, timeSince } from "./parts.js";
 export function skipSentence(jobs) {
   const skipped = [];
   if (jobs?.highest?.sequence > 0)
-    skipped.push(`a number below ${jobs.highest.sequence}`);
+    skipped.push(`a sequence below ${jobs.highest.sequence}`);
   if (jobs?.ids_total > 0) skipped.push("an id that has succeeded");
   if (!skipped.length) return "";
   return `Requests with ${skipped.join(" or ")} are skipped.`;
@@ -28,7 +28,7 @@ export const isDeployment = ({ jobs, holders, waiters }) =>
   Boolean(jobs?.highest) ||
   [...holders, ...waiters].some((client) => client.sequence != null);
 
-/** Returns the latest of the `runs` that has done its work. A rollback or a hotfix counts, although it has no number. */
+/** Returns the latest of the `runs` that has done its work. A rollback or a hotfix counts, although it has no sequence. */
 export const latestSuccess = (runs) =>
   runs.find(
     ({ event, run }) =>
@@ -78,10 +78,10 @@ function outOfOrderNotes(success, runs, highest) {
   return [
     isRollback
       ? note(
-          `This is a rollback to number ${original.run.sequence}.`,
+          `This is a rollback to sequence ${original.run.sequence}.`,
           "waiting",
         )
-      : note("It has no number, so it may be a hotfix or a rollback."),
+      : note("It has no sequence, so it may be a hotfix or a rollback."),
     replaced && note(`Before: ${replaced}`),
   ];
 }
@@ -137,7 +137,7 @@ function upcomingTiles({ holders, waiters, freeze, promotions }) {
   ];
 }
 
-/** Returns a note if a correction has lowered the number that made the server skip this request. `jobs` is what its key remembers. */
+/** Returns a note if a correction has lowered the sequence that made the server skip this request. `jobs` is what its key remembers. */
 export function correctedSkipNote({ sequence }, jobs) {
   const { lowered_from, lowered_to } = jobs?.highest?.correction ?? {};
   if (sequence == null || lowered_from == null) return null;
@@ -150,7 +150,7 @@ export function correctedSkipNote({ sequence }, jobs) {
 const lowerButton = ({ key, jobs }) =>
   actionButton("forget number", key, { highest: jobs.highest.sequence });
 
-/** Returns a tile if a number was skipped since the last one has succeeded, as happens after a mistyped number. */
+/** Returns a tile if a number was skipped since the last one has succeeded, as happens after a mistyped sequence. */
 function skipTile(lock, events) {
   const isNumberedSuccess = ({ run, event }) =>
     run?.sequence != null && resultKind(event) === "good";

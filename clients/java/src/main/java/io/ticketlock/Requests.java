@@ -331,7 +331,7 @@ final class Requests {
       endRequest(
           ticket,
           new NotAcquiredException(
-              "NOT_ACKED", "the program was paused when " + ticket.key + " was granted"));
+              "NOT_ACKED", "the program was stalled when " + ticket.key + " was granted"));
     } else {
       ticket.forgetGrant();
       ticket.deadline = 0;
