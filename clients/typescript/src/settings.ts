@@ -9,7 +9,7 @@ import * as tls from "node:tls";
 import { createContext } from "./contexts.js";
 
 /** A test compares the version with that in package.json, which a bundle lacks. */
-export const USER_AGENT = "ticketlock-typescript/0.4.0";
+export const USER_AGENT = "ticketlock-typescript/0.5.0";
 
 /** The certificate authorities of Debian and Alpine, Red Hat, SUSE, and macOS. */
 const SYSTEM_FILES = [

@@ -745,7 +745,7 @@ import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import * as tls2 from "node:tls";
-var USER_AGENT = "ticketlock-typescript/0.4.0";
+var USER_AGENT = "ticketlock-typescript/0.5.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
