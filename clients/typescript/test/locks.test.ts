@@ -32,8 +32,12 @@ test("thousands of requests at once exceed the limits of a session without a fai
   );
   assert(infos.every(({ holders }) => holders.length === 1));
   let queued = 0;
-  const onQueued = (): void =>
-    void (++queued === 250 && locks.forEach((lock) => void lock.unlock()));
+  let unlocks: Promise<void>[] = [];
+  const onQueued = (): void => {
+    if (++queued === 250) {
+      unlocks = locks.map((lock) => lock.unlock());
+    }
+  };
   const next = await Promise.all(
     locks.slice(0, 250).map(({ key }) => client.lock(key, { onQueued })),
   );
@@ -41,6 +45,7 @@ test("thousands of requests at once exceed the limits of a session without a fai
     await Promise.all(next.map((lock) => lock.release())),
     Array(250).fill(true),
   );
+  await Promise.all(unlocks);
 });
 
 test("a request that is too large fails alone", async (t) => {
