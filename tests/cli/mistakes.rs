@@ -88,6 +88,13 @@ fn an_id_that_no_shell_has_expanded_gets_a_warning() {
 }
 
 #[test]
+fn a_period_as_an_id_gets_a_warning() {
+    let server = ServerProcess::start();
+    assert!(check(&server, "lock k --once week true", 0).contains("use --every week"));
+    assert_eq!(check(&server, "lock k --once week-52 true", 0), "");
+}
+
+#[test]
 fn a_capacity_implies_one_permit_and_a_sequence_the_newest() {
     let server = ServerProcess::start();
     for status in [0, 0, 75] {

@@ -31,6 +31,12 @@ pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
             shell_word(id)
         ));
     }
+    if let Some(id) = args.once.as_deref().filter(|id| Period::from_str(id, false).is_ok()) {
+        warnings.push(format!(
+            "--once: the id {id} never changes, so the job is skipped for ever after one success. To run it once in \
+             each {id}, use --every {id} instead"
+        ));
+    }
     if args.capacity.is_some() && args.permits().is_none() {
         let warning = "--capacity has no effect, because --exclusive, --once and --sequence take the whole key";
         warnings.push(warning.to_owned());
