@@ -571,6 +571,8 @@ var Ticket = class {
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
   createdAt = 0;
   failingSince;
+  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
+  owedSince;
   token = 0;
   slot;
   members = [];
@@ -1235,6 +1237,16 @@ var Leases = class {
         ttlMs: void 0,
         sentAt: 0
       });
+    }
+  }
+  /** Schedules a `renew` call for one lock of the stream, if there is one that may get it. */
+  renewAny() {
+    for (const ticket of this.outbox.attached.values()) {
+      const isHeld = ticket.phase === "held" && ticket.attachment === "granted";
+      if (isHeld && ticket.request.autoRenew && !ticket.isRenewing) {
+        this.renew(ticket);
+        return;
+      }
     }
   }
   /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
@@ -3359,6 +3371,7 @@ var Connection = class {
       this.fail(stream, stream.transport.silenceError());
       return;
     }
+    session.testServer(stream.silentSince);
     if (session.isEmpty && now > this.usedAt + IDLE_MS2) {
       this.disconnect(endedEarly());
       return;
@@ -3776,6 +3789,7 @@ var Outbox = class {
       ticket.callId = this.lastId;
       ticket.sentAt = now;
       ticket.attempts += 1;
+      ticket.owedSince = void 0;
       this.attached.set(ticket.callId, ticket);
       this.setAttachment(ticket, "unanswered");
       this.batch.push({ id: ticket.callId, lock: message2 });
@@ -3924,6 +3938,9 @@ function unlockedByOther(key) {
 // ../../clients/typescript/src/session.ts
 var CONNECT_MS = 5e3;
 var EXTRA_MS = 3e3;
+var OWED_MS = 5e3;
+var SEARCH_MS = 500;
+var TEST_MS = 500;
 var ACK_PATIENCE_MS = 15e3;
 var DEFAULT_LIMITS = {
   locksMax: 1e4,
@@ -3959,6 +3976,14 @@ var Session = class {
   tickedAt = 0;
   /** On `runMs`: the time of the last event. */
   answeredAt = 0;
+  /** On `runMs`: the time of the last test of a silent server. */
+  testedAt = 0;
+  /** The time of the next `failOverdue`. */
+  searchAt = 0;
+  /** A `lock` call has had an event since the last `failOverdue`. */
+  hasProgress = false;
+  /** That has found a request whose wait is over. */
+  hasLateRequest = false;
   /** The latest reason why a renewal may have failed. */
   lastError;
   storeId = "";
@@ -4066,6 +4091,7 @@ var Session = class {
       const id = event.id ?? 0;
       const ticket = this.outbox.attached.get(id);
       if (ticket) {
+        this.hasProgress = true;
         this.onLockEvent(ticket, event, now);
       } else {
         const error = event.error ? fromStatus(event.error) : void 0;
@@ -4112,8 +4138,22 @@ var Session = class {
       this.runMs,
       (ticket, error) => this.notify(ticket, { kind: "overdue", error })
     );
+    if (now >= this.searchAt) {
+      this.searchAt = now + SEARCH_MS;
+      this.failOverdue(now);
+    }
     if (now >= this.quietEnd) {
       this.keepStreamAlive();
+    }
+  }
+  /**
+   * Renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new one, the locks would
+   * need the disk.
+   */
+  testServer(silentSince) {
+    if (this.runMs - Math.max(silentSince, this.testedAt) >= TEST_MS) {
+      this.testedAt = this.runMs;
+      this.leases.renewAny();
     }
   }
   /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
@@ -4153,13 +4193,37 @@ var Session = class {
   /** Returns the time by which the caller must call `tick`. */
   nextDeadline(now) {
     const hasTimeout = this.unlocks.pending.size > 0 || this.isAwaiting && !this.isEmpty;
-    const step = hasTimeout ? now + STEP_MS : Infinity;
+    const step = hasTimeout || this.hasLateRequest ? now + STEP_MS : Infinity;
     return Math.min(
       step,
       this.outbox.retryAt,
       this.leases.checkAt,
       this.quietEnd
     );
+  }
+  /**
+   * Keeps the time limits of requests while the disk of the server hangs. It still answers renewals then, so the stream
+   * does not fail. The time before a request is sent does not count while the server answers others.
+   */
+  failOverdue(now) {
+    this.hasLateRequest = false;
+    if (!this.isWelcomed) {
+      return;
+    }
+    for (const ticket of this.tickets) {
+      const isWaiting = ticket.phase === "waiting" || ticket.phase === "granted";
+      if (!isWaiting || now < ticket.request.waitEnd) {
+        continue;
+      }
+      this.hasLateRequest = true;
+      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
+      if (ticket.owedSince === void 0 || isBehindOthers) {
+        ticket.owedSince = this.runMs;
+      } else if (this.runMs - ticket.owedSince >= OWED_MS) {
+        this.giveUp(ticket, noResponse());
+      }
+    }
+    this.hasProgress = false;
   }
   startTimeout({ unlock }) {
     if (unlock) {
