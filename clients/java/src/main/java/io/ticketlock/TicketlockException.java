@@ -33,8 +33,8 @@ public class TicketlockException extends RuntimeException {
   }
 
   /**
-   * The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/reference/errors.md of the server
-   * lists them.
+   * The name of the error for programs, such as {@code WAIT_TIMEOUT}. docs/reference/errors.md of
+   * the server lists them.
    */
   public String reason() {
     return reason;
