@@ -330,7 +330,8 @@ class Requests:
         self.has_progress = False
 
     def _check_timeout(self, call: Call) -> None:
-        if not self._is_owed_for(call, self._timeout):
+        # A short timeout must not fail the calls of a server that works.
+        if not self._is_owed_for(call, max(self._timeout, _OWED_SECONDS)):
             return
         call.owed_since = self.run_time
         if call.done:

@@ -266,7 +266,8 @@ final class Requests {
 
   private void checkTimeout(Call call) {
     call.owedSince = Math.min(call.owedSince, runTime);
-    if (runTime - call.owedSince < timeout) {
+    // A short timeout must not fail the calls of a server that works.
+    if (runTime - call.owedSince < Math.max(timeout, OWED_NANOS)) {
       return;
     }
     call.owedSince = runTime;
