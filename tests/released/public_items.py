@@ -20,7 +20,7 @@ DESCRIPTIONS = TARGET / "releases/public-items"
 RUSTDOC_FLAGS = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow"
 # These features add no public items.
 IGNORED_FEATURES = {"jemalloc", "shuttle", "generate"}
-# Generated messages gain fields and variants: see docs/updates.md.
+# Generated messages gain fields and variants: see docs/operate/updates.md.
 ALLOWED = {
     "ticketlock_proto": {"constructible_struct_adds_field", "enum_variant_added"}
 }

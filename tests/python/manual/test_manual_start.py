@@ -24,8 +24,9 @@ class StartTest(ManualTest):
             "".join(blocks(FIRST_LOCK, "console"))
         )
         self.assertEqual(serve.command, f"ticketlock {self.server.command[-1]}")
-        self.server.expect("serving")
-        check_output(serve.output, "\n".join(self.server.seen))
+        # Another thread writes the log, so its lines can come before the addresses.
+        addresses = serve.output.splitlines()[0]
+        check_output(addresses, self.server.seen[-1])
 
         first = self.start(hold.command)
         token = int(first.expect(r"^token (\d+)")[1])
