@@ -237,7 +237,7 @@ class InputFormsTest(UserFilesTest):
         ]:
             self.check(69, cause, "ls", TOKEN_FILE=self.file(token))
         for text, warning in [
-            (access + 'prefix = "deploy/*"', "line 6: the *"),
+            (access + 'prefix = "deploy/*"', "line 5: the *"),
             (access * 2, "same hash"),
             ("", "no [[rule]]"),
         ]:
@@ -250,7 +250,7 @@ class InputFormsTest(UserFilesTest):
         )
         self.check(
             78,
-            "line 5: expires",
+            "line 4: expires",
             *CHECK,
             ACCESS=self.file(access.replace("01-01", "01-01T10:00:00+02:00")),
         )
