@@ -10,6 +10,7 @@ import signal
 import sys
 import unittest
 from collections.abc import Callable
+from types import FrameType
 
 from processes import Server
 from support.paths import ROOT
@@ -28,6 +29,12 @@ def stop(*_: object) -> None:
 
 def stop_without_arguments(number: int, frame: object) -> None:
     del number, frame
+    sys.exit(0)
+
+
+def stop_after_walking_the_stack(number: int, frame: FrameType | None) -> None:
+    while frame:
+        frame = frame.f_back
     sys.exit(0)
 
 
@@ -88,6 +95,7 @@ class ExitTest(unittest.TestCase):
             Worker().stop,
             functools.partial(stop, "first"),
             stop_without_arguments,
+            stop_after_walking_the_stack,
         )
         for handler in handlers:
             with self.subTest(handler):
@@ -102,6 +110,19 @@ class ExitTest(unittest.TestCase):
 
         for handler in (stop, signal.default_int_handler):
             self.check(functools.partial(work, handler), is_done=False)
+
+    def test_an_event_loop_under_a_lock_fails_by_its_signal_handler(self) -> None:
+        async def work(is_interrupted: bool) -> None:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, sys.exit)
+            if is_interrupted:
+                signal.raise_signal(signal.SIGUSR1)
+                await asyncio.Event().wait()
+            sys.exit()
+
+        for is_interrupted in (True, False):
+            with self.assertRaises(SystemExit), self.client.lock("k", once="1"):
+                asyncio.run(work(is_interrupted))
+        self.assertRaises(ticketlock.AlreadyDone, self.client.lock, "k", once="1")
 
     def test_the_work_may_call_a_handler_itself(self) -> None:
         signal.signal(signal.SIGUSR1, stop)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import functools
 import inspect
 import signal
@@ -36,16 +37,22 @@ def _has_left_handler(error: SystemExit) -> bool:
     # A signal handler that still runs has not interrupted the work, but started it.
     running = {frame for frame, _ in traceback.walk_stack(inspect.currentframe())}
     frames = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
-    return any(_is_handler(frame) for frame in frames - running)
+    left = frames - running
+    return any(map(_is_handler, left)) or _is_loop_callback(left)
+
+
+def _is_loop_callback(frames: set[FrameType]) -> bool:
+    """asyncio calls its signal handlers as callbacks, outside of all coroutines."""
+    modules = {frame.f_globals.get("__name__") for frame in frames}
+    is_in_task = any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames)
+    return "asyncio.events" in modules and not is_in_task
 
 
 def _is_handler(frame: FrameType) -> bool:
     """Python calls a signal handler with a number and the frame that it interrupts."""
     call = inspect.getargvalues(frame)
     names = [*call.args, call.varargs] if call.varargs else call.args
-    # Some styles delete unused parameters.
-    lacks_arguments = any(name not in call.locals for name in names)
-    if lacks_arguments and frame.f_code in _installed_handlers():
+    if frame.f_code in _installed_handlers() and _changes(frame.f_code, names):
         return True
 
     arguments = [call.locals.get(name) for name in call.args]
@@ -54,6 +61,18 @@ def _is_handler(frame: FrameType) -> bool:
         arguments.extend(further)
     caller = frame.f_back
     return caller is not None and any(value is caller for value in arguments[1:])
+
+
+def _changes(code: CodeType, names: list[str]) -> bool:
+    """True if a function assigns or deletes one of these variables."""
+    for instruction in dis.get_instructions(code):
+        if instruction.opname.startswith(("STORE_", "DELETE_")):
+            # Since Python 3.13, one instruction can have two variables.
+            value = instruction.argval
+            variables = value if isinstance(value, tuple) else (value,)
+            if any(name in variables for name in names):
+                return True
+    return False
 
 
 def _installed_handlers() -> list[CodeType | None]:
