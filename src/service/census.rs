@@ -45,14 +45,6 @@ impl Census {
 }
 
 impl Service {
-    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes.
-    /// Zero if there is none.
-    #[must_use]
-    pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
-        let all = Census::total(&self.census(1, |_| 0));
-        (all.oldest_hold, all.oldest_wait)
-    }
-
     /// Returns the state of `count` groups, including changes that are not committed yet. `group_of` returns the index
     /// of a key's group.
     pub(crate) fn census(&self, count: usize, group_of: impl Fn(&str) -> usize) -> Vec<Census> {

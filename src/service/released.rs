@@ -180,4 +180,12 @@ impl Service {
         let found = self.recent_ends(key, prefix, limit).await.map_err(ServiceError::of)?;
         Ok(found.into_iter().map(|ended| ended.past).collect())
     }
+
+    /// The duration of the longest current hold and of the longest current wait, except below the permanent prefixes.
+    /// Zero if there is none.
+    #[must_use]
+    pub fn longest_hold_and_wait(&self) -> (Duration, Duration) {
+        let all = self.census(1, |_| 0).pop().unwrap_or_default();
+        (all.oldest_hold, all.oldest_wait)
+    }
 }

@@ -110,13 +110,8 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Creates all series whose labels are known, with the value zero. If not `is_enabled`, only the log is written.
-    #[must_use]
-    pub fn new(clock: Clock, is_enabled: bool) -> Arc<Self> {
-        Self::with_prefixes(clock, is_enabled, &[])
-    }
-
-    /// As [`Telemetry::new`], with separate series for the keys below each prefix.
+    /// Creates all series whose labels are known, with separate ones for the keys below each prefix. If not
+    /// `is_enabled`, only the log is written.
     pub(crate) fn with_prefixes(clock: Clock, is_enabled: bool, prefixes: &[String]) -> Arc<Self> {
         let recorder = Recorder::new(is_enabled);
         recorder.create_known_series();

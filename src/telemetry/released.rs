@@ -1,11 +1,20 @@
 //! The counters and logs for applications that only have the released types. The server must not use these functions.
 
+use std::sync::Arc;
+
 use ticketlock_core::types::{Mode, RefusedReason};
 
 use super::{RefusedCall, Telemetry};
 use crate::status::ErrorReason;
+use crate::system::clock::Clock;
 
 impl Telemetry {
+    /// Creates all series whose labels are known, with the value zero. If not `is_enabled`, only the log is written.
+    #[must_use]
+    pub fn new(clock: Clock, is_enabled: bool) -> Arc<Self> {
+        Self::with_prefixes(clock, is_enabled, &[])
+    }
+
     /// Logs a rejected request, unless there are too many of them.
     pub fn log_refusal(&self, client: &str, reason: &str, message: &str) {
         let call = RefusedCall {
