@@ -284,11 +284,15 @@ impl Service {
         read.await?
     }
 
-    /// Returns the owner of the hold with this token, also if it is in doubt. So the result only says who may use the
-    /// token, and not that the lock is still held (S3).
-    pub(crate) async fn owner_of_token(&self, key: &str, token: Token) -> Result<Option<Arc<str>>, ApiError> {
-        let view = self.read(key, Priority::High, |rules, now| rules.check_token(key, token, now));
-        Ok(view.await?.holder.map(|holder| Arc::clone(&holder.spec.owner)))
+    /// Returns the owner of the hold with this token, also if it is in doubt or not committed. So the result only says
+    /// who may use the token, and not that the lock is still held (S3). A renewal must not wait for the store (T10).
+    pub(crate) fn owner_of_token(&self, key: &str, token: Token) -> Result<Option<Arc<str>>, ApiError> {
+        let now = self.shards.context.clock.now();
+        let view = self
+            .shards
+            .for_key(key)
+            .peek(|rules| rules.check_token(key, token, now))?;
+        Ok(view.holder.map(|holder| Arc::clone(&holder.spec.owner)))
     }
 
     /// Calls `read` with the state of the shard of `key`, and returns its result after that state is committed.

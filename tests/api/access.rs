@@ -7,6 +7,7 @@ use prost::Message as _;
 use test_support::PATIENCE;
 use test_support::calls::{self, LockClient, code_and_reason, granted, request, unlock};
 use test_support::server::{TestServer, config, start_server};
+use test_support::wait::wait_until_async;
 use ticketlock::access::hash;
 use ticketlock::limits::Limits;
 use ticketlock_client::Client;
@@ -14,6 +15,8 @@ use ticketlock_proto::v1;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 use tower::ServiceExt as _;
+
+use crate::errors::start_server_with_faults;
 
 /// Writes an access file. `deploy` may use the keys `deploy/…`, `viewer` may read all keys, and clients without a token may check
 /// tokens.
@@ -291,6 +294,31 @@ async fn locks_belong_to_their_identity() {
         matches!(unlocked, Ok(ticketlock_client::UnlockResult::Released { .. })),
         "{unlocked:?}"
     );
+}
+
+/// The server looks up the owner of the token, which must not wait for the commits of other locks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hanging_store_delays_no_renewal_by_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("access.toml");
+    write_access(&path, &["deploy", "other"]);
+    let (server, faults) = start_server_with_faults(|config| config.access = Some(path)).await;
+    let (deploy, other) = (connect(&server, "deploy").await, connect(&server, "other").await);
+    let guard = deploy.lock("deploy/k").await.expect("free");
+    guard.confirmed().await.expect("confirmed");
+
+    faults.hold_all_commits();
+    let waiter = tokio::spawn(async move { other.lock("deploy/k").await });
+    let has_waiter = async || !server.service.longest_hold_and_wait().1.is_zero();
+    wait_until_async("a request that is not committed", has_waiter).await;
+
+    let renewed = deploy.renew("deploy/k", guard.fencing_token(), None).await;
+    assert!(
+        matches!(renewed, Ok(ticketlock_client::RenewResult::Renewed { .. })),
+        "{renewed:?}"
+    );
+    faults.release_all_commits();
+    waiter.abort();
 }
 
 /// Goal: after a token was removed, its streams end, and its locks are kept until their leases end. Others keep all their locks.

@@ -77,7 +77,7 @@ impl LockApi {
 
     /// Returns the owner for an unlock or a renewal. If the client has only stated the token, the lock must be one of
     /// its own.
-    async fn full_owner(
+    fn full_owner(
         &self,
         caller: &Caller,
         key: &str,
@@ -89,7 +89,7 @@ impl LockApi {
         }
         if stated.is_empty()
             && let Some(token) = token
-            && let Some(owner) = self.service.owner_of_token(key, token).await?
+            && let Some(owner) = self.service.owner_of_token(key, token)?
             && caller.owns(&owner)
         {
             return Ok(owner);
@@ -151,9 +151,7 @@ impl LockApi {
         let caller = caller_of(&request);
         let mut unlock = requests::unlock_with_options(request.into_inner(), &self.service.limits())?;
         calls::admit_unlock(&self.service, &caller, &unlock)?;
-        unlock.owner = self
-            .full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))
-            .await?;
+        unlock.owner = self.full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))?;
         if unlock.options.outcome_if_detached && unlock.token.is_none() {
             let problem = "missing: outcome_if_detached needs it";
             return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
@@ -177,7 +175,7 @@ impl LockApi {
             }
             if let ValidatedRenewal::Valid(renew) = item {
                 let stated = Arc::clone(&renew.owner);
-                let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated).await?;
+                let owner = self.full_owner(&caller, &renew.key, Some(renew.token), stated)?;
                 let renew = Renew { owner, ..renew.clone() };
                 renewals.push(requests::renewal_with_options(renew, detaches));
             }
