@@ -178,7 +178,8 @@ async fn unread_watches_end() {
     }
     let mut last = watches.pop().expect("open");
     let error = loop {
-        match last.message().await {
+        let next = tokio::time::timeout(test_support::PATIENCE, last.message());
+        match next.await.expect("the end of the watch") {
             Ok(message) => assert!(message.is_some(), "the watch has ended without an error"),
             Err(error) => break error,
         }

@@ -18,10 +18,14 @@ fn write_settings(folder: &Path, jobs: &[&str]) {
 }
 
 fn serve(folder: &Path, jobs: &[&str]) -> Command {
+    serve_on("file:store", folder, jobs)
+}
+
+fn serve_on(store: &str, folder: &Path, jobs: &[&str]) -> Command {
     write_settings(folder, jobs);
     let mut command = Command::new(binary());
     command.current_dir(folder);
-    command.args(["serve", "--config=settings.toml", "--store=file:store", "--shards=1"]);
+    command.args(["serve", "--config=settings.toml", "--store", store, "--shards=1"]);
     command.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--log=error"]);
     command
 }
@@ -39,11 +43,17 @@ fn succeed(server: &ServerProcess, key: &str) {
     assert_eq!(exit_code(&server.run(&["lock", key, "--", "true"])), 0);
 }
 
+/// The memory store does not record when a job was listed, so the server has to remember that during a reload.
 #[test]
 fn each_job_has_its_own_time_and_a_reload_changes_the_list() {
+    check_times_and_reload("memory:");
+    check_times_and_reload("file:store");
+}
+
+fn check_times_and_reload(store: &str) {
     let folder = tempfile::tempdir().expect("a directory");
     let jobs = ["shard=3=2h", "weekly = 8d", "late=1s", "never=1s"];
-    let server = ServerProcess::spawn(&mut serve(folder.path(), &jobs));
+    let server = ServerProcess::spawn(&mut serve_on(store, folder.path(), &jobs));
     succeed(&server, "late");
     wait_until_overdue(&server, "late");
 
