@@ -10,8 +10,8 @@ use test_support::server::{listen, open_file_store, serve, start_file_server, st
 use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock_client::{
-    Client, ClientBuilder, ForceUnlockResult, GuardEvent, LockEventKind, LockState, LostReason, OnDisconnect, Outcome,
-    OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
+    Client, ClientBuilder, ForceUnlockResult, GuardEvent, GuardEvents, LockEventKind, LockState, LostReason,
+    OnDisconnect, Outcome, OutcomeStatus, SameOwner, Unlocked, Watch, WatchChange,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,6 +71,14 @@ pub(crate) async fn until(events: &mut Watch, kind: LockEventKind, owner: &str) 
             return;
         }
     }
+}
+
+/// A guard only reports its present state, so the cause of the event has to last until this returns.
+async fn until_event(events: &mut GuardEvents, expected: GuardEvent) {
+    let found = async { while events.next().await.expect("the lock is held") != expected {} };
+    tokio::time::timeout(PATIENCE, found)
+        .await
+        .expect("the event of the guard");
 }
 
 async fn a_guard_is_held_until_it_is_unlocked(transport: Transport) {
@@ -358,8 +366,9 @@ async fn a_drained_server_hands_over_to_the_next_endpoint(transport: Transport) 
     let operator = transport.client(old, "operator").await;
     assert!(operator.drain("moving", "ops").await.expect("answered").kept);
     first.drained().await;
+    until_event(&mut guard_events, GuardEvent::Suspended).await;
     let _second = start_server_on(next, open_file_store(dir.path()).await, ServerConfig::default()).await;
-    while guard_events.next().await != Some(GuardEvent::Resumed) {}
+    until_event(&mut guard_events, GuardEvent::Resumed).await;
     assert!(guard.is_held());
     let info = holder.get("k").await.expect("answered");
     assert_eq!(
