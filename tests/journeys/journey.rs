@@ -64,7 +64,9 @@ pub fn travel(traveller: &Traveller, operator: Operator<'_>, plan: Plan, random:
     };
     guide.note(requested_at, format!("> {request}"));
     guide.wait_for_grant(random);
-    guide.journey.has_lost_connection = traveller.ended_connections() > ended_connections;
+    // The proxy can notice the end of a killed program later than this thread.
+    let was_killed = guide.has("kill_waiting") && guide.journey.queued_at.is_some();
+    guide.journey.has_lost_connection = was_killed || traveller.ended_connections() > ended_connections;
     if guide.journey.hold.is_some() && guide.has("detach") {
         guide.use_detached_lock(random);
     } else if guide.journey.hold.is_some() {

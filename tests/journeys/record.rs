@@ -4,6 +4,7 @@
 //! violation, and never makes one up.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -259,7 +260,8 @@ pub struct PowerLoss {
 pub struct Withdrawal {
     pub key: String,
     pub ticket: u64,
-    pub token: u64,
+    /// Its own token, and those that the key has granted until the withdrawal.
+    pub tokens: RangeInclusive<u64>,
 }
 
 /// What the server keeps of a job.

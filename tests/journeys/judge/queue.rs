@@ -20,7 +20,7 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
         for waiter in round.journeys.iter().filter(|journey| journey.plan.key == *key) {
             let mut left_waiting = round
                 .entries(waiter)
-                .filter(|entry| waits_beyond(round, waiter, entry, hold));
+                .filter(|entry| waits_beyond(waiter, entry, hold) && !holds_beside(round, entry, hold));
             if let Some(rule) = left_waiting.find_map(|waiting| rule_of_precedence(round, waiting, granted))
                 && !round.allows("absent_waiter", may_be_absent(round, waiter, hold))
             {
@@ -32,19 +32,19 @@ pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
 }
 
 /// Returns true if the wait of this ticket has certainly ended after the grant of another one.
-fn waits_beyond(round: &Round, waiter: &Journey, entry: &HistoryEntry, other: &Hold) -> bool {
-    if let Some(token) = first_token(round, entry) {
+fn waits_beyond(waiter: &Journey, entry: &HistoryEntry, other: &Hold) -> bool {
+    if let Some(token) = entry.token {
         return token > other.token;
     }
     let timeout = waiter.requested_at + waiter.plan.time("wait").unwrap_or_default();
     entry.ticket != 0 && entry.reason == "WAIT_TIMEOUT" && other.granted_at < timeout
 }
 
-/// Returns the token with which a ticket has had its turn. The history only has its last one.
-fn first_token(round: &Round, entry: &HistoryEntry) -> Option<u64> {
-    let of_key = round.withdrawals.iter().filter(|grant| grant.key == entry.key);
-    let of_ticket = of_key.filter(|grant| grant.ticket == entry.ticket);
-    of_ticket.map(|grant| grant.token).chain(entry.token).min()
+/// Returns true if a ticket was a holder, and no waiter, at the grant of another one. The history only has its last
+/// grant, and not those that were withdrawn.
+fn holds_beside(round: &Round, entry: &HistoryEntry, other: &Hold) -> bool {
+    let mut of_key = round.withdrawals.iter().filter(|grant| grant.key == entry.key);
+    of_key.any(|grant| grant.ticket == entry.ticket && grant.tokens.contains(&other.token))
 }
 
 /// Returns the rule by which `first` has to be granted before `second`, if there is one.

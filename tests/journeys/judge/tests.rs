@@ -410,19 +410,19 @@ fn only_an_absent_waiter_is_passed() {
 }
 
 #[test]
-fn a_withdrawn_grant_was_the_turn_of_its_ticket() {
-    let withdrawal = |ticket, token| Withdrawal {
+fn a_ticket_waits_before_and_after_its_withdrawn_grant() {
+    let withdrawal = |ticket, tokens| Withdrawal {
         key: KEY.to_owned(),
         ticket,
-        token,
+        tokens,
     };
-    for other in [withdrawal(1, 4), withdrawal(0, 2)] {
+    for other in [withdrawal(1, 4..=4), withdrawal(1, 2..=2), withdrawal(0, 2..=3)] {
         let mut round = Round::default()
             .with_success(3, &["shared"], 0)
             .with_success(5, &["shared"], 0);
         round.last_entry().ticket = 1;
         round.last_journey().requested_at = time(2, 500);
-        round.withdrawals = vec![withdrawal(1, 2)];
+        round.withdrawals = vec![withdrawal(1, 2..=3)];
         check(round, queue::ORDER, |round| round.withdrawals = vec![other]);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the log of the servers. It shows the withdrawn grants, which no program has seen, and which are not in the
 //! history, because their tickets have not ended.
 
+use std::collections::HashMap;
 use std::io::{self, BufRead as _, BufReader, PipeReader, PipeWriter};
 use std::process::Command;
 use std::sync::Arc;
@@ -41,16 +42,26 @@ impl ServerLog {
 
 /// Collects the withdrawals, and prints the errors.
 fn read(reader: PipeReader, withdrawals: &Mutex<Vec<Withdrawal>>) {
+    let mut latest_tokens = HashMap::new();
     for line in BufReader::new(reader).lines() {
         let line = line.expect("text");
         let event: Value = serde_json::from_str(&line).unwrap_or_default();
         if text(&event, "/target") != EVENTS || text(&event, "/level") == "ERROR" {
             println!("{line}");
-        } else if text(&event, "/message") == "grant withdrawn" {
+            continue;
+        }
+
+        let key = text(&event, "/key");
+        let message = text(&event, "/message");
+        if message == "lock acquired" {
+            latest_tokens.insert(key, number(&event, "/token").expect("a token"));
+        } else if message == "grant withdrawn" {
+            let token = number(&event, "/token").expect("a token");
+            let latest = latest_tokens.get(&key).copied().unwrap_or(token);
             withdrawals.lock().push(Withdrawal {
-                key: text(&event, "/key"),
+                key,
                 ticket: number(&event, "/ticket").expect("a ticket"),
-                token: number(&event, "/token").expect("a token"),
+                tokens: token..=latest,
             });
         }
     }
