@@ -2,6 +2,9 @@
 services:
   ticketlock:
     build: ..
+    environment:
+      # The dashboard links to the web page at this address.
+      TICKETLOCK_ADVERTISE: http://localhost:8476
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]

@@ -225,6 +225,22 @@ class IncidentsTest(unittest.TestCase):
         self.expect("Warnings", "slow_commits", 1)
         self.expect_alerts("SlowCommits", "SlowHandoff")
 
+    def test_the_disk_hangs(self) -> None:
+        library = self.folder / "failing_disk.so"
+        source = ROOT / "tests/python/page/failing_disk.c"
+        run("cc", "-shared", "-fPIC", "-o", library, source)
+        prefix = ["env", "-C", str(self.folder), f"LD_PRELOAD={library}"]
+        server = self.start(store="file:store", prefix=prefix)
+        self.expect("Accepts new locks", "accepts new locks", 1)
+
+        (self.folder / "hanging").touch()
+        job = ("lock", f"--endpoint=http://{server.grpc}", "backup", "--", "true")
+        with Child(binary("TICKETLOCK_BIN"), *job):
+            self.expect("Warnings", "hanging_commit", 1)
+            self.expect("Accepts new locks", "accepts new locks", 0)
+            (self.folder / "hanging").unlink()
+            self.expect("Accepts new locks", "accepts new locks", 1)
+
     def test_each_hold_takes_5_hours(self) -> None:
         clock = Clock(self.folder, 0, wall_only=False)
         server = self.start(prefix=clock.prefix)
