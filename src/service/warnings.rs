@@ -129,11 +129,13 @@ impl Service {
         match expiry.checked_sub(unix_seconds()) {
             None => Some(Warning::new(
                 WarningKind::CertificateExpired,
-                format!("The certificate of this server has expired at {time}, so clients cannot connect. Renew it."),
+                format!(
+                    "A certificate in tls-cert has expired at {time}, so clients may refuse this server. Renew it."
+                ),
             )),
             Some(left) if left < CERTIFICATE_NOTICE_SECONDS => Some(Warning::new(
                 WarningKind::CertificateExpiring,
-                format!("The certificate of this server expires at {time}. Renew it before then."),
+                format!("A certificate in tls-cert expires at {time}. Renew it before then."),
             )),
             Some(_) => None,
         }

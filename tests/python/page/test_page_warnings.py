@@ -88,7 +88,7 @@ class WarningsTest(PageTest):
         self.environment["TICKETLOCK_CA"] = f"{self.folder}/cert.pem"
         self.page = self.new_page(ignore_https_errors=True)
         self.expect_warning(
-            "certificate_expiring", "The certificate of this server expires at"
+            "certificate_expiring", "A certificate in tls-cert expires at"
         )
         expect(self.page.locator("#view")).to_contain_text("No key needs attention")
         self.screenshot("warning")
