@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use futures_util::future::join_all;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
 use ticketlock_core::output::{KeyView, Obstacle, TokenView, UnlockDetails};
@@ -72,7 +73,7 @@ pub(crate) use streams::LockUpdate;
 pub use streams::{DetachProbe, LockStream, Session, WatchStream};
 
 use context::Context;
-use shard::{Priority, Shards};
+use shard::{Priority, Shard, Shards};
 use streams::Sessions;
 
 /// The running service. Clones share it. It runs until [`Service::shutdown`].
@@ -101,16 +102,20 @@ impl Service {
         let context = Arc::new(Context::new(store, config, options, clock, ids, observer));
         let shards = Arc::new(Shards::new(Arc::clone(&context)));
 
-        for shard in shards.iter() {
-            if context.is_shared {
+        if context.is_shared {
+            for shard in shards.iter() {
                 // Waits until this server is active.
                 context.spawn(Arc::clone(shard).reopen(0));
-                continue;
             }
-            if let Err(error) = shard.open_at_start().await {
-                context.observer.store_failed(shard.number, &error);
-                context.closed.send_replace(true);
-                return Err(error);
+        } else {
+            // The shards are acquired at the same time, so that they share a sync.
+            let results = join_all(shards.iter().map(Shard::open_at_start)).await;
+            for (shard, result) in shards.iter().zip(results) {
+                if let Err(error) = result {
+                    context.observer.store_failed(shard.number, &error);
+                    context.closed.send_replace(true);
+                    return Err(error);
+                }
             }
         }
 

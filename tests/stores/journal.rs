@@ -58,9 +58,13 @@ struct TestJournal {
 
 impl TestJournal {
     fn new(is_shared: bool) -> Self {
+        Self::with_shards(is_shared, ShardCount::new(1).expect("a power of two"))
+    }
+
+    fn with_shards(is_shared: bool, shards: ShardCount) -> Self {
         let store = StoreIdentity {
             store_id: [1; 16],
-            shards: ShardCount::new(1).expect("a power of two"),
+            shards,
             base: START_MARK,
         };
         let journal = Self {
@@ -178,6 +182,20 @@ async fn acquire(store: &JournalStore) -> (u64, u64) {
 
 fn is_active(store: &JournalStore) -> bool {
     *store.role().expect("a shared journal").borrow() == Role::Active
+}
+
+/// With a sync for each shard, a restart on a slow disk would outlast short leases.
+#[tokio::test(start_paused = true)]
+async fn the_shards_of_a_starting_server_share_one_entry() {
+    let config = Arc::new(ServerConfig::default());
+    let journal = TestJournal::with_shards(false, config.shards);
+    let store = Arc::new(journal.start_server(1).await);
+    acquire(&store).await;
+    let entries = journal.state().entries.len();
+
+    let service = Service::start(store, config, Clock::new(), IdSource::seeded(1), Arc::new(NoObserver));
+    service.await.expect("the journal is readable");
+    assert_eq!(journal.state().entries.len(), entries + 1);
 }
 
 /// Rule 1: replies without changes also need a confirmed entry, because another server may have taken over in the meantime.
