@@ -32,6 +32,12 @@ def stop_without_arguments(number: int, frame: object) -> None:
     sys.exit(0)
 
 
+def stop_only_once(number: int, frame: object) -> None:
+    del frame
+    signal.signal(number, signal.SIG_DFL)
+    sys.exit(0)
+
+
 def stop_after_walking_the_stack(number: int, frame: FrameType | None) -> None:
     while frame:
         frame = frame.f_back
@@ -95,6 +101,7 @@ class ExitTest(unittest.TestCase):
             Worker().stop,
             functools.partial(stop, "first"),
             stop_without_arguments,
+            stop_only_once,
             stop_after_walking_the_stack,
         )
         for handler in handlers:

@@ -54,6 +54,10 @@ def _is_handler(frame: FrameType) -> bool:
     names = [*call.args, call.varargs] if call.varargs else call.args
     if frame.f_code in _installed_handlers() and _changes(frame.f_code, names):
         return True
+    # A handler that has replaced itself is no longer installed.
+    has_deleted_frame = len(call.args) >= 2 and call.args[-1] not in call.locals
+    if has_deleted_frame and "signal" in frame.f_code.co_names:
+        return True
 
     arguments = [call.locals.get(name) for name in call.args]
     further = call.locals.get(call.varargs or "")
