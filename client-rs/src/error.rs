@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use prost::Message as _;
-use tonic::{Code, Status};
+use tonic::{Code, Status, TimeoutExpired};
 
 use crate::types::LostReason;
 use crate::types::refusal::{Obstacle, RefusedReason};
+
+pub(crate) const NO_RESPONSE: &str = "the server did not respond in time";
 
 /// The reason that a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -363,6 +365,11 @@ impl From<ticketlock_proto::v1::SessionError> for Error {
 
 /// The message of the status and its causes. The HTTP/2 stack often reports only "transport error" without them.
 fn status_text(status: &Status) -> String {
+    // The cause would blame the transport, although a server whose disk hangs is as likely.
+    if status.message() == TimeoutExpired(()).to_string() {
+        return NO_RESPONSE.to_owned();
+    }
+
     let mut text = status.message().to_owned();
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {

@@ -47,6 +47,13 @@ async fn has_no_holders(client: &Client) -> bool {
     locks.iter().all(|it| it.holders.is_empty())
 }
 
+#[test]
+fn a_timeout_of_tonic_names_the_server() {
+    let status = tonic::Status::from_error(Box::new(tonic::TimeoutExpired(())));
+    let message = Error::from(status).to_string();
+    assert!(message.contains("the server did not respond in time"), "{message}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_rejects_invalid_arguments_and_other_services() {
     let address = serve().await;

@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 use crate::Error;
 use crate::client::routes::Routes;
 use crate::client::runtime::Background;
+use crate::error::NO_RESPONSE;
 use crate::net::channel::Channel;
 use crate::net::connections::{Connections, CountedChannel};
 use crate::net::connector::TransportOptions;
@@ -163,7 +164,7 @@ pub(crate) async fn answer_within<A>(
     call: impl Future<Output = Result<Response<A>, Status>>,
 ) -> Result<A, Error> {
     let Ok(response) = tokio::time::timeout(limit, call).await else {
-        return Err(Status::deadline_exceeded("the server did not respond in time").into());
+        return Err(Status::deadline_exceeded(NO_RESPONSE).into());
     };
     Ok(response?.into_inner())
 }

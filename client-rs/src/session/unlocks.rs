@@ -6,6 +6,7 @@ use ticketlock_proto::v1;
 
 use super::outbox::UnlockCall;
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
+use crate::error::NO_RESPONSE;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert};
 
@@ -65,7 +66,7 @@ impl<C: LockObserver> SessionState<C> {
             let Some(PendingCall::Unlock(mut unlock)) = self.pending_calls.remove(&id) else {
                 continue;
             };
-            let error = Error::no_answer("the server did not respond in time".to_owned());
+            let error = Error::no_answer(NO_RESPONSE.to_owned());
             let waits_for_store = self.waits_for_store(id, &unlock, now);
             let entry = match self.locks.get_mut(&unlock.lock_id) {
                 Some(entry) if (entry.is_held() || waits_for_store) && !unlock.is_overdue => entry,
