@@ -108,3 +108,17 @@ async fn an_unlock_by_token_recognises_its_own_release() {
     assert_eq!(result, UnlockResult::Released { claims_left: 0 });
     check(&server, &format!("unlock job --token {token}"), 76);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_unlock_says_that_the_holder_has_disconnected() {
+    let server = ServerProcess::start();
+    let (client, proxy) = connect(&server, false).await;
+    let lock = client.lock("job").on_disconnect(OnDisconnect::Release);
+    let guard = lock.await.expect("granted");
+    proxy.link.send_replace(Link::Reset);
+    // This waits for the end of the lock.
+    check(&server, "lock job true", 0);
+
+    let output = check(&server, &format!("unlock job --token {}", guard.fencing_token()), 76);
+    assert!(output.contains("its holder has disconnected"), "{output}");
+}

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use ticketlock_client::{Client, ForceUnlockResult, Holder, Outcome, RenewResult, UnlockResult};
+use ticketlock_client::{Client, ForceUnlockResult, Holder, LostReason, Outcome, RenewResult, UnlockResult};
 
 use super::action::{as_operator, confirm, print_result, read_state};
 use crate::cli::args::mix_ups::counterpart;
@@ -102,6 +102,12 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::Released { claims_left } => {
             let message = format!("still held by {claims_left} other requests of the same owner");
             Verdict::success("RELEASED", &message)
+        }
+        UnlockResult::AlreadyReleased {
+            ended_by: Some(LostReason::Disconnected),
+        } => {
+            let message = "the lock was no longer held: its holder has disconnected";
+            Verdict::failure("ALREADY_RELEASED", message, exit::LOST)
         }
         UnlockResult::AlreadyReleased { ended_by: Some(reason) } => {
             let message = format!("the lock was no longer held: {reason}");
