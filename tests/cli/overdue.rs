@@ -144,3 +144,18 @@ fn useless_entries_are_refused() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(problem), "{output:?}");
     }
 }
+
+/// This is no error, because a key can contain `=`.
+#[test]
+fn a_time_in_the_list_of_keys_gets_a_warning() {
+    let folder = tempfile::tempdir().expect("a directory");
+    write_settings(folder.path(), &[]);
+    let mut command = Command::new(binary());
+    command.current_dir(folder.path());
+    command.args(["serve", "--config=settings.toml", "--check-config"]);
+
+    let output = command.output().expect("the process runs");
+    assert!(output.status.success(), "{output:?}");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(log.contains("window=5m") && log.contains("overdue-after"), "{log}");
+}

@@ -29,7 +29,7 @@ use connection::{ConnectionArgs, ServerArgs};
 use key_completion::complete_keys;
 use local_time::{Since, parse_since};
 pub use lock::{LockArgs, OnLost};
-pub use serve::{HttpAddress, ListenAddress, ServeArgs, SyncMode};
+pub use serve::{HttpAddress, ListenAddress, ServeArgs, SyncMode, parse_overdue_after};
 
 /// Distributed locks with a fair queue: run a command under a lock, or run the lock server.
 #[derive(Debug, Parser)]

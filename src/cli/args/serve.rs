@@ -232,7 +232,9 @@ fn parse_address(url: &str) -> Result<String, String> {
 fn parse_prefix(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("must not be empty, because that would select all keys".to_owned()),
-        prefix if prefix.ends_with('*') => Err("a prefix needs no `*`: write leader/ for all keys below it".to_owned()),
+        prefix if prefix.ends_with('*') => {
+            Err("a prefix needs no `*`, because it selects all keys that begin with it".to_owned())
+        }
         prefix => Ok(prefix.to_owned()),
     }
 }
@@ -248,7 +250,7 @@ fn parse_job_key(text: &str) -> Result<String, String> {
 }
 
 /// A key can contain `=` itself, as in `jobs/shard=3`, so the time follows the last one, and needs a unit.
-fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
+pub fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
     let (key, time) = text.trim().rsplit_once('=').unwrap_or_default();
     if !time.ends_with(char::is_alphabetic) {
         return Err("expected a key and a time with a unit, as in jobs/weekly=8d".to_owned());

@@ -16,7 +16,7 @@ use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
 use super::args::connection::{HOST_FILE, user_file};
 use super::args::mix_ups::with_tip;
-use super::args::{Args, help};
+use super::args::{Args, help, parse_overdue_after};
 use super::invitation::{self, INVITATION_VARIABLE};
 pub use file::text_of;
 pub use value::FILE_VARIABLE;
@@ -233,6 +233,13 @@ impl Settings {
         if name == "store" && value.contains("prefix=") && value.trim_end() != value {
             self.warnings.push(format!(
                 "{source}: the space or line end is a part of the last parameter"
+            ));
+        }
+        if name == "monitored-jobs"
+            && let Some(key) = values.iter().find(|key| parse_overdue_after(key).is_ok())
+        {
+            self.warnings.push(format!(
+                "{source}: all of {key:?} counts as the key; to give a job its own time, move this to overdue-after"
             ));
         }
 
