@@ -11,7 +11,8 @@ import ticketlock.aio
 
 
 def report(*words):
-    print(*words, flush=True)
+    # One write, so that a kill cannot leave half a line.
+    print(" ".join(map(str, words)) + "\n", end="", flush=True)
 
 
 class Agent:
