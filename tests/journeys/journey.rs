@@ -64,9 +64,7 @@ pub fn travel(traveller: &Traveller, operator: Operator<'_>, plan: Plan, random:
     };
     guide.note(requested_at, format!("> {request}"));
     guide.wait_for_grant(random);
-    // The proxy can notice the end of a killed program later than this thread.
-    let was_killed = guide.has("kill_waiting") && guide.journey.queued_at.is_some();
-    guide.journey.has_lost_connection = was_killed || traveller.ended_connections() > ended_connections;
+    guide.journey.has_lost_connection |= traveller.ended_connections() > ended_connections;
     if guide.journey.hold.is_some() && guide.has("detach") {
         guide.use_detached_lock(random);
     } else if guide.journey.hold.is_some() {
@@ -519,6 +517,9 @@ impl Guide<'_> {
 
     fn on_program_end(&mut self, line: &Line) {
         self.has_program_ended = true;
+        // The proxy can notice the end of a killed waiter later than this thread.
+        self.journey.has_lost_connection |= line.kind == "killed" && self.journey.hold.is_none();
+
         if line.kind == "exit" && self.is_command() {
             self.journey.exit_code = line.value.parse().ok();
         } else if line.kind != "killed" {
