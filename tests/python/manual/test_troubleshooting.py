@@ -3,6 +3,8 @@
 import re
 
 from manual.examples import ManualTest, blocks, section
+from support.commands import run
+from support.paths import ROOT
 
 MONITORING = "docs/operate/monitoring.md"
 TROUBLESHOOTING = "docs/operate/troubleshooting.md"
@@ -39,12 +41,25 @@ class TroubleshootingTest(ManualTest):
         self.start(
             "ticketlock serve --config secure/ticketlock.toml --listen :9476 --http off"
         ).expect("listening grpc=")
+
+        library = self.folder / "failing_disk.so"
+        source = ROOT / "tests/python/page/failing_disk.c"
+        run("cc", "-shared", "-fPIC", "-o", library, source)
+        self.start(
+            "ticketlock serve --store file:disk --listen 127.0.0.1:9477 --http off",
+            LD_PRELOAD=str(library),
+        ).expect("listening grpc=")
+
         self.check_messages(
             "The command cannot use the server",
             """try() { ticketlock lock key --no-wait "$@" -- true; }
             try --endpoint http://localhost:1
             try --endpoint http://localhost:9476
             try --endpoint https://localhost:8476
+            touch hanging
+            try --endpoint http://localhost:9477 2>/dev/null &
+            while ticketlock ls --endpoint http://localhost:9477 >/dev/null; do sleep 0.1; done
+            rm hanging
             export TICKETLOCK_ENDPOINT=https://localhost:9476
             try
             export TICKETLOCK_CA=secure/ca.pem
