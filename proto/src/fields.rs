@@ -83,9 +83,17 @@ impl Fields {
 
     /// Replaces the single byte that was reserved at `start` by a length that needs several bytes.
     fn insert_long_length(&mut self, start: usize, length: usize) {
-        let mut encoded = Self::default();
-        encoded.varint(length as u64);
-        self.0.splice(start..=start, encoded.0);
+        let mut position = start;
+        let mut rest = length;
+        while rest >= 0x80 {
+            self.0.insert(position, rest as u8 | 0x80);
+            position += 1;
+            rest >>= 7;
+        }
+        // The reserved byte has moved behind the inserted ones.
+        if let Some(last) = self.0.get_mut(position) {
+            *last = rest as u8;
+        }
     }
 
     #[inline]
@@ -155,6 +163,21 @@ mod tests {
                 encode_varint(value, &mut expected);
                 assert_eq!(Fields(vec![1]).varint(value).0, expected, "{value:x}");
             }
+        }
+    }
+
+    /// Goal: a length of one to four bytes stands between the earlier fields and its own.
+    #[test]
+    fn lengths_are_encoded_as_by_prost() {
+        for length in [0, 0x7f, 0x80, 0x3fff, 0x4000, 0x20_0000] {
+            let content = vec![7; length];
+            let mut expected = vec![1];
+            encode_varint(length as u64, &mut expected);
+            expected.extend(&content);
+
+            let mut fields = Fields(vec![1]);
+            fields.with_length(|nested| nested.merge(&Fields(content)));
+            assert!(fields.0 == expected, "{length:x}");
         }
     }
 }

@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ticketlock_core::types::Time;
+
 use super::commit_queue::{CommitContent, highest_mark};
 use super::state::{CommitResult, Shard, ShardFailure, ShardPhase, ShardState, panic_message};
 use crate::store::{CommitCallback, StoreError, WakeFn};
@@ -94,11 +96,13 @@ impl Shard {
         }
         drop(results);
         let results = Arc::clone(&self.commit_results);
+        let clock = self.context.clock;
         let end_commits = async move {
-            let results = std::mem::take(&mut *results.lock());
+            let results = take_results(&mut results.lock());
+            let now = clock.now();
             for CommitResult { shard, number, result } in results {
                 if let Some(shard) = shard.upgrade() {
-                    shard.end_commit(number, result);
+                    shard.end_commit(number, result, now);
                 }
             }
         };
@@ -106,7 +110,7 @@ impl Shard {
     }
 
     /// Releases the steps of a commit and of all earlier ones, or fails the shard.
-    fn end_commit(self: &Arc<Self>, number: u64, result: Result<(), StoreError>) {
+    fn end_commit(self: &Arc<Self>, number: u64, result: Result<(), StoreError>, now: Time) {
         let mut state = self.state.lock();
         // An error only counts while its commit is in progress. Otherwise the commit is released already, or the shard
         // has failed, and its steps have received an error.
@@ -116,7 +120,7 @@ impl Shard {
             self.fail(&mut state, &ShardFailure::Store(error));
         }
         while let Some(commit) = state.open().ok().and_then(|open| open.queue.end_commit(number)) {
-            let took = self.context.clock.now().since(commit.began);
+            let took = now.since(commit.began);
             self.record_commit(&mut state, commit.mark, took, commit.size.changes);
             self.release_steps(&mut state, commit.size.steps);
         }
@@ -130,4 +134,9 @@ impl Shard {
         state.seen.mark = state.seen.mark.max(mark);
         self.context.observer.committed(self.number, took, changes);
     }
+}
+
+/// Empties the list, and leaves room for as many results, so that the thread of the store rarely has to enlarge it.
+fn take_results(results: &mut Vec<CommitResult>) -> Vec<CommitResult> {
+    std::mem::replace(results, Vec::with_capacity(results.len()))
 }

@@ -128,10 +128,13 @@ impl LiveRecords {
     pub(super) fn start_entry(&mut self, number: u64, unix_seconds: u64, active_time: Duration) {
         self.unix_seconds = unix_seconds;
         self.active_time = period_to_wire(ActivePeriod(active_time));
+
+        // Under load, an entry has about as many records as the one before it.
+        let expected_records = self.entries.back().map_or(0, |earlier| earlier.records.len());
         self.entries.push_back(EntryContent {
             number,
             bytes: 0,
-            records: Vec::new(),
+            records: Vec::with_capacity(expected_records),
         });
     }
 
