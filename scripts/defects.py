@@ -98,6 +98,8 @@ DEFECTS = [
      ".filter(|claim| claim.stream.is_some());", ";", CORE),
     ("min-hold-ignored", "min_hold keeps others out after an unlock", RULES + "rules/end.rs",
      "self.start_lock_delay(index, &hold, Duration::ZERO, step);", "", CORE),
+    ("unseen-grant-blocks", "a request that was given up does not block its key", RULES + "rules/end.rs",
+     "hold.min_hold_end = step.now;", "", [*CORE, "unsent_grants::"]),
     ("freeze-restarted", "a restart keeps the end of a manual hold", RULES + "operators/manual.rs",
      "left(&self.tickets[index].spec) {", "left(&self.tickets[index].spec).filter(|_| false) {", CORE),
     ("slot-shared", "permit slots are unique during a lock-delay", RULES + "rules/lock_delay.rs",

@@ -83,8 +83,9 @@ pub fn a_hanging_disk_fails_calls_but_no_holder(language: Language) {
     agent.ask("lock queued kept 600000 3000", "queued");
 
     key.faults.hold_all_commits();
-    agent.send("lock tried tried 600000 0");
-    agent.send("lock limited limited 600000 1000");
+    // Nobody works under these grants, so they must not block their keys afterwards.
+    agent.send("lock tried tried 600000 0 min_hold=3600000");
+    agent.send("lock limited limited 600000 1000 min_hold=3600000");
     agent.ask("unlock released", "failed");
     for name in ["queued", "tried", "limited"] {
         let (kind, value) = agent.next_event(name);

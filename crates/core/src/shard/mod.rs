@@ -47,7 +47,8 @@
 //!   `min_hold`, `max_hold`, lock delays and wait timeouts continue: they lose the time in which a server was active,
 //!   but no downtime.
 //! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold,
-//!   it stays locked until `min_hold` has passed since the grant.
+//!   it stays locked until `min_hold` has passed since the grant, unless its client has cancelled the request before
+//!   the grant was sent.
 //! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a
 //!   proxy is alive.
 //! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect`

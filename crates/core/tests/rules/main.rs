@@ -28,6 +28,7 @@ mod script_texts;
 mod stored_leases;
 mod survey;
 mod token_unlocks;
+mod unsent_grants;
 mod unsynced;
 
 use proptest::test_runner::{Config, RngSeed};

@@ -181,6 +181,7 @@ impl Shard {
                 now.after(ticket.ttl)
             },
             max_hold_end,
+            is_unannounced: true,
             ack_deadline: needs_ack.then_some(ack_deadline),
             is_ack_presumed: needs_ack && self.presumes_acks && ticket.may_presume_ack(),
             previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),

@@ -49,6 +49,7 @@ impl Shard {
             return;
         };
 
+        hold.is_unannounced = false;
         hold.ack_deadline = hold.ack_deadline.map(|until| until.max(ack_deadline));
         if hold.unsent_grants > 0 {
             hold.unsent_grants -= 1;

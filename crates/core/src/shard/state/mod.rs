@@ -467,6 +467,8 @@ pub(crate) struct Hold {
     /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
     /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,
+    /// True until the first `Granted` event is released. No client can have started its work before (T5).
+    pub is_unannounced: bool,
     /// True if `Expiring` was sent for the current lease.
     pub is_expiring_sent: bool,
     /// The number of waiters in the last `Contended` event that was sent.
