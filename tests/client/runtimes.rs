@@ -5,14 +5,20 @@ use std::time::Duration;
 
 use test_support::blocked_runtime::{runtime_with, while_blocked};
 use test_support::server::{connect, serve};
-use test_support::side_by_side;
+use test_support::{PATIENCE, side_by_side};
 use ticketlock::Embedded;
-use ticketlock_client::{Client, OnDisconnect, Outcome, Unlocked};
+use ticketlock_client::{Client, ClientBuilder, OnDisconnect, Outcome, Unlocked};
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 
 /// A renewal may be late by two seconds before this lease ends.
 const TTL: Duration = Duration::from_secs(3);
+
+/// Nine servers start at the same time, which takes long on a busy machine.
+async fn connect_patiently(builder: ClientBuilder, owner: &str) -> Client {
+    let builder = builder.owner(owner).connect_timeout(PATIENCE);
+    builder.connect().await.expect("connected")
+}
 
 #[test]
 fn blocked_workers_lose_no_lock() {
@@ -21,16 +27,17 @@ fn blocked_workers_lose_no_lock() {
         let address = server.block_on(serve());
         let application = runtime_with(workers);
         let guards = application.block_on(async {
-            let plain = Client::builder().endpoint(address.to_string()).plain_streams(true);
+            let remote = || Client::builder().endpoint(address.to_string());
             let embedded = Embedded::memory().await.expect("a server").client();
-            let moved = connect(serve().await, "moved").await;
+            let elsewhere = Client::builder().endpoint(serve().await.to_string());
+            let moved = connect_patiently(elsewhere, "moved").await;
             moved.set_endpoints([address.to_string()]).expect("valid");
 
             let mut guards = Vec::new();
             for client in [
-                connect(address, "session").await,
-                plain.owner("plain").connect().await.expect("connected"),
-                embedded.owner("embedded").connect().await.expect("connected"),
+                connect_patiently(remote(), "session").await,
+                connect_patiently(remote().plain_streams(true), "plain").await,
+                connect_patiently(embedded, "embedded").await,
                 moved,
             ] {
                 guards.push(client.lock(client.owner()).ttl(TTL).await.expect("free"));

@@ -20,6 +20,9 @@ use ticketlock::ServerConfig;
 use ticketlock_client::{Client, Error, Guard, OnDisconnect, Outcome, Unlocked, blocking};
 use tokio::task::JoinSet;
 
+/// The time in which a client has to reconnect after a cut.
+const GRACE: Duration = Duration::from_secs(60);
+
 /// Polls a future at most `times` times, and then drops it. Returns `None` if it was not complete.
 async fn poll_times<F: Future>(future: F, times: usize) -> Option<F::Output> {
     let mut future = pin!(future);
@@ -73,7 +76,10 @@ async fn a_dropped_lock_leaves_nothing() {
 async fn cuts_under_load_lose_nothing() {
     const KEYS: usize = 4;
     let cuts = number_from("TICKETLOCK_CUTS", 50);
-    let server = start_server(ServerConfig::default()).await;
+    // Otherwise, a holder that was cut off before its acknowledgement would have to reconnect within a second.
+    let mut config = ServerConfig::default();
+    config.core.ack_timeout = GRACE;
+    let server = start_server(config).await;
     let proxy = Proxy::start(server.address).await;
     let holders: Arc<Vec<AtomicU64>> = Arc::new((0..KEYS).map(|_| AtomicU64::new(0)).collect());
     let (pairs, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -111,9 +117,7 @@ async fn lock_repeatedly(client: Client, worker: u64, holders: &[AtomicU64], pai
         if stop.load(Ordering::Relaxed) > 0 {
             break;
         }
-        let lock = client
-            .lock(format!("k{key}"))
-            .on_disconnect(OnDisconnect::Grace(Duration::from_secs(60)));
+        let lock = client.lock(format!("k{key}")).on_disconnect(OnDisconnect::Grace(GRACE));
         let guard = match lock.await {
             Ok(guard) => guard,
             // The connection was cut when the request started.
