@@ -341,7 +341,7 @@ fn a_shell_completes_keys_and_options() {
     let program = binary();
     let dir = std::path::Path::new(&program).parent().expect("a directory");
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").expect("a path"));
-    // The completion offers no keys if it cannot list them within half a second. Any other output is wrong.
+    // The completion offers no keys if it cannot list them within two seconds. Any other output is wrong.
     wait_until("the key is completed", || {
         let output = Command::new("bash")
             .args(["-c", script])

@@ -8,8 +8,9 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Maximum time that a user who presses Tab waits for the server.
-const LIST_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time that a user who presses Tab waits for the server. It includes the start of a process and a TLS
+/// handshake, on a machine that may be busy.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub const HELP: &str = "\
 Add this to the file that your shell reads at startup:
