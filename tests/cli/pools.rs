@@ -103,16 +103,18 @@ fn a_pool_changes_under_thirty_jobs() {
     let store = format!("file:{}/store", dir.path().display());
     let server = ServerProcess::start_with(&store, "127.0.0.1:0");
     check(&server, "pool set staging --members a,b,c", 0);
-    let start = |owner: String| {
-        (
-            start_job(&server, &format!("lock staging --permits 1 --owner {owner}")),
-            owner,
-        )
-    };
-    let waiting = (0..30)
-        .map(|it| start(format!("job{it}")))
-        .map(|(job, owner)| (owner, job))
-        .collect();
+
+    let mut waiting = BTreeMap::new();
+    for number in 1..=30 {
+        let owner = format!("job{number}");
+        let job = start_job(&server, &format!("lock staging --permits 1 --owner {owner}"));
+        waiting.insert(owner, job);
+        // A job only has a few seconds to connect, which is too short if all start at once on a busy machine.
+        if number % 5 == 0 {
+            wait_for_state(&server, "staging", 3, number - 3);
+        }
+    }
+
     let mut it = Staging {
         server,
         store,
