@@ -20,8 +20,7 @@ from support.paths import ROOT
 from chart.cluster import BROKEN_TAG, TIMEOUT_SECONDS, Cluster, Node, is_ready
 from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Tree, example
 
-# The commit of the release 0.3.0.
-RELEASED_COMMIT = "d2929fd"
+RELEASED_COMMITS = {"0.3.0": "d2929fd", "0.4.0": "0ca09f7"}
 WAIT = ("--wait", f"--timeout={TIMEOUT_SECONDS}s")
 WARNING = r"Warning|warnings\.go"
 POSTGRES: Tree = {
@@ -36,20 +35,22 @@ POSTGRES: Tree = {
 PAIR: Tree = {**POSTGRES, "replicas": 2}
 
 cluster: Cluster
-released_chart: Path
+released_charts: dict[str, Path] = {}
 numbers = itertools.count()
 
 
 def setUpModule() -> None:
-    global cluster, released_chart
+    global cluster
     stack = ExitStack()
     unittest.addModuleCleanup(stack.close)
     folder = Path(
         stack.enter_context(tempfile.TemporaryDirectory(prefix="ticketlock-chart-"))
     )
-    released_chart = folder / "released.tgz"
-    tree = f"{RELEASED_COMMIT}:packaging/helm"
-    run("git", "-C", ROOT, "archive", f"--output={released_chart}", tree)
+    for version, commit in RELEASED_COMMITS.items():
+        released_charts[version] = chart = folder / f"{version}.tgz"
+        tree = f"{commit}:packaging/helm"
+        run("git", "-C", ROOT, "archive", f"--output={chart}", tree)
+
     cluster = Cluster(folder, stack)
     for kind in ("ServiceMonitor", "PrometheusRule"):
         define_resource(kind)
@@ -191,9 +192,9 @@ class Helm4Test(unittest.TestCase):
     def tags(self) -> set[str]:
         return {it["image"].split(":")[-1] for it in self.containers()}
 
-    def check_mode(self, values: Tree) -> None:
+    def check_mode(self, values: Tree, version: str = "0.3.0") -> None:
         """An upgrade from the released chart and its rollback replace one pod at a time. A new installation finds the same volume."""
-        self.deploy(values, released_chart)
+        self.deploy(values, released_charts[version])
         released, claims = self.specifications(), self.ids("pvc")
         self.assertEqual(len(claims), 0 if "database" in values else 1)
         with self.node.keeps_ready(values.get("replicas", 1) - 1):
@@ -201,7 +202,7 @@ class Helm4Test(unittest.TestCase):
             self.assertEqual(self.tags(), {"next"})
             upgraded = self.specifications()
             self.roll_back()
-        self.assertEqual(self.tags(), {"0.3.0"})
+        self.assertEqual(self.tags(), {version})
         self.assertEqual(self.specifications(), released)
 
         self.execute("helm", "uninstall", "ticketlock", *WAIT)
@@ -231,8 +232,14 @@ class Helm4Test(unittest.TestCase):
         database = {"url": "etcd://etcd.example:2379"}
         self.check_mode({**SECURE, "replicas": 3, "database": database})
 
+    def test_an_upgrade_from_the_latest_release(self) -> None:
+        self.check_mode(SECURE, "0.4.0")
+
+    def test_an_upgrade_of_two_servers_from_the_latest_release(self) -> None:
+        self.check_mode({**PAIR, **MONITORING}, "0.4.0")
+
     def test_helm_4_takes_over_a_release(self) -> None:
-        self.deploy(PAIR, released_chart)
+        self.deploy(PAIR, released_charts["0.3.0"])
         self.use_helm("HELM4_BIN")
         with self.node.keeps_ready(1):
             self.deploy(with_tag(PAIR, "next"))
@@ -270,7 +277,7 @@ class Helm4Test(unittest.TestCase):
         wait = "TICKETLOCK_WAIT_FOR_STORE"
         values = {**PAIR, "env": [{"name": wait, "value": "1m"}]}
         self.use_helm("HELM3_BIN")
-        self.apply(values, chart=released_chart)
+        self.apply(values, chart=released_charts["0.3.0"])
         self.settle()
         self.use_helm(self.helm_variable)
         self.apply(with_tag(values, "next"))
