@@ -74,7 +74,8 @@ pub struct LockRequest {
     pub events: ::core::option::Option<EventOptions>,
     /// The lock blocks others for at least this time after the grant, up to 24 h, even if it is unlocked or lost earlier. Use it for
     /// a job that several hosts start at almost the same time, and that only one of them has to run; `once` is more exact. Time
-    /// in which no server is active does not count. Default 0.
+    /// in which no server is active does not count. It does not apply if the client ends its request before the server has sent the
+    /// grant, by an unlock with the request id or by a disconnect that releases the lock at once. Default 0.
     #[prost(message, optional, tag = "18")]
     pub min_hold: ::core::option::Option<::prost_types::Duration>,
     /// Only the newest request waits: while this one is in the queue, a newer request for the same key that also sets this field
@@ -1985,7 +1986,7 @@ pub mod session_call {
         /// Renews a lease, or acknowledges a grant.
         #[prost(message, tag = "4")]
         Renew(super::RenewItem),
-        /// Reads the state of one key.
+        /// Reads the state of one key. If its `owner` is empty, that of the session applies.
         #[prost(message, tag = "5")]
         Get(super::GetLockRequest),
         /// Reads a page of keys.

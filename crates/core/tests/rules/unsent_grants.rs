@@ -4,22 +4,26 @@
 use std::time::Duration;
 
 use ticketlock_core::Config;
-use ticketlock_core::command::{Command, Unlock};
-use ticketlock_core::types::{LockSpec, Outcome, StreamKind};
+use ticketlock_core::command::{Command, Reply, Unlock};
+use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, Outcome, Stream, StreamKind, TicketId};
 
 use crate::harness::{ShardHarness, request, request_id};
 
-fn lock(harness: &mut ShardHarness) -> Command {
+fn lock(stream: Stream) -> Command {
     let mut request = request(LockSpec {
         request_id: Some(request_id(1)),
+        on_disconnect: OnDisconnect::Release,
         min_hold: Duration::from_secs(3600),
         ..LockSpec::exclusive("k", "owner")
     });
-    request.stream = Some(harness.new_stream(StreamKind::Session));
+    request.stream = Some(stream);
     Command::Lock(Box::new(request))
 }
 
-fn cancel() -> Command {
+/// Returns the command by which a client gives up its request.
+type GiveUp = fn(TicketId, Stream) -> Command;
+
+fn cancel(_: TicketId, _: Stream) -> Command {
     Command::Unlock(Unlock {
         key: "k".into(),
         owner: "owner".into(),
@@ -29,13 +33,24 @@ fn cancel() -> Command {
     })
 }
 
-/// Applies a request and its cancellation before anything is committed, as while the disk hangs.
-fn lock_and_cancel(harness: &mut ShardHarness) {
-    let commands = [lock(harness), cancel()];
+fn close_stream(ticket: TicketId, stream: Stream) -> Command {
+    Command::Detach {
+        key: "k".into(),
+        ticket,
+        stream: stream.id,
+        cause: DetachCause::Closed,
+    }
+}
+
+/// Applies a request and its end before anything is committed, as while the disk hangs.
+fn lock_and_give_up(harness: &mut ShardHarness, give_up: GiveUp) {
+    let stream = harness.new_stream(StreamKind::Session);
     harness.change(|shard, now, step| {
-        for command in commands {
-            shard.apply_with_options(command.into(), now, step);
-        }
+        let reply = shard.apply_with_options(lock(stream).into(), now, step);
+        let Reply::Lock(Ok(Some(ticket))) = reply else {
+            unreachable!("the key is free: {reply:?}");
+        };
+        shard.apply_with_options(give_up(ticket, stream).into(), now, step);
     });
 }
 
@@ -45,23 +60,25 @@ fn is_blocked(harness: &ShardHarness) -> bool {
 }
 
 #[test]
-fn a_request_that_is_cancelled_before_its_grant_is_sent_blocks_nobody() {
-    let mut harness = ShardHarness::new(Config::default());
-    lock_and_cancel(&mut harness);
-    assert!(!is_blocked(&harness));
+fn a_request_that_is_given_up_before_its_grant_is_sent_blocks_nobody() {
+    for give_up in [cancel, close_stream] {
+        let mut harness = ShardHarness::new(Config::default());
+        lock_and_give_up(&mut harness, give_up);
+        assert!(!is_blocked(&harness));
+    }
 }
 
 #[test]
 fn a_grant_that_was_sent_blocks_although_its_repetition_was_not() {
     for has_restarted in [false, true] {
         let mut harness = ShardHarness::new(Config::default());
-        let first = lock(&mut harness);
-        harness.apply(first);
+        let stream = harness.new_stream(StreamKind::Session);
+        harness.apply(lock(stream));
         if has_restarted {
             harness.restart();
         }
 
-        lock_and_cancel(&mut harness);
+        lock_and_give_up(&mut harness, cancel);
         assert!(is_blocked(&harness));
     }
 }

@@ -47,6 +47,7 @@ impl Shard {
     /// Ends a claim whose client is gone. The hold ends with its last claim.
     pub(crate) fn end_lost_claim(&mut self, index: TicketIndex, claim_index: usize, step: &mut Step) {
         self.sync_step(step);
+        self.drop_min_hold_if_unused(index, step.now);
         if self.tickets[index].claims.len() == 1 {
             self.end_lost(index, LostReason::Disconnected, step);
             return;

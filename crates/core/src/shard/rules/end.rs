@@ -88,15 +88,7 @@ impl Shard {
         if self.end_if_due(index, step) {
             return UnlockReply::AlreadyReleased { ended_by: reason };
         }
-
-        // The client has given up, for example while the disk was hanging. Another one has to do its work (T5).
-        let ticket = &mut self.tickets[index];
-        if let Some(hold) = &mut ticket.hold
-            && hold.is_unannounced
-            && ticket.claims.len() == 1
-        {
-            hold.min_hold_end = step.now;
-        }
+        self.drop_min_hold_if_unused(index, step.now);
         self.release_claim(index, claim_index, unlock, step)
     }
 

@@ -35,6 +35,18 @@ impl Shard {
         self.add_lock_delay(ticket.key, record, now);
     }
 
+    /// Call this before a claim ends because its client has cancelled it. If that is the last one, and the grant was
+    /// never sent, for example because the disk was hanging, then another client has to do the work (T5).
+    pub(crate) fn drop_min_hold_if_unused(&mut self, index: TicketIndex, now: Time) {
+        let ticket = &mut self.tickets[index];
+        if let Some(hold) = &mut ticket.hold
+            && hold.is_unannounced
+            && ticket.claims.len() == 1
+        {
+            hold.min_hold_end = now;
+        }
+    }
+
     /// Lets a new or recovered lock delay occupy its mode and its permit slot, for its duration from `start`.
     pub(crate) fn add_lock_delay(&mut self, key_index: KeyIndex, record: DelayRecord, start: Time) {
         if let Some(slot) = record.permit_slot {
