@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use test_support::PATIENCE;
 use test_support::built::binary;
 use test_support::ports::free_port;
 use test_support::proxy::{Link, start_proxy};
@@ -171,8 +172,9 @@ async fn two_stores_never_grant_the_same_lock() {
 async fn thousands_of_long_keys_survive_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = start_file_server(dir.path(), None).await;
-    let address = server.address;
-    let many = client(address, "many").await;
+    // All calls are made at once, so the last one waits for all others.
+    let builder = Client::builder().endpoint(&server.endpoint).call_timeout(PATIENCE);
+    let many = builder.connect().await.expect("connected");
     let mut requests = JoinSet::new();
     for number in 0..2_000 {
         let client = many.clone();

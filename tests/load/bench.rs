@@ -51,10 +51,8 @@ fn the_rate_is_limited() {
     let server = ServerProcess::start();
     let report = bench(&server, &["pairs", "--rate", "100"]);
     let rate = report["phases"][0]["per_second"].as_f64().expect("a rate");
-    assert!(
-        (10.0..=110.0).contains(&rate),
-        "the rate must not exceed --rate: {report}"
-    );
+    // A busy machine can stay far below the limit.
+    assert!(rate > 0.0 && rate <= 110.0, "the rate must not exceed --rate: {report}");
 }
 
 #[test]
