@@ -51,7 +51,9 @@ fn blocked_workers_lose_no_lock() {
 
         let rival = async { connect(address, "rival").await.lock("session").wait(3 * TTL).await };
         let refused = while_blocked(&application, || server.block_on(rival));
-        assert_eq!(refused.expect_err("held for three leases").reason(), "WAIT_TIMEOUT");
+        let error = refused.expect_err("held for three leases");
+        // The client ends the wait itself if the server is more than half a second late.
+        assert!(["WAIT_TIMEOUT", "NO_ANSWER"].contains(&error.reason()), "{error}");
 
         for guard in guards {
             assert!(guard.is_held(), "{guard:?} with {workers} workers");
