@@ -53,7 +53,14 @@ fn wait_for_state(server: &ServerProcess, key: &str, holders: usize, waiters: us
             .count()
     };
     wait_until(&format!("{key} has {holders} holders and {waiters} waiters"), || {
-        let state = show(server, key);
+        let shown = server.run(&["show", key, "-o", "json"]);
+        // After a restart, the server can be too busy with the returning jobs to answer in time.
+        if shown.status.code() == Some(69) {
+            return None;
+        }
+
+        assert!(shown.status.success(), "{shown:?}");
+        let state: Value = serde_json::from_slice(&shown.stdout).expect("JSON");
         let is_reached = connected(&state["holders"]) == holders && connected(&state["waiters"]) == waiters;
         is_reached.then_some(state)
     })
