@@ -10,6 +10,7 @@ from pathlib import Path
 
 import grpc
 from processes import BOUND_SECONDS, Child, binary
+from public_items import write_script
 from stubs import service_pb2_grpc
 
 HERE = Path(__file__).resolve().parent
@@ -48,9 +49,10 @@ def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     members = tree / ("tests" if (tree / "tests/released").exists() else "crates")
     for package in (HERE, HERE.with_name("support")):
         shutil.copytree(package, members / package.name, dirs_exist_ok=True)
-    # Cargo does not distinguish two trees with the same version, and would use the crates of the last build.
-    for source in tree.rglob("*.rs"):
-        source.touch()
+    # Cargo does not distinguish the crates of two trees with the same version, unless each tree has a wrapper with its own path.
+    variables["RUSTC_WORKSPACE_WRAPPER"] = write_script(
+        tree / "rustc-wrapper", 'exec "$@"'
+    )
     if not (target / "tools").exists():
         (target / "tools").symlink_to(TARGET / "tools")
     command = [
