@@ -105,7 +105,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 store
             };
             print_line(&format!(
-                "restored the backup. Start your service if it uses this store, or run: ticketlock serve --store {store}"
+                "restored the backup. Start the server with your usual settings, and the store {store}"
             ))?;
             match owner {
                 Some(0) => print_line("the store belongs to root; for a server of another user, run `chown -R` on it")?,

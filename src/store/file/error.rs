@@ -9,7 +9,7 @@ use crate::store::journal::DriverError;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process uses the directory.
-    #[error("{dir} is in use by process {pid}. Stop that process, or use another directory with --store file:DIR")]
+    #[error("{dir} is in use by process {pid}. Stop that process, or name another directory as the store")]
     InUse { dir: String, pid: String },
     /// The store was created with another number of shards.
     #[error(

@@ -91,7 +91,7 @@ pub fn create(dir: &Path, first_entry: &[u8]) -> Result<(), OpenError> {
     if dir.join(DATABASE).try_exists().map_err(|error| io_error(dir, error))? {
         let error = io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "it already contains a store; nothing was changed",
+            "it already contains a store; nothing was changed. Move it away, or name another directory",
         );
         return Err(io_error(dir, error));
     }
