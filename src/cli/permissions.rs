@@ -16,7 +16,11 @@ pub fn is_refusal(error: &Error) -> bool {
 pub async fn way_out(mut command: Command, refusal: &Error) -> Option<String> {
     match (&command, refusal.metadata("allowed_prefix").map(shell_word)) {
         (Command::Ls(_), Some(prefix)) => return Some(format!("Try: ticketlock ls {prefix}")),
-        (Command::History(_), Some(prefix)) => return Some(format!("Try: ticketlock history --prefix {prefix}")),
+        (Command::History(_), Some(prefix)) => return Some(format!("Try it with: --prefix {prefix}")),
+        (Command::Freezes(_), Some(prefix)) => return Some(format!("Try: ticketlock freezes {prefix}")),
+        (Command::Pool(pool), Some(prefix)) if pool.is_list() => {
+            return Some(format!("Try: ticketlock pool ls {prefix}"));
+        }
         (Command::Backup(backup), _) => return leave_standby(&backup.connection.server).await,
         (Command::Lock(lock), _)
             if refusal.reason() == "PERMISSION_DENIED" && !lock.connection.server.credentials.has_token() =>

@@ -3,7 +3,8 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 use std::fs;
-use std::process::{Command, Output};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
 use test_support::built::binary;
@@ -93,11 +94,39 @@ fn a_refused_list_names_the_allowed_prefixes() {
     for (query, advice) in [
         ("ls", "ticketlock ls jobs/"),
         ("ls night", "ticketlock ls 'night shift/'"),
-        ("history", "ticketlock history --prefix jobs/"),
+        ("history --runs", "Try it with: --prefix jobs/"),
+        ("freezes", "ticketlock freezes jobs/"),
+        ("pool ls", "ticketlock pool ls jobs/"),
     ] {
         let output = server.check(Some(TOKEN), query, 77);
         assert!(output.contains(r#""jobs/" or "night shift/""#), "{output}");
         assert!(output.contains(advice), "{output}");
         assert!(!server.check(None, query, 77).contains("jobs/"));
     }
+}
+
+/// Goal: a holder whose access token is removed learns that, so that nobody looks for a slow server.
+#[test]
+fn a_holder_without_access_is_told_the_cause_of_its_loss() {
+    let server = GuardedServer::start("admin.sock");
+    let script = "echo started; exec sleep 600";
+    let mut command = server
+        .process
+        .command(&["lock", "jobs/leader", "--ttl=10s", "--", "sh", "-c", script]);
+    command.env("TICKETLOCK_TOKEN", TOKEN);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut holder = command.spawn().expect("it starts");
+    let mut lines = BufReader::new(holder.stdout.take().expect("a pipe")).lines();
+    lines.next().expect("a line").expect("text");
+
+    let access = server.folder.path().join("access.toml");
+    let replaced = fs::read_to_string(&access)
+        .expect("read")
+        .replace(&ticketlock::access::hash(TOKEN), &ticketlock::access::hash("another"));
+    fs::write(access, replaced).expect("written");
+
+    let output = holder.wait_with_output().expect("it ends");
+    assert_eq!(exit_code(&output), 76, "{output:?}");
+    let messages = String::from_utf8_lossy(&output.stderr);
+    assert!(messages.contains("the token is unknown or has expired"), "{messages}");
 }

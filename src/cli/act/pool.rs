@@ -37,6 +37,12 @@ pub struct PoolArgs {
     pub connection: ConnectionArgs,
 }
 
+impl PoolArgs {
+    pub fn is_list(&self) -> bool {
+        matches!(self.action, PoolAction::Ls { .. })
+    }
+}
+
 #[derive(Debug, clap::Subcommand)]
 enum PoolAction {
     /// Define the members of a key, or change them while it is in use. Holders keep their locks.

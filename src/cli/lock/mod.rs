@@ -38,6 +38,8 @@ const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request.
 /// After that, the supervisor tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a loss, the program waits up to this time to learn whether the server refuses it.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bound: characters of the note of the previous holder in the environment. The system starts no program with a
 /// variable above 128 KiB.
 const NOTE_CHARACTERS_MAX: usize = 4_096;
@@ -226,6 +228,9 @@ async fn run_command(
         Some(reason) => {
             let outcome = Outcome::failure(format!("the command was ended, because {reason}"));
             let _ = timeout(Duration::ZERO, guard.unlock(outcome)).await;
+            if reason == LostReason::Unconfirmed {
+                report_refusal(client, args).await;
+            }
             true
         }
     };
@@ -372,4 +377,15 @@ fn report_loss(args: &LockArgs, reason: &LostReason) {
         "{}: the lock was lost: {reason}{consequence}",
         args.key
     )));
+}
+
+/// Prints the error if the server refuses this client, for example because its access token was removed. For the lock,
+/// that looks like a server that does not respond.
+async fn report_refusal(client: &Client, args: &LockArgs) {
+    if let Ok(Err(error)) = timeout(REFUSAL_TIMEOUT, client.server_info()).await
+        && !error.is_retryable()
+    {
+        let text = format!("{}: the lock could not be renewed: {error}", args.key);
+        print_message(&printable(&text));
+    }
 }
