@@ -281,8 +281,14 @@ impl HttpApi {
     async fn last_message(&self, call: &str, request: Request) -> Result<Value, Problem> {
         let (method, message) = self.convert(call, request, Delivery::Result).await?;
         let mut responses = self.start(&method, message).await?;
+        let mut first_store_id = None;
         while let Some(message) = responses.next().await.transpose().map_err(Problem::of_stream)? {
-            let message = to_json(&message);
+            let mut message = to_json(&message);
+            // Only the first message of a stream names the store.
+            if let Some(store_id) = message.get_mut("store_id") {
+                *store_id = first_store_id.get_or_insert_with(|| store_id.clone()).clone();
+            }
+
             let is_lock_result = message.get("granted").is_some() || message.get("refused").is_some();
             if !method.is_server_streaming() || is_lock_result {
                 return Ok(message);

@@ -33,6 +33,13 @@ class HttpTest(unittest.TestCase):
         self.assertEqual((refused["acquired"], refused["error"]), (False, "REFUSED_REASON_WAIT_TIMEOUT"))
         self.assertTrue(self.post("/unlock", key="layer", fencing_token=locked["fencing_token"])["released"])
 
+    def test_the_result_of_a_wait_names_the_store(self):
+        held = self.post("/v1/lock", key="awaited", owner="node-1")
+        with self.assertRaises(urllib.error.HTTPError) as caught:
+            self.post("/v1/lock", key="awaited", owner="node-2", wait_timeout="0.1s")
+        self.assertTrue(held["store_id"])
+        self.assertEqual(json.load(caught.exception)["store_id"], held["store_id"])
+
     def test_errors_name_the_field_or_the_right_port(self):
         for method, path, body, parts in [
             ("POST", "/v1/lock", {"key": "k", "owner": "o", "ttl": "1m"}, ["400", "ttl: must be a duration in seconds", '"field":"ttl"']),
