@@ -35,9 +35,10 @@ ticketlock() { "${emulator[@]}" "$root/usr/bin/ticketlock" "$@"; }
 version=$(ticketlock version | sed -En '1s/^[^0-9]*([0-9.]+).*/\1/p')
 
 install -D -m 644 LICENSE "$root/usr/share/doc/ticketlock/copyright"
-cp --recursive --parents ./*.md docs {client-rs,clients/*,examples/*,grafana}/README.md crates/*/*.md "$root/usr/share/doc/ticketlock"
+pages=(./*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples,examples/*,grafana}/README.md crates/*/*.md)
+cp --recursive --parents docs "${pages[@]}" "$root/usr/share/doc/ticketlock"
 # The manual also links to examples and to the definition of the API.
-grep -oHP '\]\(\K[^):#]+(?=[)#])' ./*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples/*,grafana}/README.md crates/*/*.md | while IFS=: read -r page link; do
+grep -oHP '\]\(\K[^):#]+(?=[)#])' "${pages[@]}" | while IFS=: read -r page link; do
   cp --recursive --parents "$(realpath --relative-to=. "$(dirname "$page")/$link")" "$root/usr/share/doc/ticketlock"
 done
 install -d "$root/usr/share/man/man1"

@@ -1,6 +1,7 @@
 """Uses each kind of file that `make release` has built, in the way that docs/reference/packages.md describes."""
 
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -69,6 +70,15 @@ class ReleaseFilesTest(unittest.TestCase):
         checked = shell("sha256sum --check SHA256SUMS", folder=PACKAGES).splitlines()
         others = set(os.listdir(PACKAGES)) - {"SHA256SUMS"}
         self.assertEqual(set(checked), {f"{name}: OK" for name in others})
+
+    def test_the_links_of_the_packaged_manual_resolve(self) -> None:
+        shell(f"tar -xf '{only_file('*-x86_64.tar.gz')}'", folder=self.folder)
+        links = []
+        for page in self.folder.glob("share/doc/ticketlock/**/*.md"):
+            for link in re.findall(r"\]\(([^):#]+)[)#]", page.read_text()):
+                links.append(page.parent / link)
+        self.assertTrue(links)
+        self.assertEqual([link for link in links if not link.exists()], [])
 
     def test_each_program_for_x86_64_runs_a_job(self) -> None:
         self.check_programs("x86_64", "amd64")
