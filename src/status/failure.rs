@@ -55,7 +55,7 @@ impl From<Refusal> for Failure {
             .with("field", "capacity"),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
-                format!("capacity: the key has the capacity {capacity}, but this request states another one, or needs more permits. \
+                format!("capacity: the key has the capacity {capacity}, but this request asks for more permits, or states another capacity. \
                      `ticketlock pool set` changes it while the key is in use; the requests can then leave the capacity out"),
             )
             .with("capacity", capacity),

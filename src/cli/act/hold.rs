@@ -210,8 +210,8 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
 
 fn not_found(subcommand: &str) -> String {
     format!(
-        "nothing was changed, because the key has no such hold by hand. If it has several, choose one with --ticket: `ticketlock show` has \
-         their numbers. {}",
+        "nothing was changed, because the key has several holds by hand, or no such hold. Choose one with --ticket: `ticketlock show` \
+         has their numbers. {}",
         counterpart(subcommand).unwrap_or_default()
     )
 }

@@ -57,9 +57,15 @@ pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> 
             return refuse("permits", format!("{permits}, must be 1 to the capacity of {capacity}"));
         }
     } else if permits != 0 {
-        return refuse("permits", format!("{permits}, must be 0 unless the mode is PERMITS"));
+        return refuse(
+            "permits",
+            format!("{permits}, must be 0 unless `mode` is LOCK_MODE_PERMITS"),
+        );
     } else if capacity != 0 {
-        return refuse("capacity", format!("{capacity}, must be 0 unless the mode is PERMITS"));
+        return refuse(
+            "capacity",
+            format!("{capacity}, must be 0 unless `mode` is LOCK_MODE_PERMITS"),
+        );
     }
     Ok(mode)
 }
