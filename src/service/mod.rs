@@ -434,6 +434,19 @@ impl Service {
         self.store().role().map(|role| role.borrow().clone())
     }
 
+    /// Returns the address of the active server if this one refuses calls as a standby. It is empty if that server is
+    /// unknown. After a take-over, each shard goes on refusing them until it is open.
+    pub(crate) fn active_server_if_standby(&self) -> Option<Arc<str>> {
+        match self.role()? {
+            Role::Standby { active_address } => Some(active_address),
+            Role::Active => {
+                let mut problems = self.shards.iter().filter_map(|shard| shard.problem());
+                let is_taking_over = problems.any(|problem| matches!(problem, ApiError::NotActive(_)));
+                is_taking_over.then(|| "".into())
+            }
+        }
+    }
+
     /// Returns the time since this server became active, or `None` if it is a standby.
     #[must_use]
     pub fn active_for(&self) -> Option<Duration> {

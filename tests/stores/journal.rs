@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use test_support::wait::wait_until_async;
 use ticketlock::config::ServerConfig;
+use ticketlock::grpc::server_info::server_info;
 use ticketlock::service::{Clock, IdSource, NoObserver, Service, ServiceError};
 use ticketlock::store::journal::{
     DriverError, EntryHeader, EntryId, JournalDriver, JournalOptions, JournalStore, StoreIdentity, first_entry,
@@ -324,6 +325,27 @@ async fn a_standby_waits_for_silence_or_a_shutdown() {
         "{:?}",
         started.elapsed()
     );
+}
+
+/// Clients send their calls as soon as a server says that it is active, and do not repeat a refused query for long.
+#[tokio::test(start_paused = true)]
+async fn a_server_accepts_calls_when_it_says_that_it_is_active() {
+    let config = Arc::new(ServerConfig::default());
+    let journal = TestJournal::with_shards(true, config.shards);
+    let first = journal.start_server(1).await;
+    acquire(&first).await;
+    let second = Arc::new(journal.start_server(2).await);
+    let service = Service::start(second, config, Clock::new(), IdSource::seeded(1), Arc::new(NoObserver));
+    let service = service.await.expect("it starts as a standby");
+    assert!(!server_info(&service, None).active);
+
+    // The shards open with an entry of their own, after the take-over.
+    journal.state().byte_time = Duration::from_millis(1);
+    first.close().await;
+    while !server_info(&service, None).active {
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(service.ready(), Ok(()));
 }
 
 /// A standby never takes over a journal that it cannot read.

@@ -9,7 +9,6 @@ use ticketlock_proto::v1;
 use crate::config::limits::{LimitValue, Limits};
 use crate::grpc::convert::responses;
 use crate::service::Service;
-use crate::store::Role;
 
 /// Returns information about the server. `admin_socket` is the path for operators, if the client may know it.
 #[must_use]
@@ -17,14 +16,11 @@ pub fn server_info(service: &Service, admin_socket: Option<&Path>) -> v1::GetSer
     let uptime = service.clock().uptime();
     let store = service.store();
     let may_know_reasons = false;
-    let active_server = match service.role() {
-        Some(Role::Standby { active_address }) => Some(active_address.to_string()),
-        _ => None,
-    };
+    let active_server = service.active_server_if_standby();
 
     v1::GetServerInfoResponse {
         active: active_server.is_none(),
-        active_server: active_server.unwrap_or_default(),
+        active_server: active_server.as_deref().unwrap_or_default().to_owned(),
         active_for: service.active_for().map(responses::proto_duration),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         store_id: service.store_id().to_vec(),
