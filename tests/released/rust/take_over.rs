@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::databases::{Database, DatabaseKind};
+use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, Guard, Outcome, Unlocked};
 use ticketlock_released::setup::{Result, start, store_url, ticketlock};
 use tokio::sync::mpsc;
@@ -25,11 +26,21 @@ async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ti
     waiter
 }
 
+/// Servers up to 0.4 say that they are active a moment before they accept calls.
+async fn until_release_is_ready(endpoint: &str) {
+    let is_ready = async || match Client::connect(endpoint).await {
+        Ok(client) => client.list("").await.is_ok(),
+        Err(_) => false,
+    };
+    wait_until_async("the release accepts calls", is_ready).await;
+}
+
 async fn check(kind: DatabaseKind) -> Result {
     let database = Database::start(kind, None);
     let url = store_url(&database).expect("a URL");
     let (old, new) = (release(), ticketlock());
     let (mut active, mut highest) = (start(&old, &url), 0);
+    until_release_is_ready(&active.endpoint).await;
     for (next, signal) in [
         (&new, Signal::TERM),
         (&old, Signal::TERM),
@@ -47,6 +58,9 @@ async fn check(kind: DatabaseKind) -> Result {
         kill_process(Pid::from_child(&active.child), signal)?;
         active.child.wait()?;
         active = standby;
+        if *next == old {
+            until_release_is_ready(&active.endpoint).await;
+        }
         let observer = Client::builder()
             .endpoint(&active.endpoint)
             .connect_timeout(Duration::from_secs(30));
