@@ -120,7 +120,7 @@ pub(in crate::grpc) fn full_history(history: History, bytes_max: usize) -> v1::G
     }
 }
 
-/// As [`full_history`], for ends that have no further details, such as lost locks.
+/// As `full_history`, for ends that have no further details, such as lost locks.
 #[must_use]
 pub fn history(past: Vec<PastTicket>, bytes_max: usize) -> v1::GetHistoryResponse {
     let events = past.into_iter().map(ExplainedTicket::from).map(HistoryEvent::from);
