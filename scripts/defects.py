@@ -205,7 +205,7 @@ DEFECTS = [
     ("unlock-once", "an unlock is repeated after a cut connection", SESSION + "events.rs",
      "self.send_unlock(id, &unlock);", "", MODEL),
     ("unconfirmed-kept", "a lock that is given up ends on the server", SESSION + "events.rs",
-     "self.start_unlock(PendingUnlock {", "drop::<PendingUnlock<C>>(PendingUnlock {", MODEL),
+     "self.start_unlock(PendingUnlock {", "0; drop::<PendingUnlock<C>>(PendingUnlock {", MODEL),
     ("unread-responses", "clients that do not read cannot fill the memory", "src/grpc/net/body_limits.rs",
      ".is_full(unread,", ".is_full(unread.min(1),", [*API, "unread"]),
     ("incomplete-requests", "clients that do not finish their requests cannot fill the memory", "src/grpc/net/body_limits.rs",

@@ -133,9 +133,9 @@ impl Client {
         Self { inner }
     }
 
-    /// Waits until all locks whose guard or future was dropped are unlocked. Call this before the program ends.
-    /// Otherwise, locks with [`OnDisconnect::Release`](crate::OnDisconnect::Release) end with the connection, and all
-    /// others only with their grace period or lease.
+    /// Waits until all locks whose guard or future was dropped are unlocked, and all failed requests are cancelled.
+    /// Call this before the program ends. Otherwise, locks with [`OnDisconnect::Release`](crate::OnDisconnect::Release)
+    /// end with the connection, and all others only with their grace period or lease.
     pub async fn flush(&self) {
         let mut unfinished_unlocks = self.inner.unfinished_unlocks.subscribe();
         // This cannot fail, because `self` keeps the sender alive.

@@ -202,16 +202,19 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Unlocks a lock on the server that no caller needs any more.
     pub(super) fn abandon(&mut self, id: u64, now: Duration) {
-        let Some(entry) = self.locks.get_mut(&id) else { return };
-        if !entry.is_unlocking {
-            entry.is_unlocking = true;
-            self.start_unlock(PendingUnlock {
-                lock_id: id,
-                outcome: Outcome::default(),
-                unfinished: None,
-                started: now,
-                is_overdue: false,
-            });
+        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) else {
+            return;
+        };
+        entry.is_unlocking = true;
+        let call_id = self.start_unlock(PendingUnlock {
+            lock_id: id,
+            outcome: Outcome::default(),
+            unfinished: None,
+            started: now,
+            is_overdue: false,
+        });
+        if let Some(entry) = self.locks.get_mut(&id).filter(|entry| entry.is_unanswered) {
+            entry.cancellation = Some(call_id);
         }
     }
 

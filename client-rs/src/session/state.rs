@@ -127,6 +127,8 @@ pub(super) struct LockEntry<C> {
     pub phase: Phase,
     /// The lock is being unlocked.
     pub is_unlocking: bool,
+    /// The id of the unlock that cancels this request after it has failed, until the caller drops the request.
+    pub cancellation: Option<u64>,
     /// The lease has ended without a renewal, so the unlock counts as a loss.
     pub has_expired: bool,
     /// The caller has ended its work because of `max_hold`.
@@ -238,7 +240,7 @@ impl<C: LockObserver> SessionState<C> {
     /// Unlocks, or leaves the queue. Returns false if the lock has ended already, or is being unlocked.
     pub(super) fn unlock(&mut self, id: u64, outcome: Outcome, unfinished: C::Unlock, now: Duration) -> bool {
         let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) else {
-            self.finished_unlocks.push(unfinished);
+            self.finish_with_cancellation(id, unfinished);
             return false;
         };
         if entry.is_backing_off && !entry.was_sent {
@@ -515,6 +517,7 @@ impl<C: LockObserver> LockEntry<C> {
             grant: None,
             phase: Phase::Waiting { is_queued: false },
             is_unlocking: false,
+            cancellation: None,
             has_expired: false,
             is_max_hold_reached: false,
             is_stopped: false,

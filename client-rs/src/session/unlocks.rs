@@ -29,11 +29,21 @@ pub(super) struct PendingUnlock<C: LockObserver> {
 }
 
 impl<C: LockObserver> SessionState<C> {
-    /// Sends an unlock, and keeps it until the response arrives.
-    pub(super) fn start_unlock(&mut self, unlock: PendingUnlock<C>) {
+    /// Sends an unlock, and keeps it until the response arrives. Returns the id of its call.
+    pub(super) fn start_unlock(&mut self, unlock: PendingUnlock<C>) -> u64 {
         let id = self.next_id();
         self.send_unlock(id, &unlock);
         self.pending_calls.insert(id, PendingCall::Unlock(unlock));
+        id
+    }
+
+    /// Keeps `flush` waiting while a failed request is being cancelled, because the server may have carried it out.
+    pub(super) fn finish_with_cancellation(&mut self, lock_id: u64, unfinished: C::Unlock) {
+        let call_id = self.locks.get_mut(&lock_id).and_then(|entry| entry.cancellation.take());
+        match call_id.and_then(|id| self.pending_calls.get_mut(&id)) {
+            Some(PendingCall::Unlock(unlock)) if !unlock.is_overdue => unlock.unfinished = Some(unfinished),
+            _ => self.finished_unlocks.push(unfinished),
+        }
     }
 
     /// Sends an unlock as the call `id`. Without a stream, it does nothing, because all unlocks are sent again after

@@ -138,6 +138,12 @@ async fn acquire_with_retries(
             },
             Err(error) if has_lost_its_place(&error) && !args.depends_on_arrival() => {}
             Err(error) if may_retry && error.is_unavailable() && error.reason() != "STORE_FULL" => {
+                // Order: the failed attempt may be in the queue. If the next one arrived before its cancellation, it
+                // would replace it, and the history would show this job as skipped.
+                let replaces_older = args.newest || args.sequence.is_some();
+                if replaces_older && timeout(CONNECT_TIMEOUT_MAX, client.flush()).await.is_err() {
+                    return Err(error);
+                }
                 sleep(RETRY_PAUSE).await;
             }
             Err(error) => {
