@@ -193,6 +193,8 @@ func (c *connection) setTimer(deadline, now time.Duration) {
 		return
 	}
 	c.timerAt = deadline
+	c.session.measureStall(now)
+	c.session.tickDue = later(deadline, now)
 	if c.timer == nil {
 		c.timer = time.AfterFunc(deadline-now, c.onTimer)
 	} else {

@@ -8,6 +8,7 @@ package ticketlock
 //
 //   - client.go, acquire.go and lock.go are the public API. They choose a session for each key, and count re-entries.
 //   - connection.go runs a session on a stream, and notices silence. servers.go chooses the address, and dial.go connects to it.
-//   - session.go is a state machine without I/O or clocks. Its parts are requests.go, failures.go, leases.go, outbox.go and ticket.go.
+//   - session.go is a state machine without I/O or clocks. Its parts are requests.go, failures.go, leases.go, stalls.go,
+//     outbox.go and ticket.go.
 //
 // One mutex of the client protects all three. Nothing that can block happens while it is locked: no I/O, logging or callback.

@@ -18,6 +18,9 @@ func certainPart(length time.Duration) time.Duration { return length - length/50
 func (t *ticket) confirm(sent, length, now time.Duration) {
 	t.deadline = later(t.deadline, after(sent, certainPart(length)))
 	t.leaseEnd = later(t.leaseEnd, after(now, length))
+	if sent >= t.stall.end {
+		t.stall = stall{}
+	}
 	if t.options.MaxHold != 0 && length < certainPart(t.ttl) {
 		t.atMaxHold = true
 	}
@@ -143,6 +146,7 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 // validFor returns the time for which a lock is certainly held. Once that was 0, it stays 0, even if a late renewal succeeds.
 func (s *session) validFor(t *ticket, now time.Duration) time.Duration {
 	if t.phase == held && t.deadline <= now {
+		s.measureStall(now)
 		s.giveUp(t)
 	}
 	if t.phase != held {
@@ -168,6 +172,8 @@ func (s *session) giveUp(t *ticket) {
 	t.phase = givenUp
 	if t.options.NoAutoRenew {
 		t.observer.onEnded(t.expired("was not extended in time"))
+	} else if t.stall.length > 0 {
+		t.observer.onEnded(t.expired("could not be renewed"))
 	} else {
 		t.observer.onEnded(t.expired("could not be renewed: " + orSilence(s.problem).Error()))
 	}

@@ -202,7 +202,7 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		if t.phase == waiting {
 			s.refuse(t, t.refusal(body.Refused))
 		} else {
-			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"))
+			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"+t.stall.explanation()))
 		}
 	}
 }

@@ -40,6 +40,8 @@ type session struct {
 	storeID    []byte
 
 	runTime, lastTick time.Duration
+	// The time for which the connection has planned the next tick, or never.
+	tickDue time.Duration
 	// The run time of the next search for calls whose timeout is over.
 	timeoutCheckAt time.Duration
 	// The time of the next failOverdue, and the run time of the last test of a silent server.
@@ -72,6 +74,7 @@ func newSession(owner string, timeout time.Duration, ticketsMax int) *session {
 		tickets:       map[*ticket]struct{}{},
 		ticketsMax:    ticketsMax,
 		outbox:        newOutbox(),
+		tickDue:       never,
 		roundAt:       never,
 		expiryAt:      never,
 		heartbeatSent: never,
@@ -125,6 +128,8 @@ func (s *session) nextDeadline(now time.Duration) time.Duration {
 }
 
 func (s *session) tick(now time.Duration) {
+	s.measureStall(now)
+	s.tickDue = never
 	s.runTime += earlier(now-s.lastTick, tickMax)
 	s.lastTick = now
 	s.giveUpExpired(now)
@@ -197,6 +202,7 @@ func (s *session) onStreamOpened() {
 }
 
 func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
+	s.measureStall(now)
 	s.lastReceived = message.Number
 	if !s.welcomed && message.Welcome != nil {
 		s.onWelcome(message.Welcome)

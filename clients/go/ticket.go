@@ -86,6 +86,8 @@ type ticket struct {
 	unlockDelayed bool
 	// The lease is shorter than the TTL, because MaxHold is almost over.
 	atMaxHold bool
+	// The longest stall of the program since the last renewal.
+	stall stall
 }
 
 func newTicket(observer observer, key string, options LockOptions, waitEnd time.Duration) ticket {
@@ -162,7 +164,7 @@ func (t *ticket) expired(problem string) error {
 	if t.atMaxHold {
 		return t.lost("MAX_HOLD", "has reached the end of MaxHold")
 	}
-	return t.lost("EXPIRED", problem)
+	return t.lost("EXPIRED", problem+t.stall.explanation())
 }
 
 func (t *ticket) unlockedByOther() error {
@@ -173,6 +175,8 @@ func (t *ticket) loss(lost *pb.Lost) error {
 	problem := "was lost"
 	if lost.By != "" {
 		problem += ": " + lost.By + ": " + lost.Message
+	} else if lost.Reason == pb.LostReason_LOST_REASON_EXPIRED || lost.Reason == pb.LostReason_LOST_REASON_DISCONNECTED {
+		problem += t.stall.explanation()
 	}
 	return t.lost(withoutPrefix(lost.Reason), problem)
 }
@@ -296,7 +300,7 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 	case response.Result == pb.UnlockResult_UNLOCK_RESULT_RELEASED || c.token == 0:
 		return nil
 	case response.EndedBy != pb.LostReason_LOST_REASON_UNSPECIFIED:
-		return t.lost(withoutPrefix(response.EndedBy), "was lost")
+		return t.loss(&pb.Lost{Reason: response.EndedBy})
 	case response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_OTHER:
 		return t.unlockedByOther()
 	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
