@@ -105,6 +105,8 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 	h.client.mu.Lock()
 	defer h.client.mu.Unlock()
 	first := &h.ticket.options
+	// A writer may also read. A hold of permits still differs in their number.
+	isUpgrade := first.Shared && !options.Shared
 	switch {
 	case h.client.closed:
 		return nil, ErrClosed
@@ -112,7 +114,7 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 		// Only the outcome of the last entry would reach the server.
 		problem := " is held with Once, Sequence or RecordRun, so it cannot be re-entered; pass on the existing lock"
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
-	case options.Shared != first.Shared || options.Permits != first.Permits || options.Capacity != first.Capacity:
+	case isUpgrade || options.Permits != first.Permits || options.Capacity != first.Capacity:
 		problem := " is already held with other values of Shared, PoolMember, Permits or Capacity; use the same ones"
 		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
 	case h.validFor() == 0:

@@ -182,12 +182,29 @@ func TestReentryFollowsTheContext(t *testing.T) {
 	check(t, inner.FencingToken(), outer.FencingToken())
 	check(t, reasonOf(errorOf(client.TryLock(background, "k", again))), "WOULD_WAIT")
 	check(t, reasonOf(errorOf(other.TryLock(outer.Context(), "k", again))), "WOULD_WAIT")
-	check(t, reasonOf(errorOf(client.Lock(outer.Context(), "k", LockOptions{Reentrant: true, Shared: true}))), "MODE_MISMATCH")
+	check(t, reasonOf(errorOf(client.Lock(outer.Context(), "k", LockOptions{Reentrant: true, Capacity: 2}))), "MODE_MISMATCH")
 	check(t, strings.Contains(reasonOf(errorOf(inner.Detach())), "re-entered"), true)
 	check(t, []bool{must(outer.Release()), must(outer.Release()), outer.IsHeld(), inner.IsHeld()}, []bool{true, false, false, true})
 	check(t, reasonOf(errorOf(other.TryLock(background, "k", LockOptions{}))), "WOULD_WAIT")
 	check(t, inner.Unlock(), nil)
 	check(t, errorOf(other.TryLock(background, "k", LockOptions{})), nil)
+}
+
+func TestWriterCanReenterToRead(t *testing.T) {
+	t.Parallel()
+	client, other := connect(t)
+	read := LockOptions{Reentrant: true, Shared: true}
+	writer := must(client.Lock(background, "k", LockOptions{}))
+	reader := must(client.Lock(writer.Context(), "k", read))
+	check(t, reader.FencingToken(), writer.FencingToken())
+	check(t, writer.Unlock(), nil)
+	check(t, reasonOf(errorOf(other.TryLock(background, "k", read))), "WOULD_WAIT")
+	check(t, reader.Unlock(), nil)
+
+	reader = must(client.TryLock(background, "k", read))
+	check(t, reasonOf(errorOf(client.Lock(reader.Context(), "k", LockOptions{Reentrant: true}))), "MODE_MISMATCH")
+	permit := must(client.Lock(background, "semaphore", LockOptions{Capacity: 2}))
+	check(t, reasonOf(errorOf(client.Lock(permit.Context(), "semaphore", read))), "MODE_MISMATCH")
 }
 
 func TestLossEndsAllEntries(t *testing.T) {

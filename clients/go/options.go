@@ -61,7 +61,7 @@ type LockOptions struct {
 	NoAutoRenew bool
 	// Reentrant lets the request join a lock of the same key and client, if its context is derived from Lock.Context of that lock. It
 	// gets the same fencing token and lease, and the lock is released when its last entry is. Otherwise, such a request waits for
-	// itself, and the client logs a warning.
+	// itself, and the client logs a warning. A Shared request also joins an exclusive lock, which stays exclusive until its last unlock.
 	Reentrant bool
 	// Shared lets other shared requests hold the key at the same time.
 	Shared bool
