@@ -18,51 +18,63 @@ type hold struct {
 	answer chan error
 	// Those who wait for the result of the unlock.
 	unlockers []chan error
-	// The caller holds the key itself, and gets a warning if it has to wait.
-	waitsForItself bool
-	// Set when the lock is not held any more. Other clients read it, without the mutex of this one.
+	// The request has been in the queue.
+	hasQueued bool
+
+	// Other clients read the following fields, without the mutex of this one. over is set when the lock is not held any more.
 	over atomic.Bool
+	// The number of entries whose work is running.
+	working atomic.Int32
+	// The hold within which this one was requested: see nesting.go.
+	outer              atomic.Pointer[hold]
+	nestingsUntilSweep int
 }
 
-// holdsKey is the key of a value in the context of a lock: its hold, after those from the context with which it was requested.
-type holdsKey struct{}
+// lockRequest is what the keys of one call have in common.
+type lockRequest struct {
+	options LockOptions
+	waitEnd time.Duration
+	// The holds of the caller, and the same list with the earlier keys of this call.
+	callerHolds, outer *hold
+	// It is nil if the caller unlocks by itself.
+	run *run
+}
 
-// holdsIn returns the locks that the work with this context holds.
-func holdsIn(ctx context.Context) (holds []*hold) {
-	all, _ := ctx.Value(holdsKey{}).([]*hold)
-	for _, h := range all {
-		if !h.over.Load() {
-			holds = append(holds, h)
-		}
+func newLockRequest(ctx context.Context, options LockOptions) lockRequest {
+	holds := innermostIn(ctx)
+	request := lockRequest{options: options, waitEnd: never, callerHolds: holds, outer: holds}
+	if options.WaitTimeout != never {
+		request.waitEnd = after(now(), options.WaitTimeout)
 	}
-	return holds
+	return request
 }
 
 // acquire requests a lock. Here, a WaitTimeout of 0 means that the request does not wait.
 func (c *Client) acquire(ctx context.Context, key string, options LockOptions) (*Lock, error) {
 	if err := options.complete(key); err != nil {
 		return nil, err
-	} else if err := ctx.Err(); err != nil {
+	}
+	request := newLockRequest(ctx, options)
+	return c.acquireKey(ctx, key, &request)
+}
+
+func (c *Client) acquireKey(ctx context.Context, key string, request *lockRequest) (*Lock, error) {
+	var own *hold
+	if request.options.Reentrant {
+		own = c.findHold(request.callerHolds, key)
+	}
+	// Order: if the search has missed a hold because it was just lost, the context of that lock has ended by now.
+	if err := ctx.Err(); err != nil {
 		return nil, err
+	} else if own != nil {
+		return own.reenter(request)
 	}
-	outer := holdsIn(ctx)
-	holdsItself := false
-	for _, h := range outer {
-		if h.client == c && h.ticket.key == key {
-			if options.Reentrant {
-				return h.reenter(options, outer)
-			}
-			holdsItself = true
-		}
-	}
-	waitEnd := never
-	if options.WaitTimeout != never {
-		waitEnd = after(now(), options.WaitTimeout)
-	}
+
 	for hops := 0; ; {
-		h := &hold{client: c, answer: make(chan error, 1), waitsForItself: holdsItself && options.Permits == 0}
-		h.ticket = newTicket(h, key, options, waitEnd)
-		lock := h.enter(options, append(outer[:len(outer):len(outer)], h))
+		h := &hold{client: c, answer: make(chan error, 1)}
+		h.ticket = newTicket(h, key, request.options, request.waitEnd)
+		h.nestIn(request.outer)
+		lock := h.enter(request, h)
 		err := h.request(ctx)
 		if err == nil {
 			return lock, nil
@@ -101,9 +113,10 @@ func (h *hold) request(ctx context.Context) error {
 	return err
 }
 
-func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
+func (h *hold) reenter(request *lockRequest) (*Lock, error) {
 	h.client.mu.Lock()
 	defer h.client.mu.Unlock()
+	options := &request.options
 	first := &h.ticket.options
 	// A writer may also read. A hold of permits still differs in their number.
 	isUpgrade := first.Shared && !options.Shared
@@ -120,16 +133,17 @@ func (h *hold) reenter(options LockOptions, holds []*hold) (*Lock, error) {
 	case h.validFor() == 0:
 		return nil, h.ticket.expired("has ended")
 	}
-	lock := h.enter(options, holds)
+	lock := h.enter(request, request.outer)
 	lock.token = h.ticket.token
 	lock.slot = h.ticket.slot
 	lock.members = h.ticket.members
 	return lock, nil
 }
 
-func (h *hold) enter(options LockOptions, holds []*hold) *Lock {
-	l := &Lock{hold: h, onContended: options.OnContended, onReleaseRequested: options.OnReleaseRequested}
-	l.ctx, l.cancel = context.WithCancel(context.WithValue(context.Background(), holdsKey{}, holds))
+func (h *hold) enter(request *lockRequest, innermost *hold) *Lock {
+	options := &request.options
+	l := &Lock{hold: h, run: request.run, onContended: options.OnContended, onReleaseRequested: options.OnReleaseRequested}
+	l.ctx, l.cancel = context.WithCancel(context.WithValue(context.Background(), holdKey{}, innermost))
 	h.entries = append(h.entries, l)
 	return l
 }
@@ -146,12 +160,12 @@ func (h *hold) validFor() time.Duration {
 func (h *hold) onQueued(status WaitStatus) {
 	l := h.entries[0]
 	t := &h.ticket
-	if h.waitsForItself {
-		h.waitsForItself = false
+	if !h.hasQueued && t.options.Permits == 0 && h.client.findHold(h.next(), t.key) != nil {
 		l.callBack(func() {
 			log.Printf("ticketlock: a request waits for %s, which its own context holds; use Reentrant", t.key)
 		})
 	}
+	h.hasQueued = true
 	onQueued := t.options.OnQueued
 	onWait := t.options.OnWait
 	if onQueued != nil || onWait != nil {
@@ -200,12 +214,10 @@ func (h *hold) onReleaseRequested(request ReleaseRequest) {
 
 // onEnded only has an effect the first time.
 func (h *hold) onEnded(err error) {
-	h.over.Store(true)
 	for _, l := range h.entries {
-		l.err = err
-		l.ended = true
-		l.stop()
+		l.end(err)
 	}
+	h.over.Store(true)
 	h.entries = nil
 	h.tellUnlockers(err)
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# build.sh OUTPUT_FOLDER: builds the programs for the tests: `agent`, and `example` and `example-sigterm` from the README. It also checks
-# the generated code in v1/, or updates it if UPDATE_GENERATED is set. It needs Go and protoc.
+# build.sh OUTPUT_FOLDER: builds the programs for the tests: the agents, and `example`, `example-sigterm` and `example-handler` from the
+# README. It also checks the generated code in v1/, or updates it if UPDATE_GENERATED is set. It needs Go and protoc.
 set -euo pipefail
 output=$(mkdir -p "$1" && realpath "$1")
 cd "$(dirname "$0")"
@@ -21,7 +21,7 @@ fi
 
 go build -o "$output/agent" ./internal/agent
 number=0
-for name in example example-sigterm; do
+for name in example example-sigterm example-handler; do
   awk -v wanted=$((++number)) '/^```/ { inside = $0 == "```go" && ++seen == wanted; next } inside' README.md >"$output/$name.go"
   go build -o "$output/$name" "$output/$name.go"
 done

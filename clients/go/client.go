@@ -10,7 +10,7 @@ import (
 	pb "ticketlock/v1"
 )
 
-// The maximum time for which Close waits for releases.
+// The maximum time for which Close waits for work and releases.
 const closeTimeout = 5 * time.Second
 
 // Client connects to the active one of several servers. Goroutines can share it, and all their calls share one stream.
@@ -27,6 +27,8 @@ type Client struct {
 
 	closed bool
 	routes routes
+	// The runs whose work has begun, and has not ended.
+	working map[*run]struct{}
 	// By their endpoints, with commas between them.
 	connections map[string][]*connection
 }
@@ -51,6 +53,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		cancelHooks:       cancelHooks,
 		disconnected:      make(chan struct{}),
 		routes:            routes{},
+		working:           map[*run]struct{}{},
 		connections:       map[string][]*connection{},
 	}, nil
 }
@@ -136,6 +139,9 @@ func (c *Client) unlockToken(ctx context.Context, key string, fencingToken uint6
 // in Lock.Err, but does not wait for the work. It returns ErrUnavailable if no server confirms the releases within 5 s. The locks then
 // end with their leases.
 //
+// The work of WithLock keeps its lock: Close ends its context, and waits for it within the same 5 s.
+// If it still runs then, as when it has called Close itself, its lock is left to its lease, and Close returns ErrWorkInterrupted.
+//
 // All goroutines of the client end, except for one in a callback or hook that has not returned.
 func (c *Client) Close() error {
 	var err error
@@ -150,7 +156,10 @@ func (c *Client) Close() error {
 		c.mu.Lock()
 		if c.hasUnlocks() {
 			err = ErrUnavailable
+		} else if len(c.working) > 0 {
+			err = &Error{Reason: "CLOSED", Message: "work is still running, so its locks end with their leases", kind: ErrWorkInterrupted}
 		}
+		c.detachWork()
 		c.eachConnection((*connection).close)
 		c.mu.Unlock()
 		c.cancelHooks()
@@ -160,15 +169,16 @@ func (c *Client) Close() error {
 	return err
 }
 
-// unlockAll returns a channel that is closed when the servers have confirmed all releases.
+// unlockAll returns a channel that is closed when all work has ended, and the servers have confirmed all releases.
 func (c *Client) unlockAll() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
+	c.stopWork()
 	released := make(chan struct{})
 	done := false
 	check := func() {
-		if !done && !c.hasUnlocks() {
+		if !done && len(c.working) == 0 && !c.hasUnlocks() {
 			done = true
 			close(released)
 		}

@@ -22,6 +22,12 @@ var (
 	ErrClosed      = errors.New("the client is closed")
 	// ErrAlreadyDone is the special case of ErrNotAcquired for LockOptions.Once. Such an error matches both.
 	ErrAlreadyDone = fmt.Errorf("%w, because the job has already succeeded", ErrNotAcquired)
+	// ErrWorkInterrupted means that work has begun, and may be incomplete. Either its lock was lost, or it has failed after it was told
+	// to stop, or it has returned an error of this library or of a context. Such an error also matches its causes, such as ErrLockLost
+	// and the work's own error, but never ErrNotAcquired, ErrAlreadyDone, ErrUnavailable or ErrWorkUnconfirmed.
+	ErrWorkInterrupted = errors.New("the work was interrupted")
+	// ErrWorkUnconfirmed means that the work of a job has returned nil, but the server may not have recorded that.
+	ErrWorkUnconfirmed = errors.New("the work has finished, but the job may run again")
 )
 
 // The reason of the errors that come from the network or a proxy.

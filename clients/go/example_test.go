@@ -17,14 +17,16 @@ func Example() {
 	}
 	defer client.Close()
 
-	lock, err := client.Lock(context.Background(), "reports/daily", ticketlock.LockOptions{WaitTimeout: time.Minute})
-	if err != nil {
-		panic(err)
+	work := func(ctx context.Context, lock *ticketlock.Lock) error {
+		// Do the work here, with ctx and lock.FencingToken().
+		fmt.Println("holding", lock.Key())
+		return nil
 	}
-	// Do the work here, with lock.Context() and lock.FencingToken().
-	fmt.Println("holding", lock.Key())
-	if err := lock.Unlock(); err != nil {
-		fmt.Println("another holder may have overlapped:", err)
+	err = client.WithLock(context.Background(), "reports/daily", ticketlock.LockOptions{WaitTimeout: time.Minute}, work)
+	if errors.Is(err, ticketlock.ErrWorkInterrupted) {
+		fmt.Println("the work may be incomplete:", err)
+	} else if err != nil {
+		panic(err)
 	}
 	// Output: holding reports/daily
 }

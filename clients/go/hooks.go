@@ -10,13 +10,20 @@ import (
 )
 
 // Hooks let a program supply its own credentials and headers. All fields are optional, and NewClient copies them.
+//
+//	options.Hooks = &ticketlock.Hooks{
+//		Token:   func(ctx context.Context) (string, error) { return secrets.Get(ctx, "ticketlock") },
+//		TLS:     &tls.Config{RootCAs: companyAuthorities},
+//		Headers: map[string]string{"x-team": "billing"},
+//	}
 type Hooks struct {
 	// Token returns the current access token. It replaces TICKETLOCK_TOKEN and TICKETLOCK_TOKEN_FILE, and cannot be combined with
 	// ClientOptions.Token or TokenFile.
 	//
 	// The client calls it for each connection, for Get, Renew and UnlockToken, and about once a second while it is busy, but never twice
 	// at the same time. A new token needs a new connection, so return the same one until it is about to expire. While the function fails
-	// or is slow, the client uses the previous token. The context ends after ClientOptions.Timeout, and when the client is closed.
+	// or is slow, the client keeps its locks and uses the previous token. Without a valid one, it retries, and requests fail with
+	// ErrUnavailable. The context ends after ClientOptions.Timeout, and when the client is closed.
 	// The client only reports the type of an error, because the text can contain secrets. Log the details in the function.
 	Token func(ctx context.Context) (string, error) `json:"-"`
 	// TLS is the configuration for https endpoints. It replaces TICKETLOCK_CA, TICKETLOCK_CERT and TICKETLOCK_CERT_KEY, and cannot be

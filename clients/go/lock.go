@@ -22,6 +22,9 @@ type Lock struct {
 	cancel             context.CancelFunc
 	onContended        func(uint64)
 	onReleaseRequested func(ReleaseRequest)
+	// The call that releases this lock after its work, and the context of that work. Both are nil if the caller unlocks.
+	run     *run
+	workCtx context.Context
 
 	// The mutex of the client protects the following fields. A lock stops when its unlock begins, and ends with the result.
 	stopped, ended bool
@@ -55,8 +58,13 @@ func (l *Lock) Member() string {
 func (l *Lock) Members() []string { return append([]string(nil), l.members...) }
 
 // Context ends when the lock is lost, released or detached, and when the client is closed. Pass it to everything that must stop then.
-// It also identifies the holder for LockOptions.Reentrant.
-func (l *Lock) Context() context.Context { return l.ctx }
+// It also identifies the holder for LockOptions.Reentrant. For a lock that was passed to a work function, it is the context of that work.
+func (l *Lock) Context() context.Context {
+	if l.workCtx != nil {
+		return l.workCtx
+	}
+	return l.ctx
+}
 
 // Err returns why the lock has ended, such as ErrLockLost. It is nil while the lock is held, and after Unlock or Detach succeeded.
 func (l *Lock) Err() error {
@@ -171,18 +179,10 @@ func (l *Lock) stopRenewing() error {
 
 func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {
 	c := l.hold.client
+	unlocked := make(chan error, 1)
 	c.mu.Lock()
 	first = !l.stopped
-	if first {
-		l.outcome = outcome
-		l.leave(outcome)
-	}
-	if l.ended {
-		defer c.mu.Unlock()
-		return first, l.err
-	}
-	unlocked := make(chan error, 1)
-	l.hold.unlockers = append(l.hold.unlockers, unlocked)
+	l.startUnlock(outcome, unlocked)
 	c.mu.Unlock()
 	select {
 	case err = <-unlocked:
@@ -193,6 +193,19 @@ func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {
 	defer c.mu.Unlock()
 	l.hold.onEnded(ErrClosed)
 	return first, l.err
+}
+
+// startUnlock needs the mutex, and room for one result in the channel.
+func (l *Lock) startUnlock(outcome *pb.Outcome, result chan error) {
+	if !l.stopped {
+		l.outcome = outcome
+		l.leave(outcome)
+	}
+	if l.ended {
+		result <- l.err
+	} else {
+		l.hold.unlockers = append(l.hold.unlockers, result)
+	}
 }
 
 // leave ends this entry, and releases the lock if it was the last one.
@@ -219,6 +232,16 @@ func (l *Lock) leave(outcome *pb.Outcome) {
 func (l *Lock) stop() {
 	l.stopped = true
 	l.cancel()
+	// A request without a grant may be repeated on another connection.
+	if l.run != nil && l.token != 0 {
+		l.run.stop()
+	}
+}
+
+func (l *Lock) end(err error) {
+	l.err = err
+	l.ended = true
+	l.stop()
 }
 
 // checkHeld is notHeld for callers without the mutex.

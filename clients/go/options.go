@@ -111,9 +111,11 @@ func (o *ClientOptions) complete() error {
 
 // complete checks the options, sets their defaults, and copies what the caller could change later. The server checks the ranges,
 // because they depend on its limits.
-func (o *LockOptions) complete(key string) error {
-	if err := checkKey(key); err != nil {
-		return err
+func (o *LockOptions) complete(keys ...string) error {
+	for _, key := range keys {
+		if err := checkKey(key); err != nil {
+			return err
+		}
 	}
 	for _, duration := range [...]struct {
 		field, option string

@@ -62,6 +62,9 @@ func (s *session) detach(t *ticket) {
 // unlockAll tells the observers that the client closes, and then releases their locks.
 func (s *session) unlockAll(now time.Duration) {
 	for t := range s.tickets {
+		if t.outlastsClose {
+			continue
+		}
 		if t.phase == held {
 			t.observer.onEnded(ErrClosed)
 		} else if t.isWanted() {

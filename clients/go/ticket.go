@@ -86,6 +86,8 @@ type ticket struct {
 	unlockDelayed bool
 	// The lease is shorter than the TTL, because MaxHold is almost over.
 	atMaxHold bool
+	// Work still needs the lock, so unlockAll leaves it out.
+	outlastsClose bool
 	// The longest stall of the program since the last renewal.
 	stall stall
 }
