@@ -12,6 +12,7 @@ import unittest
 from collections.abc import Callable
 from types import FrameType
 
+import uvloop
 from processes import Server
 from support.paths import ROOT
 
@@ -126,10 +127,12 @@ class ExitTest(unittest.TestCase):
                 await asyncio.Event().wait()
             sys.exit()
 
-        for is_interrupted in (True, False):
-            with self.assertRaises(SystemExit), self.client.lock("k", once="1"):
-                asyncio.run(work(is_interrupted))
-        self.assertRaises(ticketlock.AlreadyDone, self.client.lock, "k", once="1")
+        for run in (asyncio.run, uvloop.run):
+            key = next(self.keys)
+            for is_interrupted in (True, False):
+                with self.assertRaises(SystemExit), self.client.lock(key, once="1"):
+                    run(work(is_interrupted))
+            self.assertRaises(ticketlock.AlreadyDone, self.client.lock, key, once="1")
 
     def test_the_work_may_call_a_handler_itself(self) -> None:
         signal.signal(signal.SIGUSR1, stop)

@@ -42,10 +42,11 @@ def _has_left_handler(error: SystemExit) -> bool:
 
 
 def _is_loop_callback(frames: set[FrameType]) -> bool:
-    """asyncio calls its signal handlers as callbacks, outside of all coroutines."""
+    """An event loop calls its signal handlers as callbacks, outside of coroutines."""
     modules = {frame.f_globals.get("__name__") for frame in frames}
     is_in_task = any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame in frames)
-    return "asyncio.events" in modules and not is_in_task
+    is_in_loop = "asyncio.events" in modules or "uvloop.loop" in modules
+    return is_in_loop and not is_in_task
 
 
 def _is_handler(frame: FrameType) -> bool:
