@@ -230,7 +230,7 @@ class HabitTest(unittest.IsolatedAsyncioTestCase):
                     self.client.lock,
                     "k",
                     reentrant=True,
-                    shared=True,
+                    capacity=2,
                 )
                 self.assertRaisesRegex(RuntimeError, "re-entered", inner.detach)
                 self.assertTrue(inner.release())

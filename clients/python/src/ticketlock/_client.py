@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from ticketlock import _api, _options, _process
+from ticketlock._callers import Callers
 from ticketlock._connection import Connection
 from ticketlock._leases import LEASE_PART
 from ticketlock._loops import Loop, Task
@@ -95,8 +96,7 @@ class Sessions:
         self.is_closed = False
         # Locks that are held or requested.
         self.holds: set[Hold] = set()
-        # Locks that are held, by their thread or task and their key.
-        self.own: dict[tuple[object, str], Hold] = {}
+        self.callers = Callers()
         self.partitions = Partitions(
             configuration.settings, configuration.follows_partitions
         )

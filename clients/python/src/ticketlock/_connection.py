@@ -24,6 +24,7 @@ from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
+from ticketlock._stalls import Stalls
 from ticketlock._tokens import LATE_TOKEN, TokenSource
 from ticketlock.errors import Error, Unavailable
 
@@ -53,6 +54,7 @@ class Connection:
     ) -> None:
         self.session = session
         self.servers = Servers(settings, endpoints)
+        self.stalls = Stalls()
         # Called after each step.
         self.on_progress: Task | None = None
         self._loop = loop
@@ -177,7 +179,10 @@ class Connection:
     def _on_timer(self) -> None:
         self._timer = None
         self._timer_at = math.inf
-        self.session.tick(clock())
+        now = clock()
+        # A stall can also begin during this step, which sets the next timer.
+        self.stalls.expect_turn(now, now)
+        self.session.tick(now)
         for link in self._links:
             if (
                 link.silent_since is not None
@@ -188,6 +193,7 @@ class Connection:
         if self._main and self._main.silent_since is not None:
             self.session.test_server(self._main.silent_since)
         self._step()
+        self.stalls.expect_turn(self._timer_at, clock())
 
     def _on_silence(self, link: Link) -> None:
         text = f"{link.endpoint.netloc} does not respond"
@@ -234,6 +240,7 @@ class Connection:
                 self._timer.cancel()
             self._timer = self._loop.call_later(deadline - now, self._on_timer)
             self._timer_at = deadline
+            self.stalls.expect_turn(deadline, now)
 
     def _expects_response(self, link: Link) -> bool:
         if link.calls or (link.channel and link.channel.http.awaits_ping):

@@ -9,12 +9,15 @@ Results and exceptions go to `done`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
 import logging
+import math
 import sys
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 
-from ticketlock import _api, _exits, _options, _process
+from ticketlock import _api, _callers, _exits, _options, _process
 from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
@@ -62,7 +65,18 @@ class BaseLock:
     @property
     def valid_for(self) -> float:
         """The seconds for which the lock is certainly held without another renewal."""
-        return self._claim.valid_for()
+        seconds = self._claim.valid_for()
+        if not seconds:
+            self._claim.notice_end()
+        return seconds
+
+    @contextlib.contextmanager
+    def _noticing_loss(self) -> Iterator[None]:
+        try:
+            yield
+        except LockLost:
+            self._claim.notice_end()
+            raise
 
     def _is_success(self, error_of_block: BaseException | None) -> bool:
         return _exits.is_success(error_of_block, self._earlier_error)
@@ -105,6 +119,9 @@ class Claim:
         "has_ended",
         "loss",
         "reason",
+        "is_in_block",
+        "is_given_back",
+        "lost_claims",
         "_lacks_outcome",
         "_answer",
         "_unlocking",
@@ -121,6 +138,11 @@ class Claim:
         # What `unlock` raises, and what `lost` returns. They differ after `close`.
         self.loss: LockLost | None = None
         self.reason: LockLost | None = None
+        # The program is inside of the lock's block or function.
+        self.is_in_block = False
+        # The program has called `unlock`, with any result, or has cancelled the request.
+        self.is_given_back = False
+        self.lost_claims: _callers.LostClaims | None = None
         # The unlock has reported neither a success nor a failure.
         self._lacks_outcome = False
         # Those who wait for the grant, for the unlock, and for the end.
@@ -155,31 +177,55 @@ class Claim:
         if self.reason and self.is_closed():
             raise self.reason
 
+    def notice_end(self) -> None:
+        """The program reads that the lock is not held. Any thread may call this."""
+        hold = self.hold
+        if not hold or not self.sessions.callers.is_present(hold.caller):
+            return
+        if self.reason:
+            hold.noticed_at = math.inf
+        elif not self.is_stopped:
+            hold.noticed_at = max(hold.noticed_at, clock())
+
+    def notice_unlock(self) -> None:
+        """The program calls `unlock`. Any thread may call this.
+
+        The unlock of a callback does not show that the holder knows of a loss.
+        """
+        if not _callers.is_in_callback.get() or (
+            self.hold and self.sessions.callers.is_present(self.hold.caller)
+        ):
+            self.is_given_back = True
+
+    def is_relied_on(self) -> bool:
+        """True if the caller may still work as if it had the lock."""
+        if self.is_in_block:
+            return True
+        if self.is_given_back or not self.hold:
+            return False
+        return self.hold.noticed_at < self.hold.ticket.deadline
+
     def acquire(self, caller: object, done: Done[Ticket]) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done
         own = None
-        if self.options.terms.reentrant:
-            own = self.sessions.own.get((caller, self.options.key))
         if self.sessions.is_closed:
             self.end(error=closed())
-        elif not own:
-            self.hold = Hold(self, caller)
-            self.hold.send()
-        elif own.terms.mode != self.options.terms.mode:
-            problem = (
-                f"{self.options.key} is already held with other values of `shared`, "
-                "`permits` or `capacity`; use the same ones"
-            )
-            self.end(error=Error("MODE_MISMATCH", f"reentrant: {problem}"))
-        elif own.ticket.deadline <= clock():
-            self.end(
-                error=LockLost("EXPIRED", f"the lock {self.options.key} has ended")
-            )
-        else:
+            return
+        if self.options.terms.reentrant:
+            try:
+                own = self._hold_to_join(caller)
+            except Error as error:
+                self.end(error=error)
+                return
+
+        if own:
             self.hold = own
             own.claims.append(self)
             self.on_granted(own.ticket)
+        else:
+            self.hold = Hold(self, caller)
+            self.hold.send()
 
     def unlock(self, outcome: _messages.Outcome | None, done: Done[bool]) -> None:
         """The result is false if the claim had stopped before."""
@@ -226,6 +272,7 @@ class Claim:
         `done` is called when the server has confirmed it.
         """
         self._answer = None
+        self.is_given_back = True
         if (
             self.hold
             and not self.has_ended
@@ -294,9 +341,10 @@ class Claim:
         """
         if self.has_ended:
             return
+        # Order: another thread that sees the end also sees its reason.
+        self.reason = reason
         self.is_stopped = True
         self.has_ended = True
-        self.reason = reason
         if reason is error:
             self.loss = reason
         if reason:
@@ -317,6 +365,26 @@ class Claim:
         except (Exception, asyncio.CancelledError):
             _log.exception("a callback has failed")
 
+    def _hold_to_join(self, caller: object) -> Hold | None:
+        """Returns `None` if the caller may lock afresh."""
+        key = self.options.key
+        own = self.sessions.callers.hold(caller, key)
+        if own and own.ticket.deadline <= clock():
+            if any(claim.is_relied_on() for claim in own.claims):
+                raise own.explain(self._not_held())
+            own.give_up()
+            own = None
+
+        if not own and (loss := self.sessions.callers.loss(caller, key)):
+            raise loss
+        if own and not own.terms.mode.admits(self.options.terms.mode):
+            raise Error(
+                "MODE_MISMATCH",
+                f"reentrant: {key} is already held with other values of `shared`, "
+                "`permits` or `capacity`; use the same ones",
+            )
+        return own
+
     def _not_held(self) -> LockLost:
         if self.reason:
             return self.reason
@@ -331,8 +399,9 @@ class Hold:
         "terms",
         "ticket",
         "connection",
+        "caller",
+        "noticed_at",
         "_sessions",
-        "_place",
         "_hops",
         "_has_queued",
     )
@@ -354,8 +423,10 @@ class Hold:
             wait_timeout=terms.wait_timeout,
             wait_end=wait_end,
         )
-        # The key of this hold in `Sessions.own`.
-        self._place = (caller, options.key)
+        self.caller = caller
+        # When the caller has last read that the lock is not held. A late response can
+        # still extend the lease beyond that. Infinite if the end was final.
+        self.noticed_at = 0.0
         # The number of partitions that have referred to another one.
         self._hops = 0
         self._has_queued = False
@@ -382,6 +453,15 @@ class Hold:
         self.connection.session.requests.detach(self.ticket)
         self._end()
 
+    def give_up(self) -> None:
+        """Loses a lock whose lease has ended, without waiting for the next timer."""
+        if self.ticket.phase is HELD:
+            self.connection.session.requests.give_up(self.ticket)
+            self.connection.wake()
+
+    def explain(self, loss: LockLost) -> LockLost:
+        return self.connection.stalls.explain(self.ticket, loss, clock())
+
     def announce_close(self) -> bool:
         """Ends the claims. Returns true if a callback has been told."""
         is_told = any("on_lost" in claim.options.callbacks for claim in self.claims)
@@ -401,7 +481,7 @@ class Hold:
     def on_queued(self, position: int) -> None:
         if (
             not self._has_queued
-            and self._place in self._sessions.own
+            and self._sessions.callers.hold(self.caller, self.ticket.key)
             and not self.terms.has_permits
         ):
             _log.warning(
@@ -418,7 +498,7 @@ class Hold:
     def on_answer(self, error: Error | None) -> None:
         if not error:
             if self in self._sessions.holds:
-                self._sessions.own.setdefault(self._place, self)
+                self._sessions.callers.add(self)
                 self.claims[0].on_granted(self.ticket)
             return
         pause = self._sessions.partitions.follow(
@@ -443,7 +523,9 @@ class Hold:
         self._notify("on_release_requested", request)
 
     def on_lost(self, error: LockLost) -> None:
+        error = self.explain(error)
         _log.warning("%s", error)
+        self._sessions.callers.record_loss(self)
         self._end(error, error)
 
     def on_unlock_overdue(self, _: Error) -> None:
@@ -490,5 +572,4 @@ class Hold:
 
     def _forget(self) -> None:
         self._sessions.holds.discard(self)
-        if self._sessions.own.get(self._place) is self:
-            del self._sessions.own[self._place]
+        self._sessions.callers.remove(self)

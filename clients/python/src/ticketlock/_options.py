@@ -136,12 +136,17 @@ _OPTION_NAMES = inspect.getfullargspec(Options.__init__).kwonlyargs
 
 
 class Mode(NamedTuple):
-    """How a request holds its key. A re-entry must have the same mode."""
+    """How a request holds its key."""
 
     # The name of a `LockMode`.
     name: str
     permits: int
     capacity: int | None
+
+    def admits(self, reentry: Mode) -> bool:
+        """A re-entry must have the same mode, except that a writer may also read."""
+        is_writer = self.name == "LOCK_MODE_EXCLUSIVE"
+        return reentry == self or (is_writer and reentry.name == "LOCK_MODE_SHARED")
 
 
 class Terms:

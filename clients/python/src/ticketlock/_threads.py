@@ -18,7 +18,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from ticketlock import _process
+from ticketlock import _callers, _process
 from ticketlock._loops import READ_BYTES, Receiver, Task, Timer, Wire
 
 _log = logging.getLogger("ticketlock")
@@ -232,6 +232,7 @@ class CallbackThread:
                 self._is_running = True
 
     def _run(self) -> None:
+        _callers.is_in_callback.set(True)
         while task := self._next():
             try:
                 task()

@@ -12,13 +12,12 @@ import contextvars
 import functools
 import inspect
 import ssl
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from ticketlock import _options, _process
+from ticketlock import _callers, _options, _process
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
@@ -167,7 +166,10 @@ class Client:
             auto_renew: If False, the lock ends with its lease unless the application
                 calls `extend`.
             reentrant: If this task already holds the key, the request joins that lock,
-                which ends with the last unlock.
+                which ends with the last unlock. A shared request also joins an exclusive
+                lock. If that lock was lost, the request raises `LockLost` until its block
+                has ended. Without a block, it does so until the lock is unlocked, or this
+                task has read the loss, for example from `is_held`.
             shared: Other shared requests can hold the key at the same time.
             permits: The part of `capacity` to take. Default: 1. Without `capacity`,
                 each permit takes a member of the key's pool.
@@ -333,6 +335,7 @@ class Client:
         job.
         """
         key, fencing_token = _options.held(key, fencing_token)
+        self._sessions().callers.notice_unlock(_callers.this_task(), key, fencing_token)
         try:
             outcome = _options.outcome(success, note)
         except Exception:
@@ -402,19 +405,21 @@ class Request(Awaitable["Lock"]):
         self._is_used = False
 
     def __await__(self) -> Generator[Any, None, Lock]:
-        return self.__aenter__().__await__()
+        return self._acquire().__await__()
 
     async def __aenter__(self) -> Lock:
+        lock = await self._acquire()
+        self._claim.is_in_block = True
+        return lock
+
+    async def _acquire(self) -> Lock:
         if self._is_used:
             raise RuntimeError("each request can only be used once")
         here = asyncio.get_running_loop()
         self._is_used = True
         claim = self._claim
         claim.check_process()
-        # The lock must not keep a task alive whose loop was closed.
-        task = asyncio.current_task(here)
-        caller = weakref.ref(task) if task else None
-        del task
+        caller = _callers.this_task(here)
         try:
             ticket = await _ask(here, claim.sessions, claim.acquire, caller)
             self._lock = Lock(claim, ticket)
@@ -442,6 +447,7 @@ class Lock(BaseLock):
         """
         self._claim.check_process()
         await self._ask(self._claim.watch)
+        self._claim.notice_end()
         return self._claim.reason
 
     async def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
@@ -478,7 +484,8 @@ class Lock(BaseLock):
         The lock never ends earlier for it. Raises `LockLost` if it has ended.
         """
         self._claim.check_process()
-        await self._ask(self._claim.extend, _options.seconds("ttl", ttl))
+        with self._noticing_loss():
+            await self._ask(self._claim.extend, _options.seconds("ttl", ttl))
 
     async def detach(self) -> int:
         """Hands the lock over with a new lease, and waits for the server to confirm.
@@ -487,9 +494,11 @@ class Lock(BaseLock):
         `unlock_token`. The renewals also stop if this raises `Unavailable`.
         """
         self._claim.check_process()
-        return await self._ask(self._claim.detach)
+        with self._noticing_loss():
+            return await self._ask(self._claim.detach)
 
     async def __aenter__(self) -> Lock:
+        self._claim.is_in_block = True
         return self
 
     async def __aexit__(
@@ -502,6 +511,7 @@ class Lock(BaseLock):
 
         Raises `LockLost` if it was lost before, unless there is another error.
         """
+        self._claim.is_in_block = False
         try:
             await self._unlock(self._is_success(error), "")
         except (Unavailable, LockLost) as problem:
@@ -510,6 +520,7 @@ class Lock(BaseLock):
     async def _unlock(self, success: bool, note: str) -> bool:
         if self._claim.is_inherited():
             return False
+        self._claim.notice_unlock()
         try:
             outcome = self._outcome(success, note)
         except Exception:
@@ -603,6 +614,7 @@ def _in_context(callback: Callable[[_T], object]) -> Callable[[_T], object]:
     A coroutine runs as a task.
     """
     context = contextvars.copy_context()
+    context.run(_callers.is_in_callback.set, True)
 
     def call(value: _T) -> None:
         result = callback(value)

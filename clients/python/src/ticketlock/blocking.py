@@ -13,29 +13,19 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from ticketlock import _options, _process, aio
-from ticketlock._client import Configuration, Sessions, closed
+from ticketlock._client import Configuration, Sessions
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
 from ticketlock._threads import CallbackThread, ThreadLoop
-from ticketlock._ticket import Done
+from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
-if TYPE_CHECKING:
-    # Python 3.10 lacks these. Type checkers know this module without an installation.
-    from typing_extensions import TypeVarTuple, Unpack
-
-    _Arguments = TypeVarTuple("_Arguments")
-
-_T = TypeVar("_T")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
-# A thread cannot wait for a result and for a `threading.Event` at once, so it checks
-# the event at this interval.
-_POLL_SECONDS = 0.05
 
 
 class Client:
@@ -271,7 +261,7 @@ class Client:
     def get(self, key: str) -> LockInfo:
         """Returns who holds the key, and who waits for it."""
         sessions = self._runtime().sessions
-        return _ask(sessions, sessions.get, _options.text("key", key))
+        return ask(sessions, sessions.get, _options.text("key", key))
 
     def renew(self, key: str, fencing_token: int, ttl: Seconds | None = None) -> float:
         """Extends the lease of a detached lock.
@@ -281,7 +271,7 @@ class Client:
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
         seconds = _options.seconds("ttl", ttl)
-        return _ask(sessions, sessions.renew, key, fencing_token, seconds)
+        return ask(sessions, sessions.renew, key, fencing_token, seconds)
 
     def unlock_token(
         self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
@@ -293,13 +283,15 @@ class Client:
         """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
+        callers = sessions.callers
+        callers.notice_unlock(callers.this_thread(), key, fencing_token)
         try:
             outcome = _options.outcome(success, note)
         except Exception:
             # The lock must not stay held because of an invalid argument.
-            _ask(sessions, sessions.unlock_token, key, fencing_token, None)
+            ask(sessions, sessions.unlock_token, key, fencing_token, None)
             raise
-        return _ask(sessions, sessions.unlock_token, key, fencing_token, outcome)
+        return ask(sessions, sessions.unlock_token, key, fencing_token, outcome)
 
     def close(self) -> None:
         """Tells the holders of this process with `on_lost`, releases their locks, and
@@ -310,7 +302,7 @@ class Client:
         runtime = self._runtime()
         # The error means that the client is closed already.
         with contextlib.suppress(RuntimeError):
-            _ask(runtime.sessions, runtime.close)
+            ask(runtime.sessions, runtime.close)
 
     def __enter__(self) -> Client:
         return self
@@ -319,23 +311,23 @@ class Client:
         self.close()
 
     def _acquire(self, options: Options, cancel: threading.Event | None) -> Lock:
-        runtime = self._runtime()
-        claim = runtime.claim(options)
+        claim = self._runtime().claim(options)
+        caller = claim.sessions.callers.this_thread()
         try:
-            result = _Result(claim.sessions, claim.acquire, runtime.caller())
+            result = Result(claim.sessions, claim.acquire, caller)
             while cancel and not result.is_ready():
                 if cancel.is_set():
                     raise NotAcquired(
                         "CANCELLED", f"the wait for {claim.options.key} was cancelled"
                     )
-                result.wait(_POLL_SECONDS)
+                result.wait(POLL_SECONDS)
             return Lock(claim, result.get())
         except BaseException:
             # After Ctrl-C, the request leaves the queue, even if it was granted at the
             # same moment. A closed client has done that.
             if not claim.has_ended:
                 with contextlib.suppress(RuntimeError):
-                    _Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
+                    Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
             raise
 
     def _runtime(self) -> _Runtime:
@@ -356,7 +348,8 @@ class Lock(BaseLock):
         """
         self._claim.check_process()
         if not self._claim.has_ended:
-            _ask(self._claim.sessions, self._claim.watch)
+            ask(self._claim.sessions, self._claim.watch)
+        self._claim.notice_end()
         return self._claim.reason
 
     def unlock(self, *, success: bool = UNSTATED, note: str = "") -> None:
@@ -379,6 +372,7 @@ class Lock(BaseLock):
         For a job, `success=True` raises `LockLost` as `unlock` does.
         """
         if self._claim.has_ended and not self._needs_confirmation(success):
+            self._claim.notice_unlock()
             return False
         try:
             return self._unlock(success, note)
@@ -393,7 +387,8 @@ class Lock(BaseLock):
         The lock never ends earlier for it. Raises `LockLost` if it has ended.
         """
         self._claim.check_process()
-        _ask(self._claim.sessions, self._claim.extend, _options.seconds("ttl", ttl))
+        with self._noticing_loss():
+            ask(self._claim.sessions, self._claim.extend, _options.seconds("ttl", ttl))
 
     def detach(self) -> int:
         """Hands the lock over with a new lease, and waits for the server to confirm.
@@ -402,9 +397,11 @@ class Lock(BaseLock):
         `unlock_token`. The renewals also stop if this raises `Unavailable`.
         """
         self._claim.check_process()
-        return _ask(self._claim.sessions, self._claim.detach)
+        with self._noticing_loss():
+            return ask(self._claim.sessions, self._claim.detach)
 
     def __enter__(self) -> Lock:
+        self._claim.is_in_block = True
         return self
 
     def __exit__(
@@ -413,6 +410,7 @@ class Lock(BaseLock):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._claim.is_in_block = False
         try:
             self._unlock(self._is_success(error), "")
         except (Unavailable, LockLost) as problem:
@@ -421,13 +419,14 @@ class Lock(BaseLock):
     def _unlock(self, success: bool, note: str) -> bool:
         if self._claim.is_inherited():
             return False
+        self._claim.notice_unlock()
         try:
             outcome = self._outcome(success, note)
         except Exception:
             # The lock must not stay held because of an invalid argument.
-            _ask(self._claim.sessions, self._claim.unlock, None)
+            ask(self._claim.sessions, self._claim.unlock, None)
             raise
-        return _ask(self._claim.sessions, self._claim.unlock, outcome)
+        return ask(self._claim.sessions, self._claim.unlock, outcome)
 
 
 class _Runtime:
@@ -436,15 +435,7 @@ class _Runtime:
     def __init__(self, configuration: Configuration) -> None:
         self._loop = ThreadLoop()
         self._callbacks = CallbackThread()
-        self._local = threading.local()
         self.sessions = Sessions(configuration, self._loop)
-
-    def caller(self) -> object:
-        """Stands for the present thread.
-
-        Its id would not do, because a later thread can get the same one.
-        """
-        return self._local.__dict__.setdefault("caller", object())
 
     def claim(self, options: Options) -> Claim:
         for name, callback in options.callbacks.items():
@@ -464,49 +455,3 @@ class _Runtime:
             self._callbacks.add(self._loop.post, task)
 
         self.sessions.close(after_callbacks, on_closed)
-
-
-class _Result(Generic[_T]):
-    """Starts an operation in the loop of the sessions.
-
-    Its last argument is the function that gets the result.
-    """
-
-    def __init__(
-        self,
-        sessions: Sessions,
-        operation: Callable[[Unpack[_Arguments], Done[_T]], None],
-        *arguments: Unpack[_Arguments],
-    ) -> None:
-        self._values: list[_T | Exception] = []
-        # A plain lock is the cheapest way to wake a thread.
-        self._pending = threading.Lock()
-        self._pending.acquire()
-        if not sessions.loop.post(functools.partial(operation, *arguments, self._set)):
-            raise closed()
-
-    def is_ready(self) -> bool:
-        return bool(self._values)
-
-    def wait(self, seconds: float) -> None:
-        self._pending.acquire(timeout=seconds)
-
-    def get(self) -> _T:
-        if not self._values:
-            self._pending.acquire()
-        value = self._values[0]
-        if isinstance(value, BaseException):
-            raise value
-        return value
-
-    def _set(self, value: _T | Exception) -> None:
-        self._values.append(value)
-        self._pending.release()
-
-
-def _ask(
-    sessions: Sessions,
-    operation: Callable[[Unpack[_Arguments], Done[_T]], None],
-    *arguments: Unpack[_Arguments],
-) -> _T:
-    return _Result(sessions, operation, *arguments).get()
