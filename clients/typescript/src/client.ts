@@ -3,7 +3,8 @@
 import { hostname } from "node:os";
 import { inspect } from "node:util";
 
-import { GET_LOCK, RENEW, UNLOCK, type Method } from "./api.js";
+import { GET_LOCK, isJob, RENEW, UNLOCK, type Method } from "./api.js";
+import { Cancellation } from "./cancellation.js";
 import { clock, sleep } from "./clock.js";
 import { dependsOnArrival, type Request } from "./ticket.js";
 import {
@@ -14,6 +15,7 @@ import {
   TicketlockError,
   Unavailable,
 } from "./errors.js";
+import { Hold } from "./holds.js";
 import {
   addHeaders,
   ownTlsSource,
@@ -23,7 +25,7 @@ import {
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { endsWithin, keepAlive } from "./liveness.js";
-import { ignoreUnavailable, LEAVE_MS, Lock, newRequestId } from "./lock.js";
+import { keptOptions, LEAVE_MS, Lock, newRequestId } from "./lock.js";
 import { Metadata } from "./metadata.js";
 import {
   checkCallback,
@@ -44,6 +46,7 @@ import type {
   WithLockOptions,
 } from "./options.js";
 import { Partitions, type Partition } from "./partitions.js";
+import { Run, type Plan } from "./run.js";
 import { RETRY_MS } from "./servers.js";
 import {
   checkCredentials,
@@ -53,7 +56,7 @@ import {
   tokenSource,
   type Credentials,
 } from "./settings.js";
-import { currentScope, findScope, inScope, type Scope } from "./tasks.js";
+import { currentScope, findHold, inScope, Scope } from "./tasks.js";
 
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
 const HOPS_MAX = 8;
@@ -70,6 +73,12 @@ export interface ClientOptions extends Credentials, Hooks {
 /** The work that `withLock` runs. */
 export type Work<T> = (lock: Lock) => T | Promise<T>;
 
+/** The work of the safe form. It should end soon after `signal` is aborted, and throw if it is incomplete. */
+type StoppableWork<Locks, T> = (
+  locks: Locks,
+  signal: AbortSignal,
+) => T | Promise<T>;
+
 /** Connects to the active one of several servers, by default to those in TICKETLOCK_ENDPOINT. */
 export class Client {
   readonly owner: string;
@@ -80,6 +89,8 @@ export class Client {
   readonly locks = new Set<Lock>();
   private readonly partitions: Partitions;
   private readonly followsPartitions: boolean;
+  /** The calls of the safe form that have not ended, and their results. */
+  private readonly running = new Map<Cancellation, Promise<unknown>>();
   private closing: Promise<void> | undefined;
 
   constructor(endpoints?: string | string[] | null, options?: ClientOptions) {
@@ -111,6 +122,34 @@ export class Client {
       this.owner,
       this.timeoutMs,
     );
+  }
+
+  /**
+   * The safe form: waits for a lock, runs `work`, and releases the lock only when the work has ended. The work's signal is aborted if the
+   * lock is lost, `options.signal` is aborted, the client is closed, or enclosing work is told to stop.
+   *
+   * - If the work has never begun, this throws what `lock` throws, or an `AbortError` if enclosing work was told to stop.
+   * - It throws `WorkInterrupted` if the lock was lost, if the work has thrown after its signal, or if it has thrown an error of this library.
+   * - Otherwise, it returns or throws what the work does. For a job, it throws `WorkUnconfirmed` if no server has confirmed the success.
+   *
+   * The process stays alive until the call has ended.
+   */
+  run<T>(key: string, work: StoppableWork<Lock, T>): Promise<T>;
+  run<T>(
+    key: string,
+    options: WithLockOptions | undefined,
+    work: StoppableWork<Lock, T>,
+  ): Promise<T>;
+  async run<T>(
+    key: string,
+    second: WithLockOptions | StoppableWork<Lock, T> | undefined,
+    third?: StoppableWork<Lock, T>,
+  ): Promise<T> {
+    const { options, work } = toArguments(second, third);
+    const plan = this.plan([toKey(key)], options, ([lock], signal) =>
+      work(lock!, signal),
+    );
+    return this.track(plan, new Run(plan).execute());
   }
 
   /** Waits for a lock. It is renewed until it is released or lost. */
@@ -159,53 +198,31 @@ export class Client {
     second: WithLockOptions | Work<T> | undefined,
     third?: Work<T>,
   ): Promise<T> {
-    let options: WithLockOptions;
-    let work: Work<T>;
-    if (typeof second === "function" && !third) {
-      options = {};
-      work = second;
-    } else {
-      options = toObject("options", second as WithLockOptions);
-      work = third!;
-    }
-    // Unlike the other callbacks, this one is required, so a missing one is checked as a text.
-    checkCallback("work", work || "nothing");
+    const { options, work } = toArguments(second, third);
     const request = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
-    const entered = isReentrant ? this.reenter(request) : undefined;
-    const lock = entered ? entered.lock : await this.acquire(request, options);
-    const scope = entered ?? newScope(this, lock, request);
-    const isJob = lock.isJob && !entered;
-    scope.users += 1;
+    let hold = isReentrant ? findHold(this, request.key) : undefined;
+    let scope = currentScope();
+    if (hold) {
+      hold.reenter(request);
+    } else {
+      hold = new Hold(await this.acquire(request, options), request);
+      scope = new Scope(this);
+      scope.add(hold);
+    }
+
+    const { lock } = hold;
     let result: T;
     try {
-      const scopeOfWork = entered ? currentScope() : scope;
-      result = await inScope(scopeOfWork, () => work(lock));
+      result = await inScope(scope, () => work(lock));
     } catch (error) {
-      scope.users -= 1;
-      if (scope.users === 0) {
-        // The error of the work says more than that of the release.
-        await lock.unlock({ success: false }).catch(() => undefined);
-      } else if (isJob) {
-        lock.failJob();
-      }
+      // The error of the work says more than that of the release.
+      await hold
+        .leaveWithFailure(isJob(request.message))
+        .catch(() => undefined);
       throw error;
     }
-    scope.users -= 1;
-    if (scope.users === 0 && isJob) {
-      await lock.unlock({ success: true });
-    } else if (scope.users === 0) {
-      // A re-entry that outlasts a job cannot report a success for it.
-      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
-    } else if (!lock.isHeld) {
-      // Other callbacks still run, but the lock has ended. If it was lost, this throws the reason.
-      await lock.unlock(isJob ? { success: true } : undefined);
-    } else if (isJob) {
-      lock.failJob();
-      throw new TypeError(
-        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`,
-      );
-    }
+    await hold.leaveWithSuccess(isJob(request.message));
     lock.checkNotClosed();
     return result;
   }
@@ -253,20 +270,29 @@ export class Client {
     return response.result === "RELEASED";
   }
 
-  /** Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s for a server. */
+  /**
+   * Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s. Work of the safe form is told to
+   * stop, and keeps its lock until it ends. If it still runs after those 5 s, its lock is left to the end of its lease.
+   */
   close(): Promise<void> {
     // Order: a listener of a signal finds the client closed.
     this.closing ??= Promise.resolve().then(async () => {
       const connections = this.partitions.all.flatMap(
         (partition) => partition.connections,
       );
+      const emptied = connections.map((connection) => connection.emptied());
       await endsWithin(
-        Promise.all(connections.map((connection) => connection.emptied())),
+        Promise.allSettled([...emptied, ...this.running.values()]),
         LEAVE_MS,
       );
+      this.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
-    this.locks.forEach((lock) => lock.leave());
+    // Order: a nested call learns of the closing before its enclosing work cancels it.
+    for (const cancellation of [...this.running.keys()].reverse()) {
+      cancellation.onClientClosed();
+    }
+    this.locks.forEach((lock) => lock.onClientClosed());
     return this.closing;
   }
 
@@ -302,33 +328,47 @@ export class Client {
     return toRequest(toKey(key), options, clock(), waitMode);
   }
 
-  /** Returns the scope in which the current task holds this key, if there is one. Throws if its lock does not satisfy the request. */
-  private reenter({ key, message }: Request): Scope | undefined {
-    const scope = findScope(this, key);
-    if (!scope) {
-      return undefined;
+  /** Checks and copies the options of the safe form. The plan listens to signals, so the caller must pass it to `track`. */
+  private plan<T>(
+    keys: string[],
+    options: WithLockOptions,
+    work: Plan<T>["work"],
+  ): Plan<T> {
+    const now = clock();
+    const requests = keys.map((key) => toRequest(key, options, now, "wait"));
+    const isReentrant = toFlag("reentrant", options.reentrant) ?? false;
+    if (this.closing) {
+      throw closed();
     }
-    if (scope.mode && scope.mode !== message.mode) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`,
-      );
+    return {
+      client: this,
+      acquire: this.acquire.bind(this),
+      requests,
+      callbacks: keptOptions(options),
+      isReentrant,
+      cancellation: new Cancellation(options.signal),
+      work,
+    };
+  }
+
+  /** Lets `close` find a call of the safe form, and keeps the process alive, until the call has its result. */
+  private async track<T>(
+    { cancellation }: Plan<T>,
+    result: Promise<T>,
+  ): Promise<T> {
+    this.running.set(cancellation, result);
+    try {
+      return await keepAlive(result);
+    } finally {
+      this.running.delete(cancellation);
+      cancellation.dispose();
     }
-    if (
-      scope.mode === "PERMITS" &&
-      (scope.permits !== message.permits || scope.capacity !== message.capacity)
-    ) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`,
-      );
-    }
-    scope.lock.checkHeld();
-    return scope;
   }
 
   /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
   private async acquire(request: Request, options: LockOptions): Promise<Lock> {
     const { key } = request;
-    warnIfHeld(findScope(this, key), request);
+    findHold(this, key)?.warnOfWait(request);
     let hops = 0;
     for (;;) {
       if (this.closing) {
@@ -354,7 +394,7 @@ export class Client {
         if (wasTooBusy && !dependsOnArrival(request)) {
           continue;
         }
-        await this.follow(key, partition, error, hops);
+        await this.follow(key, partition, error, hops, options.signal);
         hops += 1;
       }
     }
@@ -382,6 +422,7 @@ export class Client {
     from: Partition,
     error: unknown,
     hops: number,
+    signal?: AbortSignal,
   ): Promise<void> {
     if (
       !this.followsPartitions ||
@@ -396,40 +437,21 @@ export class Client {
     }
     this.partitions.follow(key, from, error);
     if (hops > 0) {
-      await keepAlive(sleep(RETRY_MS));
+      await keepAlive(sleep(RETRY_MS, signal));
     }
   }
 }
 
-/** Returns the scope for a lock that `withLock` has just acquired. */
-function newScope(client: Client, lock: Lock, { message }: Request): Scope {
-  return {
-    client,
-    lock,
-    // For a re-entry, the lock of a job is an exclusive lock like any other, and those have no mode.
-    mode: message.mode === "EXCLUSIVE_JOB" ? undefined : message.mode,
-    permits: message.permits,
-    capacity: message.capacity,
-    users: 0,
-    hasWarned: false,
-    outer: currentScope(),
-  };
-}
-
-/** Warns once if a task is going to wait for a lock that it holds itself, because that is probably a deadlock. */
-function warnIfHeld(
-  scope: Scope | undefined,
-  { key, message, waitEnd }: Request,
-): void {
-  if (!scope || scope.hasWarned) {
-    return;
+/** Checks the arguments after the key, of which the options can be left out. */
+function toArguments<Callback extends (...parameters: never[]) => unknown>(
+  second: WithLockOptions | Callback | undefined,
+  third: Callback | undefined,
+): { options: WithLockOptions; work: Callback } {
+  if (typeof second === "function" && !third) {
+    return { options: {}, work: second };
   }
-  const mayWait = waitEnd > -Infinity;
-  // Shared locks and permits can be held twice.
-  const canHoldTwice = scope.mode !== undefined && scope.mode === message.mode;
-  if (mayWait && !canHoldTwice && scope.lock.isHeld) {
-    scope.hasWarned = true;
-    const text = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
-    process.emitWarning(text, { code: "TICKETLOCK_OWN_LOCK" });
-  }
+  const options = toObject("options", second as WithLockOptions);
+  // Unlike the other callbacks, this one is required, so a missing one is checked as a text.
+  checkCallback("work", third || "nothing");
+  return { options, work: third! };
 }

@@ -46,7 +46,21 @@ export function afterRunning(
   return () => clearTimeout(timer);
 }
 
-/** A pause that lets the process end. */
-export function sleep(milliseconds: number): Promise<void> {
-  return new Promise((resolve) => afterRunning(milliseconds, resolve));
+/** A pause that lets the process end. The signal ends it early, without an error. */
+export function sleep(
+  milliseconds: number,
+  signal?: AbortSignal,
+): Promise<void> {
+  if (signal?.aborted) {
+    return Promise.resolve();
+  }
+  return new Promise((resolve) => {
+    const end = (): void => {
+      cancelTimeout();
+      signal?.removeEventListener("abort", end);
+      resolve();
+    };
+    const cancelTimeout = afterRunning(milliseconds, end);
+    signal?.addEventListener("abort", end);
+  });
 }

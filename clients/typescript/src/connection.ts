@@ -13,6 +13,7 @@ import { clock, CLOCK_MS, STEP_MS } from "./clock.js";
 import { fromStatus, Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type Introduction, type Servers } from "./servers.js";
 import type { Session } from "./session.js";
+import { Stalls } from "./stalls.js";
 import type { Delivery } from "./ticket.js";
 import { describeRefusal, explainRefusal } from "./tokens.js";
 import { endedEarly, SILENCE_MS, type Transport } from "./transport.js";
@@ -53,6 +54,7 @@ interface Stream {
 }
 
 export class Connection {
+  readonly stalls = new Stalls();
   private stream: Stream | undefined;
   /** The next stream waits for its token. */
   private isConnecting = false;
@@ -178,6 +180,7 @@ export class Connection {
       // A timer stops while the machine sleeps, so none is long.
       const delayMs = Math.min(Math.max(1, at - now), PING_MS);
       this.timer = setTimeout(this.onTimer, Math.ceil(delayMs)).unref();
+      this.stalls.expectTimer(now + delayMs, now);
     }
   }
 
@@ -192,6 +195,7 @@ export class Connection {
     const { session, stream } = this;
     const now = clock();
     this.timerAt = Infinity;
+    this.stalls.expectTimer(Infinity, now);
     // Order: what the session plans now has not been sent yet.
     const wasAwaiting = session.isAwaiting;
     session.tick(now);

@@ -1,5 +1,7 @@
 // The errors of the client. `reason` is a name for programs: see docs/reference/errors.md of the server.
 
+import { inspect } from "node:util";
+
 import { toRecord, type Refused, type SessionEvent } from "./api.js";
 
 /** The names of the status codes of gRPC, by their numbers. */
@@ -69,11 +71,47 @@ export class AlreadyDone extends NotAcquired {}
 /** The lock has ended before it was released, so somebody else may hold it now. */
 export class LockLost extends TicketlockError {}
 
+/**
+ * The work has begun, but may be incomplete. `reason` is that of a lost lock, `CANCELLED` or `CLOSED` if the work was told to stop and has
+ * thrown, or that of an error of this library which the work has thrown. `cause` is the error of the work, or else the loss.
+ */
+export class WorkInterrupted extends TicketlockError {
+  readonly cause: unknown;
+
+  constructor(
+    reason: string,
+    message: string,
+    details: ErrorDetails & { cause?: unknown } = {},
+  ) {
+    super(reason, message, details);
+    this.cause = details.cause;
+  }
+}
+
+/** The work of a job has finished, but no server has confirmed its success, so the job may run again. */
+export class WorkUnconfirmed extends TicketlockError {
+  readonly cause: unknown;
+  /** What the work has returned. */
+  readonly value: unknown;
+
+  constructor(
+    reason: string,
+    message: string,
+    details: ErrorDetails & { cause?: unknown; value?: unknown } = {},
+  ) {
+    super(reason, message, details);
+    this.cause = details.cause;
+    this.value = details.value;
+  }
+}
+
 identify(TicketlockError, "TicketlockError");
 identify(Unavailable, "Unavailable");
 identify(NotAcquired, "NotAcquired");
 identify(AlreadyDone, "AlreadyDone");
 identify(LockLost, "LockLost");
+identify(WorkInterrupted, "WorkInterrupted");
+identify(WorkUnconfirmed, "WorkUnconfirmed");
 
 /**
  * Makes `instanceof` and `name` independent of bundlers, which rename classes and can load the package several times. All copies of a class
@@ -91,6 +129,14 @@ function identify(kind: typeof TicketlockError, name: string): void {
   Object.defineProperty(kind, "name", { value: name });
   Object.defineProperty(kind, Symbol.hasInstance, { value: hasInstance });
   Object.defineProperty(kind.prototype, mark, { value: true });
+}
+
+/** Describes anything that was thrown, for the message of another error. It leaves out the reason. */
+export function messageOf(error: unknown): string {
+  if (error instanceof TicketlockError) {
+    return error.message.replace(`${error.reason}: `, "");
+  }
+  return error instanceof Error ? error.message : inspect(error, { depth: -1 });
 }
 
 export function closed(): TicketlockError {

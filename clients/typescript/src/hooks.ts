@@ -14,16 +14,23 @@ const RESERVED_HEADER =
 export interface Hooks {
   /**
    * Returns the current token, in place of `token`, `tokenFile` and their variables. It is called for each connection and each call outside
-   * of a session, after a refusal, and every few seconds, so it should cache its result. If it throws or takes 1 s, the client uses the
-   * previous token.
+   * of a session, after a refusal, and every few seconds, so it should cache its result. The client reconnects for each new token.
+   *
+   * If it throws or takes 1 s, the client uses the previous token. If there is none, or the server refuses it, the client tries again as if
+   * no server were available. It gives up a call that hangs after `timeoutMs` (at least 5 s, at most 60 s). The client's errors leave out
+   * the function's error message, which could contain a secret, so log that message in the function.
    */
   tokenFunction?: () => string | Promise<string>;
   /**
    * Settings for https endpoints, in place of `ca`, `cert`, `certKey` and their variables. The client sets ALPN, and checks each
-   * endpoint's name. If the settings have a `servername`, it checks that name instead, for all servers.
+   * endpoint's name. If the settings have a `servername`, it checks that name instead, for all servers. Ignored if it is not an object.
    */
   tls?: tls.ConnectionOptions;
-  /** The initial content of `client.metadata`: further headers for all calls. A `user-agent` is appended to that of the client. */
+  /**
+   * Further headers for all calls, which `client.metadata.set(name, value)` changes later. A `user-agent` is appended to that of the client.
+   * A client with headers and an https endpoint does not follow a standby to an http address, except on loopback. Ignored if it is not an
+   * object.
+   */
   headers?: Record<string, string>;
 }
 

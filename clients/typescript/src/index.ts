@@ -11,6 +11,8 @@ export {
   NotAcquired,
   TicketlockError,
   Unavailable,
+  WorkInterrupted,
+  WorkUnconfirmed,
 } from "./errors.js";
 export type {
   Freeze,

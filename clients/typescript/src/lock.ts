@@ -40,6 +40,11 @@ interface Owner {
   timeoutMs: number;
 }
 
+/** A call of the safe form that uses a lock. `close` does not release a lock that has a guard. */
+export interface Guard {
+  onLost(loss: LockLost): void;
+}
+
 /** A promise with the functions that settle it. */
 class Pending<T> {
   resolve!: (value: T) => void;
@@ -71,6 +76,9 @@ export class Lock {
   private waitDetails: SessionEvent["waitDetails"];
   /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
   private isClosed = false;
+  private guards: Set<Guard> | undefined;
+  /** Set if `close` has left the lock to its guards. Only the signal reports it. */
+  private closeNotice: LockLost | undefined;
   /** The release has reported neither a success nor a failure. */
   private lacksOutcome = false;
   /** The job's own callback has ended before a re-entry, so the release reports a failure. */
@@ -144,8 +152,9 @@ export class Lock {
   get signal(): AbortSignal {
     if (!this.controller) {
       this.controller = new AbortController();
-      if (this.loss) {
-        this.controller.abort(this.loss);
+      const reason = this.closeNotice ?? this.loss;
+      if (reason) {
+        this.controller.abort(reason);
       } else if (this.state === "held") {
         this.letProcessEnd = keepAliveForListeners(this.controller.signal);
       }
@@ -282,12 +291,71 @@ export class Lock {
   }
 
   /** @internal */
-  checkHeld(): void {
-    if (!this.isHeld) {
-      const reason =
-        this.state === "held" ? this.ticket.expiryReason : "EXPIRED";
-      throw this.loss ?? new LockLost(reason, `the lock ${this.key} has ended`);
+  addGuard(guard: Guard): void {
+    this.guards ??= new Set();
+    this.guards.add(guard);
+    if (this.loss) {
+      guard.onLost(this.loss);
     }
+  }
+
+  /** @internal */
+  removeGuard(guard: Guard): void {
+    this.guards?.delete(guard);
+    if (this.closeNotice) {
+      this.onClientClosed();
+    }
+  }
+
+  /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
+  onClientClosed(): void {
+    if (this.state === "held" && this.guards?.size) {
+      this.closeNotice ??= new LockLost(
+        "CLOSED",
+        `the client was closed, so the work under the lock ${this.key} has to end`,
+      );
+      outsideOfScopes(() => this.controller?.abort(this.closeNotice));
+    } else {
+      this.leave();
+    }
+  }
+
+  /** @internal Stops renewing a lock whose work has outlasted `close`. */
+  leaveToLease(): void {
+    if (this.state === "held") {
+      this.connection.session.forget(this.ticket);
+      const text = `the client was closed, so the lock ${this.key} ends with its lease`;
+      this.end(new LockLost("CLOSED", text));
+    }
+  }
+
+  /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
+  stopAwaitingRelease(): void {
+    if (this.state === "releasing" && this.releasing) {
+      const text = `no server has confirmed the release of ${this.key} yet`;
+      this.settleRelease(new Unavailable("UNAVAILABLE", text));
+      this.leaveInBackground();
+    }
+  }
+
+  /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
+  checkLease(): void {
+    if (this.ticket.phase === "held" && !this.isHeld) {
+      this.onEnded(this.connection.session.expire(this.ticket));
+      this.connection.wake();
+    }
+  }
+
+  /** @internal */
+  checkHeld(): void {
+    if (this.isHeld) {
+      return;
+    }
+    const text = `the lock ${this.key} has ended`;
+    if (this.state === "held") {
+      throw this.withStall(new LockLost(this.ticket.expiryReason, text));
+    }
+    throw this.loss ?? new LockLost("EXPIRED", text);
   }
 
   /** @internal Throws the loss that `unlock` does not report. */
@@ -404,11 +472,33 @@ export class Lock {
   }
 
   private onEnded(error: Error | undefined): void {
+    if (error instanceof LockLost) {
+      error = this.withStall(error);
+    }
     this.onLeft?.();
     if (this.state !== "ended") {
       this.end(error instanceof LockLost ? error : undefined);
     }
     this.settleRelease(error);
+  }
+
+  /** Returns the loss, with another message if a stall of this program explains it. */
+  private withStall(loss: LockLost): LockLost {
+    if (loss.reason !== "EXPIRED" && loss.reason !== "DISCONNECTED") {
+      return loss;
+    }
+    const { heldUntil, ttlMs, grantedMs } = this.ticket;
+    const lease = { start: heldUntil - (ttlMs || grantedMs), end: heldUntil };
+    const stallMs = this.connection.stalls.during(lease, clock());
+    if (stallMs === undefined) {
+      return loss;
+    }
+    const seconds = Math.floor(stallMs / 10) / 100;
+    const text = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
+    return new LockLost(
+      loss.reason,
+      `${text}; its event loop was blocked, or its process could not run`,
+    );
   }
 
   /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
@@ -483,6 +573,7 @@ export class Lock {
     // Their callers then find that the lock is not held.
     this.extensions?.forEach((result) => result.resolve());
     if (loss) {
+      this.guards?.forEach((guard) => guard.onLost(loss));
       outsideOfScopes(() => this.controller?.abort(loss));
     }
   }
@@ -498,7 +589,7 @@ export function ignoreUnavailable(error: unknown): void {
  * Copies the options that a lock needs later, so that the caller can reuse its object. Each callback runs in the asynchronous context of
  * its request, and not in that of the connection.
  */
-function keptOptions(options: LockOptions): LockOptions {
+export function keptOptions(options: LockOptions): LockOptions {
   const bind = <T>(callback: ((value: T) => void) | undefined) => {
     if (!callback) {
       return callback;

@@ -39,7 +39,7 @@ export interface LockOptions {
   ttlMs?: number;
   /** Information for everybody who can see the lock. */
   metadata?: Record<string, string>;
-  /** Cancels the request while it waits. */
+  /** Cancels the request while it waits. With `run`, it also tells the work to stop. */
   signal?: AbortSignal;
   /** Called with the number of requests ahead, whenever it changes. */
   onQueued?: (ahead: number) => void;
@@ -74,7 +74,7 @@ export interface LockOptions {
 }
 
 export interface WithLockOptions extends LockOptions {
-  /** If an enclosing `withLock` of this client holds the key, the callback runs at once with that lock. */
+  /** If an enclosing `run` or `withLock` of this client holds the key, the callback runs at once with that lock. */
   reentrant?: boolean;
 }
 

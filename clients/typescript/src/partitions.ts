@@ -2,7 +2,7 @@
 
 import { Calls } from "./calls.js";
 import { Connection } from "./connection.js";
-import { TicketlockError } from "./errors.js";
+import { messageOf, TicketlockError } from "./errors.js";
 import { Servers, type Identity } from "./servers.js";
 import { Session } from "./session.js";
 import { isEncrypted } from "./settings.js";
@@ -90,7 +90,7 @@ export class Partitions {
         throw error;
       }
       // The constructor adds the reason to the message again.
-      const message = error.message.replace(`${error.reason}: `, "");
+      const message = messageOf(error);
       const text = `${message} (followPartitions: ${(cause as Error).message})`;
       throw new TicketlockError(error.reason, text, error);
     }

@@ -179,6 +179,11 @@ export class Session {
     this.startTimeout(ticket);
   }
 
+  /** Leaves a held lock to its lease, without telling the server. */
+  forget(ticket: Ticket): void {
+    this.end(ticket);
+  }
+
   /** Gives up all unlocks that are left. */
   close(): void {
     this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
@@ -686,8 +691,8 @@ export class Session {
     }
   }
 
-  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. */
-  private expire(ticket: Ticket): void {
+  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. Returns the loss. */
+  expire(ticket: Ticket): LockLost {
     let problem: string;
     if (ticket.expiryReason === "MAX_HOLD") {
       problem = "has reached the end of maxHoldMs";
@@ -696,14 +701,13 @@ export class Session {
     } else {
       problem = "was not extended in time";
     }
-    this.notify(ticket, {
-      kind: "lost",
-      error: new LockLost(
-        ticket.expiryReason,
-        `the lock ${ticket.request.key} ${problem}`,
-      ),
-    });
+    const error = new LockLost(
+      ticket.expiryReason,
+      `the lock ${ticket.request.key} ${problem}`,
+    );
+    this.notify(ticket, { kind: "lost", error });
     this.unlocks.abandon(ticket);
+    return error;
   }
 
   /**

@@ -1,21 +1,31 @@
-// Knows which locks the current task holds. JavaScript has no identity for a task, so it is the callback of `withLock`, with all that it starts.
+// Knows which locks the current task holds. JavaScript has no identity for a task, so it is the callback of `run` or `withLock`, with all
+// that it starts.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import type { LockRequest } from "./api.js";
-import type { Lock } from "./lock.js";
+import type { Hold } from "./holds.js";
 
-/** A lock that `withLock` has acquired. */
-export interface Scope {
-  client: object;
-  lock: Lock;
-  mode: LockRequest["mode"];
-  permits: number | undefined;
-  capacity: number | undefined;
-  /** The number of callbacks that run under the lock. The last one releases it. */
-  users: number;
-  hasWarned: boolean;
-  outer: Scope | undefined;
+/** The locks that one call has acquired for its callback. */
+export class Scope {
+  /** In the order in which they were acquired. */
+  readonly holds: Hold[] = [];
+  readonly holdsByKey = new Map<string, Hold>();
+  /** The stop signal, while the work of the safe form runs. */
+  signal: AbortSignal | undefined;
+  outer = currentScope();
+
+  constructor(readonly client: object) {
+    dropEndedScopes(this);
+  }
+
+  get hasEnded(): boolean {
+    return !this.signal && this.holds.every(({ users }) => users === 0);
+  }
+
+  add(hold: Hold): void {
+    this.holds.push(hold);
+    this.holdsByKey.set(hold.lock.key, hold);
+  }
 }
 
 const scopes = new AsyncLocalStorage<Scope | undefined>();
@@ -24,14 +34,26 @@ export function currentScope(): Scope | undefined {
   return scopes.getStore();
 }
 
-/** Returns the enclosing scope that still has this key. */
-export function findScope(client: object, key: string): Scope | undefined {
+/** Returns the innermost hold of this key under which a callback still runs. */
+export function findHold(client: object, key: string): Hold | undefined {
   for (let scope = currentScope(); scope; scope = scope.outer) {
-    if (scope.client === client && scope.lock.key === key && scope.users > 0) {
-      return scope;
+    const hold = scope.holdsByKey.get(key);
+    if (scope.client === client && hold && hold.users > 0) {
+      return hold;
     }
   }
   return undefined;
+}
+
+/** Returns the stop signals of all enclosing work that still runs, whatever its client. */
+export function enclosingSignals(): AbortSignal[] {
+  const signals: AbortSignal[] = [];
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.signal) {
+      signals.push(scope.signal);
+    }
+  }
+  return signals;
 }
 
 /** Runs `work` so that `currentScope` returns this scope for it, and for all that it starts. */
@@ -42,4 +64,18 @@ export function inScope<T>(scope: Scope | undefined, work: () => T): T {
 /** A connection inherits the scope of the task that has opened it, but the callbacks that it runs belong to no task. */
 export function outsideOfScopes<T>(work: () => T): T {
   return inScope(undefined, work);
+}
+
+/** Without this, a callback that schedules its own next run would keep the scopes of all earlier runs. */
+function dropEndedScopes(scope: Scope): void {
+  while (scope.outer) {
+    if (scope.outer.hasEnded) {
+      // The promises of a lock refer to the scope of its request, which would be a second chain.
+      scope.outer.holds.length = 0;
+      scope.outer.holdsByKey.clear();
+      scope.outer = scope.outer.outer;
+    } else {
+      scope = scope.outer;
+    }
+  }
 }

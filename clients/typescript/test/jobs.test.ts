@@ -181,7 +181,7 @@ test("the example of the README runs once", async (t) => {
   )!;
   const program = example!
     .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
-    .replace("http://127.0.0.1:8476", (await serve(t)).url)
+    .replace("new Client()", `new Client("${(await serve(t)).url}")`)
     .replace("new Date()", "new Date(0)");
   for (const expected of [/token \d+/, /already done/]) {
     assert.match(

@@ -124,7 +124,7 @@ test("the example of the README gets a member", async (t) => {
   )!;
   const program = example!
     .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
-    .replace("http://127.0.0.1:8476", url);
+    .replace("new Client()", `new Client("${url}")`);
   assert.match(
     (await run(process.execPath, ["--input-type=module", "--eval", program]))
       .stdout,

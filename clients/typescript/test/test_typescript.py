@@ -33,6 +33,8 @@ const kinds = {
   NotAcquired: ["TicketlockError", "NotAcquired"],
   AlreadyDone: ["TicketlockError", "NotAcquired", "AlreadyDone"],
   LockLost: ["TicketlockError", "LockLost"],
+  WorkInterrupted: ["TicketlockError", "WorkInterrupted"],
+  WorkUnconfirmed: ["TicketlockError", "WorkUnconfirmed"],
 };
 const kindsOf = (value) => Object.keys(kinds).filter((name) => value instanceof other[name]);
 for (const [name, expected] of Object.entries(kinds)) {
@@ -99,7 +101,7 @@ class PackageTest(unittest.TestCase):
 
     def write(self, name: str, text: str) -> Path:
         (self.project / name).write_text(
-            text.replace("http://127.0.0.1:8476", self.endpoint)
+            text.replace("new Client()", f'new Client("{self.endpoint}")')
         )
         return self.project / name
 

@@ -8,7 +8,7 @@ import { createInterface } from "node:readline";
 
 // ../../clients/typescript/src/client.ts
 import { hostname } from "node:os";
-import { inspect as inspect4 } from "node:util";
+import { inspect as inspect5 } from "node:util";
 
 // ../../clients/typescript/src/wire.ts
 var Reader = class {
@@ -503,96 +503,8 @@ function toRecord(map = []) {
   );
 }
 
-// ../../clients/typescript/src/clock.ts
-import { uptime } from "node:os";
-import { performance as performance2 } from "node:perf_hooks";
-import { clearTimeout, setTimeout } from "node:timers";
-var STEP_MS = 200;
-var CLOCK_MS = 10;
-var bootOffset = uptime() * 1e3 - performance2.now();
-var wallOffset = Date.now() - performance2.now();
-var sleptMs = 0;
-function clock() {
-  const now = performance2.now();
-  const offset = Date.now() - now;
-  if (Math.abs(offset - wallOffset) > CLOCK_MS / 2) {
-    wallOffset = offset;
-    sleptMs = Math.max(
-      sleptMs,
-      uptime() * 1e3 - performance2.now() - bootOffset
-    );
-  }
-  return now + sleptMs;
-}
-function afterRunning(milliseconds, action) {
-  let timer;
-  const step = (leftMs) => {
-    if (leftMs > STEP_MS) {
-      timer = setTimeout(() => step(leftMs - STEP_MS), STEP_MS);
-    } else {
-      timer = setTimeout(action, leftMs);
-    }
-    timer.unref();
-  };
-  step(milliseconds);
-  return () => clearTimeout(timer);
-}
-function sleep(milliseconds) {
-  return new Promise((resolve2) => afterRunning(milliseconds, resolve2));
-}
-
-// ../../clients/typescript/src/ticket.ts
-function dependsOnArrival({ message: message2 }) {
-  return Boolean(message2.newest) && message2.sequence === void 0;
-}
-var Ticket = class {
-  constructor(request2, requestId, observer) {
-    this.request = request2;
-    this.requestId = requestId;
-    this.observer = observer;
-    this.ttlMs = request2.message.ttl ?? 0;
-  }
-  request;
-  requestId;
-  observer;
-  phase = "waiting";
-  attachment = "none";
-  /** The id of the `lock` call, and the time at which it was sent. */
-  callId = 0;
-  sentAt = 0;
-  /** The number of `lock` calls that a server may have executed. */
-  attempts = 0;
-  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
-  hasReachedServer = false;
-  /** A server has reported a position or a grant. */
-  wasInQueue = false;
-  /** The `lock` call waits for a retry. */
-  isPaused = false;
-  /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
-  createdAt = 0;
-  failingSince;
-  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
-  owedSince;
-  token = 0;
-  slot;
-  members = [];
-  /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
-  heldUntil = 0;
-  leaseEnd = 0;
-  /** The next renewal is due at `renewAt`. From `renewFrom` on, it joins those of other locks. */
-  renewFrom = Infinity;
-  renewAt = Infinity;
-  isRenewing = false;
-  /** The length of the lease that a renewal asks for, and of the one in the grant, which a heartbeat repeats. */
-  ttlMs;
-  grantedMs = 0;
-  /** The number of the last message that was sent before the lease became certain on this stream. Only later heartbeats count. */
-  confirmedAfter = Infinity;
-  expiryReason = "EXPIRED";
-  unlock;
-};
-
 // ../../clients/typescript/src/errors.ts
+import { inspect } from "node:util";
 var CODES = [
   "OK",
   "CANCELLED",
@@ -643,11 +555,30 @@ var AlreadyDone = class extends NotAcquired {
 };
 var LockLost = class extends TicketlockError {
 };
+var WorkInterrupted = class extends TicketlockError {
+  cause;
+  constructor(reason, message2, details = {}) {
+    super(reason, message2, details);
+    this.cause = details.cause;
+  }
+};
+var WorkUnconfirmed = class extends TicketlockError {
+  cause;
+  /** What the work has returned. */
+  value;
+  constructor(reason, message2, details = {}) {
+    super(reason, message2, details);
+    this.cause = details.cause;
+    this.value = details.value;
+  }
+};
 identify(TicketlockError, "TicketlockError");
 identify(Unavailable, "Unavailable");
 identify(NotAcquired, "NotAcquired");
 identify(AlreadyDone, "AlreadyDone");
 identify(LockLost, "LockLost");
+identify(WorkInterrupted, "WorkInterrupted");
+identify(WorkUnconfirmed, "WorkUnconfirmed");
 function identify(kind, name) {
   const mark = /* @__PURE__ */ Symbol.for(`ticketlock.${name}`);
   function hasInstance(value) {
@@ -659,6 +590,12 @@ function identify(kind, name) {
   Object.defineProperty(kind, "name", { value: name });
   Object.defineProperty(kind, Symbol.hasInstance, { value: hasInstance });
   Object.defineProperty(kind.prototype, mark, { value: true });
+}
+function messageOf(error) {
+  if (error instanceof TicketlockError) {
+    return error.message.replace(`${error.reason}: `, "");
+  }
+  return error instanceof Error ? error.message : inspect(error, { depth: -1 });
 }
 function closed() {
   return new TicketlockError("CLOSED", "the client is closed");
@@ -721,6 +658,1264 @@ function noResponse(details = "") {
     details ? `${text2} (${details})` : text2
   );
 }
+
+// ../../clients/typescript/src/tasks.ts
+import { AsyncLocalStorage } from "node:async_hooks";
+var Scope = class {
+  constructor(client) {
+    this.client = client;
+    dropEndedScopes(this);
+  }
+  client;
+  /** In the order in which they were acquired. */
+  holds = [];
+  holdsByKey = /* @__PURE__ */ new Map();
+  /** The stop signal, while the work of the safe form runs. */
+  signal;
+  outer = currentScope();
+  get hasEnded() {
+    return !this.signal && this.holds.every(({ users }) => users === 0);
+  }
+  add(hold) {
+    this.holds.push(hold);
+    this.holdsByKey.set(hold.lock.key, hold);
+  }
+};
+var scopes = new AsyncLocalStorage();
+function currentScope() {
+  return scopes.getStore();
+}
+function findHold(client, key) {
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    const hold = scope.holdsByKey.get(key);
+    if (scope.client === client && hold && hold.users > 0) {
+      return hold;
+    }
+  }
+  return void 0;
+}
+function enclosingSignals() {
+  const signals = [];
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.signal) {
+      signals.push(scope.signal);
+    }
+  }
+  return signals;
+}
+function inScope(scope, work) {
+  return scope === currentScope() ? work() : scopes.run(scope, work);
+}
+function outsideOfScopes(work) {
+  return inScope(void 0, work);
+}
+function dropEndedScopes(scope) {
+  while (scope.outer) {
+    if (scope.outer.hasEnded) {
+      scope.outer.holds.length = 0;
+      scope.outer.holdsByKey.clear();
+      scope.outer = scope.outer.outer;
+    } else {
+      scope = scope.outer;
+    }
+  }
+}
+
+// ../../clients/typescript/src/cancellation.ts
+var Cancellation = class {
+  /** The first of the causes. */
+  stop;
+  /** A signal has fired, so the caller wants its result soon. */
+  isUrgent = false;
+  /** Called with `stop` after each cause. The current step of the call sets it. */
+  onStop;
+  unsubscribes = [];
+  constructor(signal2) {
+    if (signal2) {
+      this.follow(signal2, () => signal2.reason);
+    }
+    for (const enclosing of enclosingSignals()) {
+      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
+    }
+  }
+  onClientClosed() {
+    this.stop ??= { reason: "CLOSED", error: closed() };
+    this.onStop?.(this.stop);
+  }
+  throwIfStopped() {
+    if (this.stop) {
+      throw this.stop.error;
+    }
+  }
+  /** Removes all that the signals know of this call. */
+  dispose() {
+    for (const unsubscribe of this.unsubscribes) {
+      unsubscribe();
+    }
+  }
+  follow(signal2, toError) {
+    const cancel = () => {
+      this.isUrgent = true;
+      this.stop ??= { reason: "CANCELLED", error: toError() };
+      this.onStop?.(this.stop);
+    };
+    if (signal2.aborted) {
+      cancel();
+    } else {
+      this.unsubscribes.push(subscribe(signal2, cancel));
+    }
+  }
+};
+function stoppedByEnclosingWork(cause) {
+  const error = new DOMException(
+    "the enclosing work was told to stop",
+    "AbortError"
+  );
+  return Object.assign(error, { cause });
+}
+var Subscribers = class {
+  callbacks = /* @__PURE__ */ new Set();
+  listener = () => {
+    for (const callback of this.callbacks) {
+      callback();
+    }
+  };
+};
+var subscribersBySignal = /* @__PURE__ */ new WeakMap();
+function subscribe(signal2, callback) {
+  const subscribers = subscribersBySignal.get(signal2) ?? new Subscribers();
+  const { callbacks, listener } = subscribers;
+  if (callbacks.size === 0) {
+    subscribersBySignal.set(signal2, subscribers);
+    signal2.addEventListener("abort", listener);
+  }
+  callbacks.add(callback);
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) {
+      signal2.removeEventListener("abort", listener);
+    }
+  };
+}
+
+// ../../clients/typescript/src/clock.ts
+import { uptime } from "node:os";
+import { performance as performance2 } from "node:perf_hooks";
+import { clearTimeout, setTimeout } from "node:timers";
+var STEP_MS = 200;
+var CLOCK_MS = 10;
+var bootOffset = uptime() * 1e3 - performance2.now();
+var wallOffset = Date.now() - performance2.now();
+var sleptMs = 0;
+function clock() {
+  const now = performance2.now();
+  const offset = Date.now() - now;
+  if (Math.abs(offset - wallOffset) > CLOCK_MS / 2) {
+    wallOffset = offset;
+    sleptMs = Math.max(
+      sleptMs,
+      uptime() * 1e3 - performance2.now() - bootOffset
+    );
+  }
+  return now + sleptMs;
+}
+function afterRunning(milliseconds, action) {
+  let timer;
+  const step = (leftMs) => {
+    if (leftMs > STEP_MS) {
+      timer = setTimeout(() => step(leftMs - STEP_MS), STEP_MS);
+    } else {
+      timer = setTimeout(action, leftMs);
+    }
+    timer.unref();
+  };
+  step(milliseconds);
+  return () => clearTimeout(timer);
+}
+function sleep(milliseconds, signal2) {
+  if (signal2?.aborted) {
+    return Promise.resolve();
+  }
+  return new Promise((resolve2) => {
+    const end = () => {
+      cancelTimeout();
+      signal2?.removeEventListener("abort", end);
+      resolve2();
+    };
+    const cancelTimeout = afterRunning(milliseconds, end);
+    signal2?.addEventListener("abort", end);
+  });
+}
+
+// ../../clients/typescript/src/ticket.ts
+function dependsOnArrival({ message: message2 }) {
+  return Boolean(message2.newest) && message2.sequence === void 0;
+}
+var Ticket = class {
+  constructor(request2, requestId, observer) {
+    this.request = request2;
+    this.requestId = requestId;
+    this.observer = observer;
+    this.ttlMs = request2.message.ttl ?? 0;
+  }
+  request;
+  requestId;
+  observer;
+  phase = "waiting";
+  attachment = "none";
+  /** The id of the `lock` call, and the time at which it was sent. */
+  callId = 0;
+  sentAt = 0;
+  /** The number of `lock` calls that a server may have executed. */
+  attempts = 0;
+  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
+  hasReachedServer = false;
+  /** A server has reported a position or a grant. */
+  wasInQueue = false;
+  /** The `lock` call waits for a retry. */
+  isPaused = false;
+  /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
+  createdAt = 0;
+  failingSince;
+  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
+  owedSince;
+  token = 0;
+  slot;
+  members = [];
+  /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
+  heldUntil = 0;
+  leaseEnd = 0;
+  /** The next renewal is due at `renewAt`. From `renewFrom` on, it joins those of other locks. */
+  renewFrom = Infinity;
+  renewAt = Infinity;
+  isRenewing = false;
+  /** The length of the lease that a renewal asks for, and of the one in the grant, which a heartbeat repeats. */
+  ttlMs;
+  grantedMs = 0;
+  /** The number of the last message that was sent before the lease became certain on this stream. Only later heartbeats count. */
+  confirmedAfter = Infinity;
+  expiryReason = "EXPIRED";
+  unlock;
+};
+
+// ../../clients/typescript/src/lock.ts
+import { AsyncResource } from "node:async_hooks";
+import { randomBytes } from "node:crypto";
+import { setImmediate } from "node:timers";
+import { inspect as inspect3, isDeepStrictEqual } from "node:util";
+
+// ../../clients/typescript/src/info.ts
+function toWaitDetails({
+  freeze: freeze2,
+  promotion: promotion2
+} = {}) {
+  return {
+    freeze: freeze2 && {
+      prefix: "",
+      isExact: false,
+      by: "",
+      reason: "",
+      ...freeze2,
+      until: new Date(freeze2.until ?? 0)
+    },
+    promotion: promotion2 && {
+      ticket: 0,
+      owner: "",
+      by: "",
+      reason: "",
+      ...promotion2
+    }
+  };
+}
+function toLockInfo({
+  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
+}) {
+  const toTicket = ({
+    owner = "",
+    mode: mode2,
+    metadata
+  }) => ({
+    owner,
+    mode: mode2,
+    metadata: toRecord(metadata)
+  });
+  return {
+    holders: holders.map((holder2) => ({
+      ...toTicket(holder2),
+      fencingToken: holder2.fencingToken ?? 0,
+      leaseLeftMs: holder2.leaseLeft ?? 0
+    })),
+    waiters: waiters.map((waiter2) => ({
+      ...toTicket(waiter2),
+      waitedMs: waiter2.waited ?? 0
+    })),
+    waitersTotal
+  };
+}
+
+// ../../clients/typescript/src/liveness.ts
+import { getEventListeners } from "node:events";
+import { clearTimeout as clearTimeout2, setInterval as setInterval2, setTimeout as setTimeout2 } from "node:timers";
+var CHECK_MS = 250;
+var anchor;
+var unfinished = 0;
+function beginWork() {
+  unfinished += 1;
+  if (unfinished === 1) {
+    anchor ??= setInterval2(() => void 0, 36e5);
+    anchor.ref();
+  }
+}
+function endWork() {
+  unfinished -= 1;
+  if (unfinished === 0) {
+    anchor?.unref();
+  }
+}
+function keepAlive(work) {
+  beginWork();
+  return work.finally(endWork);
+}
+function endsWithin(work, milliseconds) {
+  const ended = new Promise((resolve2, reject) => {
+    const cancelTimeout = afterRunning(milliseconds, () => resolve2(false));
+    work.finally(cancelTimeout).then(() => resolve2(true), reject);
+  });
+  return keepAlive(ended);
+}
+function keepAliveForListeners(signal2) {
+  let timer;
+  let isOver = false;
+  const check = () => {
+    clearTimeout2(timer);
+    if (!isOver && getEventListeners(signal2, "abort").length > 0) {
+      timer = setTimeout2(check, CHECK_MS);
+    }
+  };
+  const add = signal2.addEventListener.bind(signal2);
+  signal2.addEventListener = (...parameters) => {
+    add(...parameters);
+    check();
+  };
+  return () => {
+    isOver = true;
+    check();
+  };
+}
+
+// ../../clients/typescript/src/options.ts
+import { inspect as inspect2 } from "node:util";
+var DURATION_MAX_MS = 315576e9;
+var CALL_BYTES = 128;
+var JOB_BYTES = 20;
+var ENTRY_BYTES = 12;
+var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
+var MISTAKES = /* @__PURE__ */ new Map([
+  ["ttl", "ttlMs"],
+  ["waitTimeout", "waitTimeoutMs"],
+  ["minHold", "minHoldMs"],
+  ["maxHold", "maxHoldMs"],
+  ["lockDelay", "lockDelayMs"],
+  ["timeout", "waitTimeoutMs"],
+  ["timeoutMs", "waitTimeoutMs"],
+  ["wait", "waitTimeoutMs"],
+  ["record_run", "recordRun"]
+]);
+var warnedKeyTypes = /* @__PURE__ */ new Set();
+function toRequest(key, options, now, waitMode) {
+  checkNames(options);
+  const permits = toCount("permits", options.permits);
+  const capacity = toCount("capacity", options.capacity);
+  const isShared = toFlag("shared", options.shared);
+  const hasPermits = permits !== void 0 || capacity !== void 0;
+  if (isShared && hasPermits) {
+    throw new TypeError(
+      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
+    );
+  }
+  const once3 = toOnce(options.once);
+  const sequence = toSequence(options.sequence);
+  const recordRun = toFlag("recordRun", options.recordRun);
+  let condition;
+  if (once3 !== void 0) {
+    condition = "once";
+  } else if (sequence !== void 0) {
+    condition = "sequence";
+  }
+  if (condition && (isShared || hasPermits)) {
+    throw new TypeError(
+      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
+    );
+  }
+  if ((condition || recordRun) && options.reentrant) {
+    throw new TypeError(
+      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``
+    );
+  }
+  const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
+  if (signal2 && typeof signal2.addEventListener !== "function") {
+    throw wrongType(
+      "signal",
+      signal2,
+      "an AbortSignal, such as `controller.signal`"
+    );
+  }
+  checkCallback("onQueued", onQueued);
+  checkCallback("onWaitDetails", onWaitDetails);
+  checkCallback("onContended", onContended);
+  checkCallback("onReleaseRequested", options.onReleaseRequested);
+  const waitMs = toWaitMs(options.waitTimeoutMs);
+  const metadata = toEntries(options.metadata);
+  const queueUpdates = Boolean(onQueued || onWaitDetails);
+  let mode2;
+  if (condition) {
+    mode2 = "EXCLUSIVE_JOB";
+  } else if (hasPermits) {
+    mode2 = "PERMITS";
+  } else if (isShared) {
+    mode2 = "SHARED";
+  }
+  const message2 = {
+    key,
+    requestId: void 0,
+    attach: void 0,
+    mode: mode2,
+    permits: hasPermits ? permits ?? 1 : void 0,
+    capacity,
+    ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 3e4,
+    waitTimeout: void 0,
+    onDisconnect: "GRACE",
+    lockDelay: toDuration(
+      "lockDelayMs",
+      withoutNaN(options.lockDelayMs),
+      "INVALID_LOCK_DELAY"
+    ),
+    maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
+    metadata,
+    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : void 0,
+    minHold: toDuration(
+      "minHoldMs",
+      withoutNaN(options.minHoldMs),
+      "INVALID_MIN_HOLD"
+    ),
+    newest: toFlag("newest", options.newest) || sequence !== void 0 || void 0,
+    clientRenews: true,
+    reportsDetach: true,
+    once: once3,
+    sequence,
+    recordRun
+  };
+  let bytes2 = CALL_BYTES + Buffer.byteLength(key);
+  if (condition || recordRun) {
+    bytes2 += JOB_BYTES + Buffer.byteLength(once3 ?? "");
+  }
+  if (metadata) {
+    for (const entry of metadata) {
+      bytes2 += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
+    }
+  }
+  return {
+    key,
+    message: message2,
+    bytes: bytes2,
+    waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
+    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true
+  };
+}
+function toOutcome(options, isJob2 = false) {
+  const isDefault = !isJob2 && Boolean(options) && typeof options !== "object";
+  const { success, note } = toObject(
+    "options",
+    isDefault ? void 0 : options
+  );
+  const isSuccess = toSuccess(success, isJob2);
+  let status;
+  if (isSuccess !== void 0) {
+    status = isSuccess ? "SUCCESS" : "FAILURE";
+  } else if (!isJob2) {
+    status = "SUCCESS";
+  }
+  return { status, note: note ? String(note) : void 0 };
+}
+function toSuccess(value, isJob2) {
+  if (value === void 0) {
+    return void 0;
+  }
+  if (typeof value === "object" && !(value instanceof Promise) && !isJob2) {
+    return value !== null;
+  }
+  return toFlag("success", value) ?? false;
+}
+function toObject(name, value) {
+  if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
+    throw wrongType(name, value, "an object");
+  }
+  return value ?? {};
+}
+function toText(name, value) {
+  if (typeof value === "string") {
+    return value;
+  }
+  if (value === void 0 || value === null || typeof value === "function") {
+    throw wrongType(name, value, "a string");
+  }
+  const text2 = String(value);
+  if (text2.startsWith("[object ")) {
+    throw wrongType(name, value, "a string");
+  }
+  return text2;
+}
+function toKey(value) {
+  const key = toText("key", value);
+  const type = Array.isArray(value) ? "array" : typeof value;
+  if (type !== "string" && !warnedKeyTypes.has(type)) {
+    warnedKeyTypes.add(type);
+    process.emitWarning(
+      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      { code: "TICKETLOCK_KEY_TYPE" }
+    );
+  }
+  return key;
+}
+function toFlag(name, value) {
+  if (value === void 0 || value === null || value === "") {
+    return void 0;
+  }
+  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
+  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
+    throw wrongType(name, value, "true or false");
+  }
+  return Boolean(value);
+}
+function toFencingToken(value) {
+  return toInteger(
+    "fencingToken",
+    value ?? NaN,
+    Number.MAX_SAFE_INTEGER,
+    "INVALID_TOKEN"
+  );
+}
+function toDuration(name, value, reason) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const milliseconds = toNumber(name, value, "a number of milliseconds");
+  if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
+    throw outOfRange(
+      name,
+      value,
+      reason,
+      "a finite number of milliseconds that is not negative"
+    );
+  }
+  return milliseconds;
+}
+function toLimit(name, value, reason) {
+  return typeof value === "number" && value > DURATION_MAX_MS ? void 0 : toDuration(name, value, reason);
+}
+function checkCallback(name, value) {
+  if (value && typeof value !== "function") {
+    throw wrongType(name, value, "a function");
+  }
+}
+function toWaitMs(value) {
+  if (value === null) {
+    return 0;
+  }
+  return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
+}
+function checkNames(options) {
+  for (const name in options) {
+    const meant = MISTAKES.get(name);
+    if (meant && !(meant in options)) {
+      MISTAKES.delete(name);
+      process.emitWarning(
+        `${name}: a lock has no such option, so it is ignored; use ${meant}`,
+        { code: "TICKETLOCK_UNKNOWN_OPTION" }
+      );
+    }
+  }
+}
+function toOnce(value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  } else if (typeof value !== "string" || value === "") {
+    throw wrongType(
+      "once",
+      value,
+      'the id of the job as a string that is not empty, such as "2026-12-24"'
+    );
+  }
+  if (value.includes("$(") || value.includes("%F")) {
+    process.emitWarning(
+      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      { code: "TICKETLOCK_UNEXPANDED_ID" }
+    );
+  }
+  return value;
+}
+function toSequence(value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const number = toNumber(
+    "sequence",
+    value,
+    "a whole number, such as the number of the build"
+  );
+  if (!Number.isSafeInteger(number) || number < 0) {
+    throw outOfRange(
+      "sequence",
+      value,
+      "INVALID_JOB",
+      "a whole number from 0 to 2^53 - 1"
+    );
+  }
+  return number;
+}
+function toCount(name, value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const count = Math.floor(toNumber(name, value, "a whole number"));
+  return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
+}
+function withoutNaN(value) {
+  return Number.isNaN(value) ? void 0 : value;
+}
+function toInteger(name, value, max, reason) {
+  const number = toNumber(name, value, "a whole number");
+  if (!Number.isInteger(number) || number < 1 || number > max) {
+    throw outOfRange(name, value, reason, "a positive whole number");
+  }
+  return number;
+}
+function toNumber(name, value, expected) {
+  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
+  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
+    throw wrongType(name, value, expected);
+  }
+  return Number(value);
+}
+function toEntries(metadata) {
+  if (!metadata) {
+    return void 0;
+  } else if (Symbol.iterator in toObject("metadata", metadata)) {
+    throw wrongType(
+      "metadata",
+      metadata,
+      "a plain object, such as the result of Object.fromEntries"
+    );
+  }
+  return Object.entries(metadata).map(([key, value]) => ({
+    key,
+    value: toText(`metadata.${key}`, value ?? "")
+  }));
+}
+function wrongType(name, value, expected) {
+  return new TypeError(
+    `${name}: expected ${expected}, but got ${inspect2(value, { depth: -1, maxStringLength: 40 })}`
+  );
+}
+function outOfRange(name, value, reason, expected) {
+  return new TicketlockError(
+    reason,
+    `${name}: ${value} is out of range; expected ${expected}`,
+    { metadata: { field: name } }
+  );
+}
+
+// ../../clients/typescript/src/lock.ts
+var LEAVE_MS = 5e3;
+var REQUEST_ID_BYTES = 16;
+var Pending = class {
+  resolve;
+  reject;
+  promise = new Promise((resolve2, reject) => {
+    this.resolve = resolve2;
+    this.reject = reject;
+  });
+};
+var Lock = class {
+  /** Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest one that they have seen. */
+  fencingToken = 0;
+  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
+  slot;
+  /** With permits of a pool: the first of `members`. */
+  member;
+  /** With permits of a pool: the names of the members that no other holder has, one for each permit. Otherwise, it is empty. */
+  members = [];
+  owner;
+  connection;
+  ticket;
+  options;
+  grant = new Pending();
+  state = "waiting";
+  loss;
+  /** What `onWaitDetails` was last told. The server repeats it with each position. */
+  waitDetails;
+  /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
+  isClosed = false;
+  guards;
+  /** Set if `close` has left the lock to its guards. Only the signal reports it. */
+  closeNotice;
+  /** The release has reported neither a success nor a failure. */
+  lacksOutcome = false;
+  /** The job's own callback has ended before a re-entry, so the release reports a failure. */
+  hasJobFailed = false;
+  /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
+  controller;
+  /** Ends the time for which the listeners of the signal keep the process alive. */
+  letProcessEnd;
+  /** The listener of `options.signal`, which cancels the wait. */
+  cancel;
+  /** The result of the release or hand-over that a caller waits for. */
+  releasing;
+  /** The results of the calls of `extend` that are in progress. */
+  extensions;
+  /** Ends the time for which a release in the background keeps the process alive. */
+  onLeft;
+  /** @internal Sends the request. */
+  constructor(owner, connection, request2, options) {
+    this.owner = owner;
+    this.connection = connection;
+    this.options = keptOptions(options);
+    this.ticket = new Ticket(request2, newRequestId(), this);
+    const { signal: signal2 } = options;
+    if (signal2 !== void 0 && signal2 !== null) {
+      this.cancel = () => this.giveUp(signal2.reason);
+      signal2.addEventListener("abort", this.cancel);
+    }
+    owner.locks.add(this);
+    beginWork();
+    connection.session.lock(this.ticket);
+    connection.wake();
+  }
+  /** @internal Has no value if the session had no room for the request. */
+  get granted() {
+    return this.grant.promise;
+  }
+  /** @internal */
+  get isJob() {
+    return isJob(this.ticket.request.message);
+  }
+  get key() {
+    return this.ticket.request.key;
+  }
+  /** True if the lock is certainly held at this moment. */
+  get isHeld() {
+    return this.validForMs > 0;
+  }
+  /** The time for which the lock is certainly held without another renewal. */
+  get validForMs() {
+    if (this.state !== "held" || this.ticket.phase !== "held") {
+      return 0;
+    }
+    return Math.max(0, this.ticket.heldUntil - clock());
+  }
+  /**
+   * Aborted with a `LockLost` error if the lock is lost, or its client is closed. Pass it to everything that must end then, such as `fetch`.
+   * Its listeners keep the process alive.
+   */
+  get signal() {
+    if (!this.controller) {
+      this.controller = new AbortController();
+      const reason = this.closeNotice ?? this.loss;
+      if (reason) {
+        this.controller.abort(reason);
+      } else if (this.state === "held") {
+        this.letProcessEnd = keepAliveForListeners(this.controller.signal);
+      }
+    }
+    return this.controller.signal;
+  }
+  /**
+   * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
+   * `Unavailable`, the release continues in the background. A job only counts as done after `unlock({ success: true })`.
+   */
+  unlock(options) {
+    try {
+      return this.finish(toOutcome(options, this.isJob));
+    } catch (error) {
+      return this.finish(void 0).then(() => Promise.reject(error));
+    }
+  }
+  /**
+   * Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. For a job,
+   * `success: true` throws `LockLost` as `unlock` does.
+   */
+  async release(options) {
+    const isFirst = this.state === "held";
+    try {
+      await this.unlock(options);
+    } catch (error) {
+      if (error instanceof LockLost && !(this.isJob && options?.success)) {
+        return false;
+      }
+      throw error;
+    }
+    return isFirst;
+  }
+  /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
+  async extend(ttlMs) {
+    this.checkHeld();
+    const ttl = toDuration("ttlMs", ttlMs, "INVALID_TTL");
+    const renewal = this.connection.session.extend(this.ticket, ttl);
+    const result = new Pending();
+    this.extensions ??= /* @__PURE__ */ new Map();
+    this.extensions.set(renewal, result);
+    this.connection.wake();
+    let isAnswered;
+    try {
+      isAnswered = await endsWithin(result.promise, this.owner.timeoutMs);
+    } finally {
+      this.extensions.delete(renewal);
+    }
+    if (!isAnswered) {
+      throw noResponse();
+    }
+    this.checkHeld();
+  }
+  /** The same as `extend` without a new length. */
+  renew() {
+    return this.extend();
+  }
+  /**
+   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
+   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
+   */
+  async handOver() {
+    this.startDetach();
+    this.releasing = new Pending();
+    beginWork();
+    await this.releasing.promise;
+    return this.fencingToken;
+  }
+  /**
+   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
+   */
+  detach() {
+    this.startDetach();
+    const { key, fencingToken } = this;
+    this.connection.sendNow(RENEW, {
+      items: [{ key, fencingToken, detach: true }]
+    });
+    return fencingToken;
+  }
+  startDetach() {
+    this.checkHeld();
+    this.connection.session.detach(this.ticket);
+    this.end();
+    this.leaveInBackground();
+  }
+  /**
+   * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
+   * so end the block of a job with `await lock.unlock({ success: true })`.
+   */
+  [Symbol.asyncDispose]() {
+    return this.finish(void 0).catch(ignoreUnavailable);
+  }
+  /** @internal The other fields lead to the token and to request ids. */
+  toJSON() {
+    return {
+      key: this.key,
+      fencingToken: this.fencingToken,
+      isHeld: this.isHeld
+    };
+  }
+  /** @internal */
+  [inspect3.custom]() {
+    return this.toJSON();
+  }
+  /** Releases the lock or leaves the queue in the background, as `close` does. A holder is told first. */
+  leave() {
+    if (this.state === "waiting") {
+      this.giveUp(closed());
+    } else if (this.state === "held") {
+      this.isClosed = true;
+      this.end(
+        new LockLost(
+          "CLOSED",
+          `the client was closed, so the lock ${this.key} is released`
+        )
+      );
+      this.connection.session.unlock(this.ticket, void 0, clock());
+      this.leaveInBackground();
+    }
+  }
+  /** @internal */
+  addGuard(guard) {
+    this.guards ??= /* @__PURE__ */ new Set();
+    this.guards.add(guard);
+    if (this.loss) {
+      guard.onLost(this.loss);
+    }
+  }
+  /** @internal */
+  removeGuard(guard) {
+    this.guards?.delete(guard);
+    if (this.closeNotice) {
+      this.onClientClosed();
+    }
+  }
+  /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
+  onClientClosed() {
+    if (this.state === "held" && this.guards?.size) {
+      this.closeNotice ??= new LockLost(
+        "CLOSED",
+        `the client was closed, so the work under the lock ${this.key} has to end`
+      );
+      outsideOfScopes(() => this.controller?.abort(this.closeNotice));
+    } else {
+      this.leave();
+    }
+  }
+  /** @internal Stops renewing a lock whose work has outlasted `close`. */
+  leaveToLease() {
+    if (this.state === "held") {
+      this.connection.session.forget(this.ticket);
+      const text2 = `the client was closed, so the lock ${this.key} ends with its lease`;
+      this.end(new LockLost("CLOSED", text2));
+    }
+  }
+  /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
+  stopAwaitingRelease() {
+    if (this.state === "releasing" && this.releasing) {
+      const text2 = `no server has confirmed the release of ${this.key} yet`;
+      this.settleRelease(new Unavailable("UNAVAILABLE", text2));
+      this.leaveInBackground();
+    }
+  }
+  /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
+  checkLease() {
+    if (this.ticket.phase === "held" && !this.isHeld) {
+      this.onEnded(this.connection.session.expire(this.ticket));
+      this.connection.wake();
+    }
+  }
+  /** @internal */
+  checkHeld() {
+    if (this.isHeld) {
+      return;
+    }
+    const text2 = `the lock ${this.key} has ended`;
+    if (this.state === "held") {
+      throw this.withStall(new LockLost(this.ticket.expiryReason, text2));
+    }
+    throw this.loss ?? new LockLost("EXPIRED", text2);
+  }
+  /** @internal Throws the loss that `unlock` does not report. */
+  checkNotClosed() {
+    if (this.isClosed) {
+      throw this.loss;
+    }
+  }
+  /** @internal Makes the release report a failure, whatever outcome a re-entry passes. */
+  failJob() {
+    this.hasJobFailed = true;
+  }
+  /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
+  finish(outcome2) {
+    if (this.hasJobFailed) {
+      outcome2 = { status: "FAILURE", note: outcome2?.note };
+    }
+    const isJobSuccess = this.isJob && outcome2?.status === "SUCCESS";
+    if (isJobSuccess && this.lacksOutcome) {
+      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
+      return Promise.reject(new TypeError(problem));
+    }
+    if (this.state === "ended") {
+      if (this.loss && (!this.isClosed || isJobSuccess)) {
+        return Promise.reject(this.loss);
+      }
+      return Promise.resolve();
+    }
+    if (!this.releasing) {
+      if (this.state === "held" && !outcome2?.status) {
+        this.lacksOutcome = true;
+      }
+      this.releasing = new Pending();
+      this.state = "releasing";
+      this.letProcessEnd?.();
+      beginWork();
+      this.connection.session.unlock(this.ticket, outcome2, clock());
+      this.connection.wake();
+    }
+    return this.releasing.promise;
+  }
+  /** @internal */
+  onNotification(notification) {
+    switch (notification.kind) {
+      case "granted":
+        return this.onGranted();
+      case "unlocked":
+      case "lost":
+        return this.onEnded(notification.error);
+      case "queued":
+        return this.onQueued(notification.ahead, notification.details);
+      case "full":
+        return this.endWait(() => this.grant.resolve(void 0));
+      case "failed":
+        return this.endWait(() => this.grant.reject(notification.error));
+      case "overdue":
+        return this.settleRelease(notification.error);
+      case "contended":
+        return this.callLater(
+          () => this.options.onContended?.(notification.waiters)
+        );
+      case "releaseRequested":
+        return this.callLater(
+          () => this.options.onReleaseRequested?.(notification.request)
+        );
+      case "extended": {
+        const result = this.extensions?.get(notification.renewal);
+        if (notification.error) {
+          result?.reject(notification.error);
+        } else {
+          result?.resolve();
+        }
+      }
+    }
+  }
+  /** Tells the application about its wait. A callback can end the wait, and one that throws fails the request with its error. */
+  onQueued(ahead, details) {
+    try {
+      if (this.state === "waiting") {
+        this.options.onQueued?.(ahead);
+      }
+      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
+        this.waitDetails = details;
+        this.options.onWaitDetails?.(toWaitDetails(details));
+      }
+    } catch (error) {
+      this.giveUp(error);
+    }
+  }
+  onGranted() {
+    if (this.state !== "waiting") {
+      return;
+    }
+    this.stopWaiting();
+    this.state = "held";
+    this.fencingToken = this.ticket.token;
+    this.slot = this.ticket.slot;
+    this.member = this.ticket.members[0];
+    this.members = this.ticket.members;
+    if (this.options.onContended || this.options.onReleaseRequested) {
+      this.signal.addEventListener("abort", () => void 0);
+    }
+    this.grant.resolve(this);
+  }
+  onEnded(error) {
+    if (error instanceof LockLost) {
+      error = this.withStall(error);
+    }
+    this.onLeft?.();
+    if (this.state !== "ended") {
+      this.end(error instanceof LockLost ? error : void 0);
+    }
+    this.settleRelease(error);
+  }
+  /** Returns the loss, with another message if a stall of this program explains it. */
+  withStall(loss) {
+    if (loss.reason !== "EXPIRED" && loss.reason !== "DISCONNECTED") {
+      return loss;
+    }
+    const { heldUntil, ttlMs, grantedMs } = this.ticket;
+    const lease = { start: heldUntil - (ttlMs || grantedMs), end: heldUntil };
+    const stallMs = this.connection.stalls.during(lease, clock());
+    if (stallMs === void 0) {
+      return loss;
+    }
+    const seconds = Math.floor(stallMs / 10) / 100;
+    const text2 = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
+    return new LockLost(
+      loss.reason,
+      `${text2}; its event loop was blocked, or its process could not run`
+    );
+  }
+  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
+  settleRelease(error) {
+    const release2 = this.releasing;
+    if (!release2) {
+      return;
+    }
+    this.releasing = void 0;
+    endWork();
+    if (error) {
+      release2.reject(error);
+    } else {
+      release2.resolve();
+    }
+  }
+  /** Runs a callback after the application has received the lock, because the callback probably uses the lock. */
+  callLater(callback) {
+    const callIfHeld = () => {
+      if (this.state === "held") {
+        callback();
+      }
+    };
+    this.grant.promise.then(
+      () => setImmediate(callIfHeld),
+      () => void 0
+    );
+  }
+  /** Fails a waiting request with this error, and leaves the queue in the background. */
+  giveUp(error) {
+    this.endWait(() => {
+      this.grant.reject(error);
+      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
+        this.connection.session.cancel(this.ticket);
+        this.leaveInBackground();
+      }
+    });
+  }
+  /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */
+  endWait(settle) {
+    if (this.state === "waiting") {
+      this.stopWaiting();
+      this.end();
+      settle();
+    }
+  }
+  stopWaiting() {
+    endWork();
+    if (this.cancel) {
+      this.options.signal?.removeEventListener("abort", this.cancel);
+    }
+  }
+  /** Keeps the process alive until a server has confirmed the release or cancellation, but at most for `LEAVE_MS`. */
+  leaveInBackground() {
+    this.connection.wake();
+    const left = new Promise((resolve2) => {
+      this.onLeft = resolve2;
+    });
+    void endsWithin(left, LEAVE_MS);
+  }
+  end(loss) {
+    this.state = "ended";
+    this.loss = loss;
+    this.owner.locks.delete(this);
+    this.letProcessEnd?.();
+    this.extensions?.forEach((result) => result.resolve());
+    if (loss) {
+      this.guards?.forEach((guard) => guard.onLost(loss));
+      outsideOfScopes(() => this.controller?.abort(loss));
+    }
+  }
+};
+function ignoreUnavailable(error) {
+  if (!(error instanceof Unavailable)) {
+    throw error;
+  }
+}
+function keptOptions(options) {
+  const bind = (callback) => {
+    if (!callback) {
+      return callback;
+    }
+    return AsyncResource.bind(
+      (value) => outsideOfScopes(() => callback.call(options, value))
+    );
+  };
+  const { signal: signal2, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
+  return {
+    signal: signal2,
+    onQueued: bind(onQueued),
+    onWaitDetails: bind(onWaitDetails),
+    onContended: bind(onContended),
+    onReleaseRequested: bind(onReleaseRequested)
+  };
+}
+var randomPool = Buffer.alloc(0);
+var randomUsed = 0;
+function newRequestId() {
+  if (randomUsed === randomPool.length) {
+    randomPool = randomBytes(256 * REQUEST_ID_BYTES);
+    randomUsed = 0;
+  }
+  const start = randomUsed;
+  randomUsed += REQUEST_ID_BYTES;
+  return randomPool.subarray(start, randomUsed);
+}
+
+// ../../clients/typescript/src/holds.ts
+var Hold = class {
+  constructor(lock, { message: message2 }) {
+    this.lock = lock;
+    this.mode = message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode;
+    this.permits = message2.permits;
+    this.capacity = message2.capacity;
+  }
+  lock;
+  /** The number of callbacks that run under the lock. The last one releases it. */
+  users = 1;
+  mode;
+  permits;
+  capacity;
+  hasWarned = false;
+  /** Throws if the lock does not satisfy the request. */
+  checkReentry({ key, message: message2 }) {
+    if (this.mode && this.mode !== message2.mode) {
+      throw new TypeError(
+        `reentrant: this task holds ${key} in the mode ${this.mode}; use the same mode, or an exclusive outer lock`
+      );
+    }
+    if (this.mode === "PERMITS" && (this.permits !== message2.permits || this.capacity !== message2.capacity)) {
+      throw new TypeError(
+        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`
+      );
+    }
+    this.lock.checkHeld();
+  }
+  /** Adds a callback, which must later call one of the three functions that leave. */
+  reenter(request2) {
+    this.checkReentry(request2);
+    this.users += 1;
+  }
+  /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
+  async leaveWithSuccess(isJob2) {
+    const { lock } = this;
+    this.users -= 1;
+    if (this.users === 0 && isJob2) {
+      await lock.unlock({ success: true });
+    } else if (this.users === 0) {
+      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
+    } else if (!lock.isHeld) {
+      await lock.unlock(isJob2 ? { success: true } : void 0);
+    } else if (isJob2) {
+      lock.failJob();
+      throw new TypeError(
+        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`
+      );
+    }
+  }
+  async leaveWithFailure(isJob2) {
+    this.users -= 1;
+    if (this.users === 0) {
+      await this.lock.unlock({ success: false });
+    } else if (isJob2) {
+      this.lock.failJob();
+    }
+  }
+  /** For a callback that has never begun. */
+  async leaveWithoutOutcome() {
+    this.users -= 1;
+    if (this.users === 0) {
+      await this.lock.finish(void 0);
+    }
+  }
+  /** Warns once if a task is going to wait for the lock that it holds itself, because that is probably a deadlock. */
+  warnOfWait({ key, message: message2, waitEnd }) {
+    const mayWait = waitEnd > -Infinity;
+    const canHoldTwice = this.mode !== void 0 && this.mode === message2.mode;
+    if (!this.hasWarned && mayWait && !canHoldTwice && this.lock.isHeld) {
+      this.hasWarned = true;
+      const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
+      process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
+    }
+  }
+};
 
 // ../../clients/typescript/src/contexts.ts
 import * as tls from "node:tls";
@@ -1144,55 +2339,6 @@ function checkRecord(name, value) {
   }
 }
 
-// ../../clients/typescript/src/info.ts
-function toWaitDetails({
-  freeze: freeze2,
-  promotion: promotion2
-} = {}) {
-  return {
-    freeze: freeze2 && {
-      prefix: "",
-      isExact: false,
-      by: "",
-      reason: "",
-      ...freeze2,
-      until: new Date(freeze2.until ?? 0)
-    },
-    promotion: promotion2 && {
-      ticket: 0,
-      owner: "",
-      by: "",
-      reason: "",
-      ...promotion2
-    }
-  };
-}
-function toLockInfo({
-  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
-}) {
-  const toTicket = ({
-    owner = "",
-    mode: mode2,
-    metadata
-  }) => ({
-    owner,
-    mode: mode2,
-    metadata: toRecord(metadata)
-  });
-  return {
-    holders: holders.map((holder2) => ({
-      ...toTicket(holder2),
-      fencingToken: holder2.fencingToken ?? 0,
-      leaseLeftMs: holder2.leaseLeft ?? 0
-    })),
-    waiters: waiters.map((waiter2) => ({
-      ...toTicket(waiter2),
-      waitedMs: waiter2.waited ?? 0
-    })),
-    waitersTotal
-  };
-}
-
 // ../../clients/typescript/src/leases.ts
 var LEASE_PART = 0.98;
 var RENEW_MS = 50;
@@ -1321,841 +2467,8 @@ function isKeptByHeartbeats(ticket) {
   return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
 }
 
-// ../../clients/typescript/src/liveness.ts
-import { getEventListeners } from "node:events";
-import { clearTimeout as clearTimeout2, setInterval as setInterval2, setTimeout as setTimeout2 } from "node:timers";
-var CHECK_MS = 250;
-var anchor;
-var unfinished = 0;
-function beginWork() {
-  unfinished += 1;
-  if (unfinished === 1) {
-    anchor ??= setInterval2(() => void 0, 36e5);
-    anchor.ref();
-  }
-}
-function endWork() {
-  unfinished -= 1;
-  if (unfinished === 0) {
-    anchor?.unref();
-  }
-}
-function keepAlive(work) {
-  beginWork();
-  return work.finally(endWork);
-}
-function endsWithin(work, milliseconds) {
-  const ended = new Promise((resolve2, reject) => {
-    const cancelTimeout = afterRunning(milliseconds, () => resolve2(false));
-    work.finally(cancelTimeout).then(() => resolve2(true), reject);
-  });
-  return keepAlive(ended);
-}
-function keepAliveForListeners(signal2) {
-  let timer;
-  let isOver = false;
-  const check = () => {
-    clearTimeout2(timer);
-    if (!isOver && getEventListeners(signal2, "abort").length > 0) {
-      timer = setTimeout2(check, CHECK_MS);
-    }
-  };
-  const add = signal2.addEventListener.bind(signal2);
-  signal2.addEventListener = (...parameters) => {
-    add(...parameters);
-    check();
-  };
-  return () => {
-    isOver = true;
-    check();
-  };
-}
-
-// ../../clients/typescript/src/lock.ts
-import { AsyncResource } from "node:async_hooks";
-import { randomBytes } from "node:crypto";
-import { setImmediate } from "node:timers";
-import { inspect as inspect2, isDeepStrictEqual } from "node:util";
-
-// ../../clients/typescript/src/options.ts
-import { inspect } from "node:util";
-var DURATION_MAX_MS = 315576e9;
-var CALL_BYTES = 128;
-var JOB_BYTES = 20;
-var ENTRY_BYTES = 12;
-var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
-var MISTAKES = /* @__PURE__ */ new Map([
-  ["ttl", "ttlMs"],
-  ["waitTimeout", "waitTimeoutMs"],
-  ["minHold", "minHoldMs"],
-  ["maxHold", "maxHoldMs"],
-  ["lockDelay", "lockDelayMs"],
-  ["timeout", "waitTimeoutMs"],
-  ["timeoutMs", "waitTimeoutMs"],
-  ["wait", "waitTimeoutMs"],
-  ["record_run", "recordRun"]
-]);
-var warnedKeyTypes = /* @__PURE__ */ new Set();
-function toRequest(key, options, now, waitMode) {
-  checkNames(options);
-  const permits = toCount("permits", options.permits);
-  const capacity = toCount("capacity", options.capacity);
-  const isShared = toFlag("shared", options.shared);
-  const hasPermits = permits !== void 0 || capacity !== void 0;
-  if (isShared && hasPermits) {
-    throw new TypeError(
-      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
-    );
-  }
-  const once3 = toOnce(options.once);
-  const sequence = toSequence(options.sequence);
-  const recordRun = toFlag("recordRun", options.recordRun);
-  let condition;
-  if (once3 !== void 0) {
-    condition = "once";
-  } else if (sequence !== void 0) {
-    condition = "sequence";
-  }
-  if (condition && (isShared || hasPermits)) {
-    throw new TypeError(
-      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
-    );
-  }
-  if ((condition || recordRun) && options.reentrant) {
-    throw new TypeError(
-      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``
-    );
-  }
-  const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
-  if (signal2 && typeof signal2.addEventListener !== "function") {
-    throw wrongType(
-      "signal",
-      signal2,
-      "an AbortSignal, such as `controller.signal`"
-    );
-  }
-  checkCallback("onQueued", onQueued);
-  checkCallback("onWaitDetails", onWaitDetails);
-  checkCallback("onContended", onContended);
-  checkCallback("onReleaseRequested", options.onReleaseRequested);
-  const waitMs = toWaitMs(options.waitTimeoutMs);
-  const metadata = toEntries(options.metadata);
-  const queueUpdates = Boolean(onQueued || onWaitDetails);
-  let mode2;
-  if (condition) {
-    mode2 = "EXCLUSIVE_JOB";
-  } else if (hasPermits) {
-    mode2 = "PERMITS";
-  } else if (isShared) {
-    mode2 = "SHARED";
-  }
-  const message2 = {
-    key,
-    requestId: void 0,
-    attach: void 0,
-    mode: mode2,
-    permits: hasPermits ? permits ?? 1 : void 0,
-    capacity,
-    ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 3e4,
-    waitTimeout: void 0,
-    onDisconnect: "GRACE",
-    lockDelay: toDuration(
-      "lockDelayMs",
-      withoutNaN(options.lockDelayMs),
-      "INVALID_LOCK_DELAY"
-    ),
-    maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
-    metadata,
-    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : void 0,
-    minHold: toDuration(
-      "minHoldMs",
-      withoutNaN(options.minHoldMs),
-      "INVALID_MIN_HOLD"
-    ),
-    newest: toFlag("newest", options.newest) || sequence !== void 0 || void 0,
-    clientRenews: true,
-    reportsDetach: true,
-    once: once3,
-    sequence,
-    recordRun
-  };
-  let bytes2 = CALL_BYTES + Buffer.byteLength(key);
-  if (condition || recordRun) {
-    bytes2 += JOB_BYTES + Buffer.byteLength(once3 ?? "");
-  }
-  if (metadata) {
-    for (const entry of metadata) {
-      bytes2 += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
-    }
-  }
-  return {
-    key,
-    message: message2,
-    bytes: bytes2,
-    waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
-    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true
-  };
-}
-function toOutcome(options, isJob2 = false) {
-  const isDefault = !isJob2 && Boolean(options) && typeof options !== "object";
-  const { success, note } = toObject(
-    "options",
-    isDefault ? void 0 : options
-  );
-  const isSuccess = toSuccess(success, isJob2);
-  let status;
-  if (isSuccess !== void 0) {
-    status = isSuccess ? "SUCCESS" : "FAILURE";
-  } else if (!isJob2) {
-    status = "SUCCESS";
-  }
-  return { status, note: note ? String(note) : void 0 };
-}
-function toSuccess(value, isJob2) {
-  if (value === void 0) {
-    return void 0;
-  }
-  if (typeof value === "object" && !(value instanceof Promise) && !isJob2) {
-    return value !== null;
-  }
-  return toFlag("success", value) ?? false;
-}
-function toObject(name, value) {
-  if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
-    throw wrongType(name, value, "an object");
-  }
-  return value ?? {};
-}
-function toText(name, value) {
-  if (typeof value === "string") {
-    return value;
-  }
-  if (value === void 0 || value === null || typeof value === "function") {
-    throw wrongType(name, value, "a string");
-  }
-  const text2 = String(value);
-  if (text2.startsWith("[object ")) {
-    throw wrongType(name, value, "a string");
-  }
-  return text2;
-}
-function toKey(value) {
-  const key = toText("key", value);
-  const type = Array.isArray(value) ? "array" : typeof value;
-  if (type !== "string" && !warnedKeyTypes.has(type)) {
-    warnedKeyTypes.add(type);
-    process.emitWarning(
-      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
-      { code: "TICKETLOCK_KEY_TYPE" }
-    );
-  }
-  return key;
-}
-function toFlag(name, value) {
-  if (value === void 0 || value === null || value === "") {
-    return void 0;
-  }
-  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
-  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
-    throw wrongType(name, value, "true or false");
-  }
-  return Boolean(value);
-}
-function toFencingToken(value) {
-  return toInteger(
-    "fencingToken",
-    value ?? NaN,
-    Number.MAX_SAFE_INTEGER,
-    "INVALID_TOKEN"
-  );
-}
-function toDuration(name, value, reason) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const milliseconds = toNumber(name, value, "a number of milliseconds");
-  if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
-    throw outOfRange(
-      name,
-      value,
-      reason,
-      "a finite number of milliseconds that is not negative"
-    );
-  }
-  return milliseconds;
-}
-function toLimit(name, value, reason) {
-  return typeof value === "number" && value > DURATION_MAX_MS ? void 0 : toDuration(name, value, reason);
-}
-function checkCallback(name, value) {
-  if (value && typeof value !== "function") {
-    throw wrongType(name, value, "a function");
-  }
-}
-function toWaitMs(value) {
-  if (value === null) {
-    return 0;
-  }
-  return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
-}
-function checkNames(options) {
-  for (const name in options) {
-    const meant = MISTAKES.get(name);
-    if (meant && !(meant in options)) {
-      MISTAKES.delete(name);
-      process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}`,
-        { code: "TICKETLOCK_UNKNOWN_OPTION" }
-      );
-    }
-  }
-}
-function toOnce(value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  } else if (typeof value !== "string" || value === "") {
-    throw wrongType(
-      "once",
-      value,
-      'the id of the job as a string that is not empty, such as "2026-12-24"'
-    );
-  }
-  if (value.includes("$(") || value.includes("%F")) {
-    process.emitWarning(
-      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
-      { code: "TICKETLOCK_UNEXPANDED_ID" }
-    );
-  }
-  return value;
-}
-function toSequence(value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const number = toNumber(
-    "sequence",
-    value,
-    "a whole number, such as the number of the build"
-  );
-  if (!Number.isSafeInteger(number) || number < 0) {
-    throw outOfRange(
-      "sequence",
-      value,
-      "INVALID_JOB",
-      "a whole number from 0 to 2^53 - 1"
-    );
-  }
-  return number;
-}
-function toCount(name, value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const count = Math.floor(toNumber(name, value, "a whole number"));
-  return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
-}
-function withoutNaN(value) {
-  return Number.isNaN(value) ? void 0 : value;
-}
-function toInteger(name, value, max, reason) {
-  const number = toNumber(name, value, "a whole number");
-  if (!Number.isInteger(number) || number < 1 || number > max) {
-    throw outOfRange(name, value, reason, "a positive whole number");
-  }
-  return number;
-}
-function toNumber(name, value, expected) {
-  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
-  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
-    throw wrongType(name, value, expected);
-  }
-  return Number(value);
-}
-function toEntries(metadata) {
-  if (!metadata) {
-    return void 0;
-  } else if (Symbol.iterator in toObject("metadata", metadata)) {
-    throw wrongType(
-      "metadata",
-      metadata,
-      "a plain object, such as the result of Object.fromEntries"
-    );
-  }
-  return Object.entries(metadata).map(([key, value]) => ({
-    key,
-    value: toText(`metadata.${key}`, value ?? "")
-  }));
-}
-function wrongType(name, value, expected) {
-  return new TypeError(
-    `${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`
-  );
-}
-function outOfRange(name, value, reason, expected) {
-  return new TicketlockError(
-    reason,
-    `${name}: ${value} is out of range; expected ${expected}`,
-    { metadata: { field: name } }
-  );
-}
-
-// ../../clients/typescript/src/tasks.ts
-import { AsyncLocalStorage } from "node:async_hooks";
-var scopes = new AsyncLocalStorage();
-function currentScope() {
-  return scopes.getStore();
-}
-function findScope(client, key) {
-  for (let scope = currentScope(); scope; scope = scope.outer) {
-    if (scope.client === client && scope.lock.key === key && scope.users > 0) {
-      return scope;
-    }
-  }
-  return void 0;
-}
-function inScope(scope, work) {
-  return scope === currentScope() ? work() : scopes.run(scope, work);
-}
-function outsideOfScopes(work) {
-  return inScope(void 0, work);
-}
-
-// ../../clients/typescript/src/lock.ts
-var LEAVE_MS = 5e3;
-var REQUEST_ID_BYTES = 16;
-var Pending = class {
-  resolve;
-  reject;
-  promise = new Promise((resolve2, reject) => {
-    this.resolve = resolve2;
-    this.reject = reject;
-  });
-};
-var Lock = class {
-  /** Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest one that they have seen. */
-  fencingToken = 0;
-  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
-  slot;
-  /** With permits of a pool: the first of `members`. */
-  member;
-  /** With permits of a pool: the names of the members that no other holder has, one for each permit. Otherwise, it is empty. */
-  members = [];
-  owner;
-  connection;
-  ticket;
-  options;
-  grant = new Pending();
-  state = "waiting";
-  loss;
-  /** What `onWaitDetails` was last told. The server repeats it with each position. */
-  waitDetails;
-  /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
-  isClosed = false;
-  /** The release has reported neither a success nor a failure. */
-  lacksOutcome = false;
-  /** The job's own callback has ended before a re-entry, so the release reports a failure. */
-  hasJobFailed = false;
-  /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
-  controller;
-  /** Ends the time for which the listeners of the signal keep the process alive. */
-  letProcessEnd;
-  /** The listener of `options.signal`, which cancels the wait. */
-  cancel;
-  /** The result of the release or hand-over that a caller waits for. */
-  releasing;
-  /** The results of the calls of `extend` that are in progress. */
-  extensions;
-  /** Ends the time for which a release in the background keeps the process alive. */
-  onLeft;
-  /** @internal Sends the request. */
-  constructor(owner, connection, request2, options) {
-    this.owner = owner;
-    this.connection = connection;
-    this.options = keptOptions(options);
-    this.ticket = new Ticket(request2, newRequestId(), this);
-    const { signal: signal2 } = options;
-    if (signal2 !== void 0 && signal2 !== null) {
-      this.cancel = () => this.giveUp(signal2.reason);
-      signal2.addEventListener("abort", this.cancel);
-    }
-    owner.locks.add(this);
-    beginWork();
-    connection.session.lock(this.ticket);
-    connection.wake();
-  }
-  /** @internal Has no value if the session had no room for the request. */
-  get granted() {
-    return this.grant.promise;
-  }
-  /** @internal */
-  get isJob() {
-    return isJob(this.ticket.request.message);
-  }
-  get key() {
-    return this.ticket.request.key;
-  }
-  /** True if the lock is certainly held at this moment. */
-  get isHeld() {
-    return this.validForMs > 0;
-  }
-  /** The time for which the lock is certainly held without another renewal. */
-  get validForMs() {
-    if (this.state !== "held" || this.ticket.phase !== "held") {
-      return 0;
-    }
-    return Math.max(0, this.ticket.heldUntil - clock());
-  }
-  /**
-   * Aborted with a `LockLost` error if the lock is lost, or its client is closed. Pass it to everything that must end then, such as `fetch`.
-   * Its listeners keep the process alive.
-   */
-  get signal() {
-    if (!this.controller) {
-      this.controller = new AbortController();
-      if (this.loss) {
-        this.controller.abort(this.loss);
-      } else if (this.state === "held") {
-        this.letProcessEnd = keepAliveForListeners(this.controller.signal);
-      }
-    }
-    return this.controller.signal;
-  }
-  /**
-   * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
-   * `Unavailable`, the release continues in the background. A job only counts as done after `unlock({ success: true })`.
-   */
-  unlock(options) {
-    try {
-      return this.finish(toOutcome(options, this.isJob));
-    } catch (error) {
-      return this.finish(void 0).then(() => Promise.reject(error));
-    }
-  }
-  /**
-   * Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. For a job,
-   * `success: true` throws `LockLost` as `unlock` does.
-   */
-  async release(options) {
-    const isFirst = this.state === "held";
-    try {
-      await this.unlock(options);
-    } catch (error) {
-      if (error instanceof LockLost && !(this.isJob && options?.success)) {
-        return false;
-      }
-      throw error;
-    }
-    return isFirst;
-  }
-  /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
-  async extend(ttlMs) {
-    this.checkHeld();
-    const ttl = toDuration("ttlMs", ttlMs, "INVALID_TTL");
-    const renewal = this.connection.session.extend(this.ticket, ttl);
-    const result = new Pending();
-    this.extensions ??= /* @__PURE__ */ new Map();
-    this.extensions.set(renewal, result);
-    this.connection.wake();
-    let isAnswered;
-    try {
-      isAnswered = await endsWithin(result.promise, this.owner.timeoutMs);
-    } finally {
-      this.extensions.delete(renewal);
-    }
-    if (!isAnswered) {
-      throw noResponse();
-    }
-    this.checkHeld();
-  }
-  /** The same as `extend` without a new length. */
-  renew() {
-    return this.extend();
-  }
-  /**
-   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
-   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
-   */
-  async handOver() {
-    this.startDetach();
-    this.releasing = new Pending();
-    beginWork();
-    await this.releasing.promise;
-    return this.fencingToken;
-  }
-  /**
-   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
-   */
-  detach() {
-    this.startDetach();
-    const { key, fencingToken } = this;
-    this.connection.sendNow(RENEW, {
-      items: [{ key, fencingToken, detach: true }]
-    });
-    return fencingToken;
-  }
-  startDetach() {
-    this.checkHeld();
-    this.connection.session.detach(this.ticket);
-    this.end();
-    this.leaveInBackground();
-  }
-  /**
-   * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
-   * so end the block of a job with `await lock.unlock({ success: true })`.
-   */
-  [Symbol.asyncDispose]() {
-    return this.finish(void 0).catch(ignoreUnavailable);
-  }
-  /** @internal The other fields lead to the token and to request ids. */
-  toJSON() {
-    return {
-      key: this.key,
-      fencingToken: this.fencingToken,
-      isHeld: this.isHeld
-    };
-  }
-  /** @internal */
-  [inspect2.custom]() {
-    return this.toJSON();
-  }
-  /** Releases the lock or leaves the queue in the background, as `close` does. A holder is told first. */
-  leave() {
-    if (this.state === "waiting") {
-      this.giveUp(closed());
-    } else if (this.state === "held") {
-      this.isClosed = true;
-      this.end(
-        new LockLost(
-          "CLOSED",
-          `the client was closed, so the lock ${this.key} is released`
-        )
-      );
-      this.connection.session.unlock(this.ticket, void 0, clock());
-      this.leaveInBackground();
-    }
-  }
-  /** @internal */
-  checkHeld() {
-    if (!this.isHeld) {
-      const reason = this.state === "held" ? this.ticket.expiryReason : "EXPIRED";
-      throw this.loss ?? new LockLost(reason, `the lock ${this.key} has ended`);
-    }
-  }
-  /** @internal Throws the loss that `unlock` does not report. */
-  checkNotClosed() {
-    if (this.isClosed) {
-      throw this.loss;
-    }
-  }
-  /** @internal Makes the release report a failure, whatever outcome a re-entry passes. */
-  failJob() {
-    this.hasJobFailed = true;
-  }
-  /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
-  finish(outcome2) {
-    if (this.hasJobFailed) {
-      outcome2 = { status: "FAILURE", note: outcome2?.note };
-    }
-    const isJobSuccess = this.isJob && outcome2?.status === "SUCCESS";
-    if (isJobSuccess && this.lacksOutcome) {
-      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
-      return Promise.reject(new TypeError(problem));
-    }
-    if (this.state === "ended") {
-      if (this.loss && (!this.isClosed || isJobSuccess)) {
-        return Promise.reject(this.loss);
-      }
-      return Promise.resolve();
-    }
-    if (!this.releasing) {
-      if (this.state === "held" && !outcome2?.status) {
-        this.lacksOutcome = true;
-      }
-      this.releasing = new Pending();
-      this.state = "releasing";
-      this.letProcessEnd?.();
-      beginWork();
-      this.connection.session.unlock(this.ticket, outcome2, clock());
-      this.connection.wake();
-    }
-    return this.releasing.promise;
-  }
-  /** @internal */
-  onNotification(notification) {
-    switch (notification.kind) {
-      case "granted":
-        return this.onGranted();
-      case "unlocked":
-      case "lost":
-        return this.onEnded(notification.error);
-      case "queued":
-        return this.onQueued(notification.ahead, notification.details);
-      case "full":
-        return this.endWait(() => this.grant.resolve(void 0));
-      case "failed":
-        return this.endWait(() => this.grant.reject(notification.error));
-      case "overdue":
-        return this.settleRelease(notification.error);
-      case "contended":
-        return this.callLater(
-          () => this.options.onContended?.(notification.waiters)
-        );
-      case "releaseRequested":
-        return this.callLater(
-          () => this.options.onReleaseRequested?.(notification.request)
-        );
-      case "extended": {
-        const result = this.extensions?.get(notification.renewal);
-        if (notification.error) {
-          result?.reject(notification.error);
-        } else {
-          result?.resolve();
-        }
-      }
-    }
-  }
-  /** Tells the application about its wait. A callback can end the wait, and one that throws fails the request with its error. */
-  onQueued(ahead, details) {
-    try {
-      if (this.state === "waiting") {
-        this.options.onQueued?.(ahead);
-      }
-      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
-        this.waitDetails = details;
-        this.options.onWaitDetails?.(toWaitDetails(details));
-      }
-    } catch (error) {
-      this.giveUp(error);
-    }
-  }
-  onGranted() {
-    if (this.state !== "waiting") {
-      return;
-    }
-    this.stopWaiting();
-    this.state = "held";
-    this.fencingToken = this.ticket.token;
-    this.slot = this.ticket.slot;
-    this.member = this.ticket.members[0];
-    this.members = this.ticket.members;
-    if (this.options.onContended || this.options.onReleaseRequested) {
-      this.signal.addEventListener("abort", () => void 0);
-    }
-    this.grant.resolve(this);
-  }
-  onEnded(error) {
-    this.onLeft?.();
-    if (this.state !== "ended") {
-      this.end(error instanceof LockLost ? error : void 0);
-    }
-    this.settleRelease(error);
-  }
-  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
-  settleRelease(error) {
-    const release2 = this.releasing;
-    if (!release2) {
-      return;
-    }
-    this.releasing = void 0;
-    endWork();
-    if (error) {
-      release2.reject(error);
-    } else {
-      release2.resolve();
-    }
-  }
-  /** Runs a callback after the application has received the lock, because the callback probably uses the lock. */
-  callLater(callback) {
-    const callIfHeld = () => {
-      if (this.state === "held") {
-        callback();
-      }
-    };
-    this.grant.promise.then(
-      () => setImmediate(callIfHeld),
-      () => void 0
-    );
-  }
-  /** Fails a waiting request with this error, and leaves the queue in the background. */
-  giveUp(error) {
-    this.endWait(() => {
-      this.grant.reject(error);
-      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
-        this.connection.session.cancel(this.ticket);
-        this.leaveInBackground();
-      }
-    });
-  }
-  /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */
-  endWait(settle) {
-    if (this.state === "waiting") {
-      this.stopWaiting();
-      this.end();
-      settle();
-    }
-  }
-  stopWaiting() {
-    endWork();
-    if (this.cancel) {
-      this.options.signal?.removeEventListener("abort", this.cancel);
-    }
-  }
-  /** Keeps the process alive until a server has confirmed the release or cancellation, but at most for `LEAVE_MS`. */
-  leaveInBackground() {
-    this.connection.wake();
-    const left = new Promise((resolve2) => {
-      this.onLeft = resolve2;
-    });
-    void endsWithin(left, LEAVE_MS);
-  }
-  end(loss) {
-    this.state = "ended";
-    this.loss = loss;
-    this.owner.locks.delete(this);
-    this.letProcessEnd?.();
-    this.extensions?.forEach((result) => result.resolve());
-    if (loss) {
-      outsideOfScopes(() => this.controller?.abort(loss));
-    }
-  }
-};
-function ignoreUnavailable(error) {
-  if (!(error instanceof Unavailable)) {
-    throw error;
-  }
-}
-function keptOptions(options) {
-  const bind = (callback) => {
-    if (!callback) {
-      return callback;
-    }
-    return AsyncResource.bind(
-      (value) => outsideOfScopes(() => callback.call(options, value))
-    );
-  };
-  const { signal: signal2, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
-  return {
-    signal: signal2,
-    onQueued: bind(onQueued),
-    onWaitDetails: bind(onWaitDetails),
-    onContended: bind(onContended),
-    onReleaseRequested: bind(onReleaseRequested)
-  };
-}
-var randomPool = Buffer.alloc(0);
-var randomUsed = 0;
-function newRequestId() {
-  if (randomUsed === randomPool.length) {
-    randomPool = randomBytes(256 * REQUEST_ID_BYTES);
-    randomUsed = 0;
-  }
-  const start = randomUsed;
-  randomUsed += REQUEST_ID_BYTES;
-  return randomPool.subarray(start, randomUsed);
-}
-
 // ../../clients/typescript/src/metadata.ts
-import { inspect as inspect3 } from "node:util";
+import { inspect as inspect4 } from "node:util";
 var Metadata = class _Metadata {
   values = /* @__PURE__ */ new Map();
   get(name) {
@@ -2196,7 +2509,7 @@ var Metadata = class _Metadata {
     return Object.fromEntries(this.values);
   }
   /** @internal Values can be secrets, so a log only shows the names. */
-  [inspect3.custom]() {
+  [inspect4.custom]() {
     return { names: [...this.values.keys()] };
   }
   toHttp2Headers() {
@@ -3232,6 +3545,38 @@ var Calls = class {
 
 // ../../clients/typescript/src/connection.ts
 import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
+
+// ../../clients/typescript/src/stalls.ts
+var STALL_MIN_MS = 30;
+var STALLS_MAX = 16;
+var LEASE_PART2 = 1 / 3;
+var Stalls = class {
+  recent = [];
+  dueAt = Infinity;
+  /** Call this when the timer is set, and with `Infinity` when it has run. */
+  expectTimer(dueAt, now) {
+    if (now - this.dueAt >= STALL_MIN_MS) {
+      this.recent.push({ start: this.dueAt, end: now });
+      if (this.recent.length > STALLS_MAX) {
+        this.recent.shift();
+      }
+    }
+    this.dueAt = dueAt;
+  }
+  /** Returns the length of a stall that explains the end of this lease, if there is one. */
+  during(lease, now) {
+    const current = { start: this.dueAt, end: now };
+    for (const { start, end } of [current, ...this.recent]) {
+      const overlapMs = Math.min(end, lease.end) - Math.max(start, lease.start);
+      if (overlapMs >= (lease.end - lease.start) * LEASE_PART2) {
+        return end - start;
+      }
+    }
+    return void 0;
+  }
+};
+
+// ../../clients/typescript/src/connection.ts
 var PING_MS = 3e3;
 var IDLE_MS2 = 3e5;
 var SPLIT_MIN = 16;
@@ -3243,6 +3588,7 @@ var Connection = class {
   }
   session;
   servers;
+  stalls = new Stalls();
   stream;
   /** The next stream waits for its token. */
   isConnecting = false;
@@ -3344,6 +3690,7 @@ var Connection = class {
       this.timerAt = at;
       const delayMs = Math.min(Math.max(1, at - now), PING_MS);
       this.timer = setTimeout3(this.onTimer, Math.ceil(delayMs)).unref();
+      this.stalls.expectTimer(now + delayMs, now);
     }
   }
   onTimer = () => {
@@ -3354,6 +3701,7 @@ var Connection = class {
     const { session, stream } = this;
     const now = clock();
     this.timerAt = Infinity;
+    this.stalls.expectTimer(Infinity, now);
     const wasAwaiting = session.isAwaiting;
     session.tick(now);
     if (stream) {
@@ -4064,6 +4412,10 @@ var Session = class {
     this.unlocks.start(ticket, { wasHeld: true, isDetach: true });
     this.startTimeout(ticket);
   }
+  /** Leaves a held lock to its lease, without telling the server. */
+  forget(ticket) {
+    this.end(ticket);
+  }
   /** Gives up all unlocks that are left. */
   close() {
     this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
@@ -4484,7 +4836,7 @@ var Session = class {
       });
     }
   }
-  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. */
+  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. Returns the loss. */
   expire(ticket) {
     let problem;
     if (ticket.expiryReason === "MAX_HOLD") {
@@ -4494,14 +4846,13 @@ var Session = class {
     } else {
       problem = "was not extended in time";
     }
-    this.notify(ticket, {
-      kind: "lost",
-      error: new LockLost(
-        ticket.expiryReason,
-        `the lock ${ticket.request.key} ${problem}`
-      )
-    });
+    const error = new LockLost(
+      ticket.expiryReason,
+      `the lock ${ticket.request.key} ${problem}`
+    );
+    this.notify(ticket, { kind: "lost", error });
     this.unlocks.abandon(ticket);
+    return error;
   }
   /**
    * Records a failure of a waiting request, and returns true if no server has answered it for too long. The time that a request spends in
@@ -4621,7 +4972,7 @@ var Partitions = class {
       if (!endpoints) {
         throw error;
       }
-      const message2 = error.message.replace(`${error.reason}: `, "");
+      const message2 = messageOf(error);
       const text2 = `${message2} (followPartitions: ${cause.message})`;
       throw new TicketlockError(error.reason, text2, error);
     }
@@ -4648,6 +4999,161 @@ var Partitions = class {
   }
 };
 
+// ../../clients/typescript/src/run.ts
+import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
+var UNLOCK_WAIT_MS = 250;
+var Run = class {
+  constructor(plan) {
+    this.plan = plan;
+    this.scope = new Scope(plan.client);
+    this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
+  }
+  plan;
+  /** The first loss that may have happened before the end of the work. */
+  loss;
+  /** Set if the call was stopped from outside before the work ended. */
+  stopReason;
+  /** Ends the wait, and later tells the work to stop. */
+  controller = new AbortController();
+  /** Unlike the scope, this includes the re-entries. */
+  holds = [];
+  scope;
+  isJob;
+  async execute() {
+    try {
+      await this.acquireAll();
+      this.checkLeases();
+      this.controller.signal.throwIfAborted();
+    } catch (error) {
+      await this.releaseAll((hold) => hold.leaveWithoutOutcome(), {
+        isUrgent: true
+      });
+      throw error;
+    }
+    const result = await this.runWork();
+    this.checkLeases();
+    const isSuccess = result.status === "fulfilled" && !this.loss;
+    const unlockErrors = await this.releaseAll(
+      (hold) => isSuccess ? hold.leaveWithSuccess(this.isJob) : hold.leaveWithFailure(this.isJob),
+      { isUrgent: this.plan.cancellation.isUrgent }
+    );
+    this.loss ??= unlockErrors.find(mayPrecedeUnlock);
+    return this.conclude(result, unlockErrors);
+  }
+  onLost(loss) {
+    this.loss ??= loss;
+    this.tell(loss);
+  }
+  tell(reason) {
+    outsideOfScopes(() => this.controller.abort(reason));
+  }
+  async acquireAll() {
+    const { client, requests, callbacks, isReentrant, cancellation } = this.plan;
+    const options = { ...callbacks, signal: this.controller.signal };
+    cancellation.onStop = ({ reason, error }) => {
+      this.stopReason = reason;
+      this.tell(error);
+    };
+    for (const request2 of requests) {
+      let hold = isReentrant ? findHold(client, request2.key) : void 0;
+      hold?.checkReentry(request2);
+      cancellation.throwIfStopped();
+      if (hold) {
+        hold.reenter(request2);
+      } else {
+        const lock = await this.plan.acquire(request2, options, this.scope);
+        hold = new Hold(lock, request2);
+        this.scope.add(hold);
+      }
+      this.holds.push(hold);
+      hold.lock.addGuard(this);
+    }
+  }
+  checkLeases() {
+    for (const { lock } of this.holds) {
+      lock.checkLease();
+    }
+  }
+  async runWork() {
+    const { signal: signal2 } = this.controller;
+    const locks = this.holds.map(({ lock }) => lock);
+    this.scope.signal = signal2;
+    try {
+      const value = await inScope(
+        this.scope,
+        () => this.plan.work(locks, signal2)
+      );
+      return { status: "fulfilled", value };
+    } catch (reason) {
+      return { status: "rejected", reason };
+    } finally {
+      this.scope.signal = void 0;
+    }
+  }
+  /** Releases all locks at the same time, and returns the errors. */
+  async releaseAll(leave, { isUrgent }) {
+    const { cancellation } = this.plan;
+    let timer;
+    const limitWait = () => {
+      if (isUrgent || cancellation.isUrgent) {
+        timer ??= setTimeout4(() => this.stopAwaitingReleases(), UNLOCK_WAIT_MS);
+      }
+    };
+    cancellation.onStop = limitWait;
+    limitWait();
+    const releases = [];
+    for (const hold of this.holds) {
+      releases.push(leave(hold));
+      hold.lock.removeGuard(this);
+    }
+    const results = await Promise.allSettled(releases);
+    clearTimeout4(timer);
+    cancellation.onStop = void 0;
+    return results.filter((result) => result.status === "rejected").map(({ reason }) => reason);
+  }
+  stopAwaitingReleases() {
+    for (const { lock } of this.holds) {
+      lock.stopAwaitingRelease();
+    }
+  }
+  /** Returns or throws the result of a call whose work has begun. */
+  conclude(result, unlockErrors) {
+    const { loss, stopReason } = this;
+    if (loss) {
+      const cause = result.status === "rejected" ? result.reason : loss;
+      throw new WorkInterrupted(
+        loss.reason,
+        `the work was interrupted: ${messageOf(loss)}`,
+        { cause }
+      );
+    }
+    if (result.status === "rejected") {
+      const cause = result.reason;
+      if (stopReason) {
+        const text2 = `the work was told to stop, and has failed: ${messageOf(cause)}`;
+        throw new WorkInterrupted(stopReason, text2, { cause });
+      }
+      if (cause instanceof TicketlockError) {
+        const text2 = `the work has begun, and a call within it has failed: ${messageOf(cause)}`;
+        throw new WorkInterrupted(cause.reason, text2, { cause });
+      }
+      throw cause;
+    }
+    if (this.isJob && unlockErrors.length > 0) {
+      const [cause] = unlockErrors;
+      const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
+      throw new WorkUnconfirmed("UNCONFIRMED", text2, {
+        cause,
+        value: result.value
+      });
+    }
+    return result.value;
+  }
+};
+function mayPrecedeUnlock(error) {
+  return error instanceof LockLost && error.reason !== "EXPIRED" && error.reason !== "MAX_HOLD";
+}
+
 // ../../clients/typescript/src/client.ts
 var HOPS_MAX = 8;
 var Client = class {
@@ -4659,6 +5165,8 @@ var Client = class {
   locks = /* @__PURE__ */ new Set();
   partitions;
   followsPartitions;
+  /** The calls of the safe form that have not ended, and their results. */
+  running = /* @__PURE__ */ new Map();
   closing;
   constructor(endpoints, options) {
     options = toObject("options", options);
@@ -4685,6 +5193,15 @@ var Client = class {
       this.timeoutMs
     );
   }
+  async run(key, second, third) {
+    const { options, work } = toArguments(second, third);
+    const plan = this.plan(
+      [toKey(key)],
+      options,
+      ([lock], signal2) => work(lock, signal2)
+    );
+    return this.track(plan, new Run(plan).execute());
+  }
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key, options) {
     try {
@@ -4710,49 +5227,27 @@ var Client = class {
     }
   }
   async withLock(key, second, third) {
-    let options;
-    let work;
-    if (typeof second === "function" && !third) {
-      options = {};
-      work = second;
-    } else {
-      options = toObject("options", second);
-      work = third;
-    }
-    checkCallback("work", work || "nothing");
+    const { options, work } = toArguments(second, third);
     const request2 = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
-    const entered = isReentrant ? this.reenter(request2) : void 0;
-    const lock = entered ? entered.lock : await this.acquire(request2, options);
-    const scope = entered ?? newScope(this, lock, request2);
-    const isJob2 = lock.isJob && !entered;
-    scope.users += 1;
+    let hold = isReentrant ? findHold(this, request2.key) : void 0;
+    let scope = currentScope();
+    if (hold) {
+      hold.reenter(request2);
+    } else {
+      hold = new Hold(await this.acquire(request2, options), request2);
+      scope = new Scope(this);
+      scope.add(hold);
+    }
+    const { lock } = hold;
     let result;
     try {
-      const scopeOfWork = entered ? currentScope() : scope;
-      result = await inScope(scopeOfWork, () => work(lock));
+      result = await inScope(scope, () => work(lock));
     } catch (error) {
-      scope.users -= 1;
-      if (scope.users === 0) {
-        await lock.unlock({ success: false }).catch(() => void 0);
-      } else if (isJob2) {
-        lock.failJob();
-      }
+      await hold.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
       throw error;
     }
-    scope.users -= 1;
-    if (scope.users === 0 && isJob2) {
-      await lock.unlock({ success: true });
-    } else if (scope.users === 0) {
-      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
-    } else if (!lock.isHeld) {
-      await lock.unlock(isJob2 ? { success: true } : void 0);
-    } else if (isJob2) {
-      lock.failJob();
-      throw new TypeError(
-        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock`
-      );
-    }
+    await hold.leaveWithSuccess(isJob(request2.message));
     lock.checkNotClosed();
     return result;
   }
@@ -4788,19 +5283,27 @@ var Client = class {
     const response = await this.call(request2.key, UNLOCK, request2);
     return response.result === "RELEASED";
   }
-  /** Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s for a server. */
+  /**
+   * Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s. Work of the safe form is told to
+   * stop, and keeps its lock until it ends. If it still runs after those 5 s, its lock is left to the end of its lease.
+   */
   close() {
     this.closing ??= Promise.resolve().then(async () => {
       const connections = this.partitions.all.flatMap(
         (partition) => partition.connections
       );
+      const emptied = connections.map((connection) => connection.emptied());
       await endsWithin(
-        Promise.all(connections.map((connection) => connection.emptied())),
+        Promise.allSettled([...emptied, ...this.running.values()]),
         LEAVE_MS
       );
+      this.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
-    this.locks.forEach((lock) => lock.leave());
+    for (const cancellation of [...this.running.keys()].reverse()) {
+      cancellation.onClientClosed();
+    }
+    this.locks.forEach((lock) => lock.onClientClosed());
     return this.closing;
   }
   [Symbol.asyncDispose]() {
@@ -4815,7 +5318,7 @@ var Client = class {
     };
   }
   /** @internal */
-  [inspect4.custom]() {
+  [inspect5.custom]() {
     return this.toJSON();
   }
   checkRequest(key, options, waitMode) {
@@ -4827,29 +5330,38 @@ var Client = class {
     }
     return toRequest(toKey(key), options, clock(), waitMode);
   }
-  /** Returns the scope in which the current task holds this key, if there is one. Throws if its lock does not satisfy the request. */
-  reenter({ key, message: message2 }) {
-    const scope = findScope(this, key);
-    if (!scope) {
-      return void 0;
+  /** Checks and copies the options of the safe form. The plan listens to signals, so the caller must pass it to `track`. */
+  plan(keys, options, work) {
+    const now = clock();
+    const requests = keys.map((key) => toRequest(key, options, now, "wait"));
+    const isReentrant = toFlag("reentrant", options.reentrant) ?? false;
+    if (this.closing) {
+      throw closed();
     }
-    if (scope.mode && scope.mode !== message2.mode) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} in the mode ${scope.mode}; use the same mode, or an exclusive outer lock`
-      );
+    return {
+      client: this,
+      acquire: this.acquire.bind(this),
+      requests,
+      callbacks: keptOptions(options),
+      isReentrant,
+      cancellation: new Cancellation(options.signal),
+      work
+    };
+  }
+  /** Lets `close` find a call of the safe form, and keeps the process alive, until the call has its result. */
+  async track({ cancellation }, result) {
+    this.running.set(cancellation, result);
+    try {
+      return await keepAlive(result);
+    } finally {
+      this.running.delete(cancellation);
+      cancellation.dispose();
     }
-    if (scope.mode === "PERMITS" && (scope.permits !== message2.permits || scope.capacity !== message2.capacity)) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`
-      );
-    }
-    scope.lock.checkHeld();
-    return scope;
   }
   /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
   async acquire(request2, options) {
     const { key } = request2;
-    warnIfHeld(findScope(this, key), request2);
+    findHold(this, key)?.warnOfWait(request2);
     let hops = 0;
     for (; ; ) {
       if (this.closing) {
@@ -4873,7 +5385,7 @@ var Client = class {
         if (wasTooBusy && !dependsOnArrival(request2)) {
           continue;
         }
-        await this.follow(key, partition, error, hops);
+        await this.follow(key, partition, error, hops, options.signal);
         hops += 1;
       }
     }
@@ -4890,7 +5402,7 @@ var Client = class {
     }
   }
   /** Throws the error, unless the request can continue in another partition. */
-  async follow(key, from, error, hops) {
+  async follow(key, from, error, hops, signal2) {
     if (!this.followsPartitions || !(error instanceof TicketlockError) || error.reason !== "WRONG_PARTITION" || hops >= HOPS_MAX) {
       throw error;
     }
@@ -4899,34 +5411,17 @@ var Client = class {
     }
     this.partitions.follow(key, from, error);
     if (hops > 0) {
-      await keepAlive(sleep(RETRY_MS));
+      await keepAlive(sleep(RETRY_MS, signal2));
     }
   }
 };
-function newScope(client, lock, { message: message2 }) {
-  return {
-    client,
-    lock,
-    // For a re-entry, the lock of a job is an exclusive lock like any other, and those have no mode.
-    mode: message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode,
-    permits: message2.permits,
-    capacity: message2.capacity,
-    users: 0,
-    hasWarned: false,
-    outer: currentScope()
-  };
-}
-function warnIfHeld(scope, { key, message: message2, waitEnd }) {
-  if (!scope || scope.hasWarned) {
-    return;
+function toArguments(second, third) {
+  if (typeof second === "function" && !third) {
+    return { options: {}, work: second };
   }
-  const mayWait = waitEnd > -Infinity;
-  const canHoldTwice = scope.mode !== void 0 && scope.mode === message2.mode;
-  if (mayWait && !canHoldTwice && scope.lock.isHeld) {
-    scope.hasWarned = true;
-    const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
-    process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
-  }
+  const options = toObject("options", second);
+  checkCallback("work", third || "nothing");
+  return { options, work: third };
 }
 
 // src/acquire.ts

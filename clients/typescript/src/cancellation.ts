@@ -1,0 +1,103 @@
+// Combines all that ends a call of the safe form from outside: the caller's signal, the signals of enclosing work, and `close`.
+//
+// It does not use `AbortSignal.any`. In Node.js 20, that keeps memory for each call as long as one of its signals lives, and lets the
+// garbage collector remove an `AbortSignal.timeout`, which then never fires.
+
+import { closed } from "./errors.js";
+import { enclosingSignals } from "./tasks.js";
+
+/** Why a call has to end. */
+export interface Stop {
+  reason: "CANCELLED" | "CLOSED";
+  /** The reason of the work's signal, and the error of a call whose work has not begun. */
+  error: unknown;
+}
+
+export class Cancellation {
+  /** The first of the causes. */
+  stop: Stop | undefined;
+  /** A signal has fired, so the caller wants its result soon. */
+  isUrgent = false;
+  /** Called with `stop` after each cause. The current step of the call sets it. */
+  onStop: ((stop: Stop) => void) | undefined;
+  private readonly unsubscribes: (() => void)[] = [];
+
+  constructor(signal: AbortSignal | undefined) {
+    if (signal) {
+      this.follow(signal, () => signal.reason);
+    }
+    for (const enclosing of enclosingSignals()) {
+      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
+    }
+  }
+
+  onClientClosed(): void {
+    this.stop ??= { reason: "CLOSED", error: closed() };
+    this.onStop?.(this.stop);
+  }
+
+  throwIfStopped(): void {
+    if (this.stop) {
+      throw this.stop.error;
+    }
+  }
+
+  /** Removes all that the signals know of this call. */
+  dispose(): void {
+    for (const unsubscribe of this.unsubscribes) {
+      unsubscribe();
+    }
+  }
+
+  private follow(signal: AbortSignal, toError: () => unknown): void {
+    const cancel = (): void => {
+      this.isUrgent = true;
+      this.stop ??= { reason: "CANCELLED", error: toError() };
+      this.onStop?.(this.stop);
+    };
+    if (signal.aborted) {
+      cancel();
+    } else {
+      this.unsubscribes.push(subscribe(signal, cancel));
+    }
+  }
+}
+
+/** The cause can be the loss of another lock, which the caller must not take for that of its own. */
+function stoppedByEnclosingWork(cause: unknown): Error {
+  const error = new DOMException(
+    "the enclosing work was told to stop",
+    "AbortError",
+  );
+  return Object.assign(error, { cause });
+}
+
+/** The calls that follow one signal. They share a listener, because Node.js warns of more than ten, and searches them for each change. */
+class Subscribers {
+  readonly callbacks = new Set<() => void>();
+  readonly listener = (): void => {
+    for (const callback of this.callbacks) {
+      callback();
+    }
+  };
+}
+
+const subscribersBySignal = new WeakMap<AbortSignal, Subscribers>();
+
+/** Returns a function that ends the subscription. */
+function subscribe(signal: AbortSignal, callback: () => void): () => void {
+  const subscribers = subscribersBySignal.get(signal) ?? new Subscribers();
+  const { callbacks, listener } = subscribers;
+  if (callbacks.size === 0) {
+    subscribersBySignal.set(signal, subscribers);
+    signal.addEventListener("abort", listener);
+  }
+  callbacks.add(callback);
+
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) {
+      signal.removeEventListener("abort", listener);
+    }
+  };
+}
