@@ -24,6 +24,10 @@ final class Callbacks {
     executor.execute(callback);
   }
 
+  boolean isCurrentThread() {
+    return Thread.currentThread() == thread;
+  }
+
   /** A callback that closes the client would wait for those behind it, so it runs them itself. */
   void runPendingIfInCallback() {
     Thread current = Thread.currentThread();

@@ -8,7 +8,7 @@ import java.util.concurrent.CompletableFuture;
 
 /**
  * One call of {@link Client#lock}, and the state behind its {@link Lock}. Only the loop may change
- * it.
+ * it, except for the fields that record what the application has done.
  */
 final class Claim {
   final Sessions sessions;
@@ -23,6 +23,18 @@ final class Claim {
 
   /** The outcome that the server has confirmed, or null. */
   volatile Outcome confirmedOutcome;
+
+  /** True while a lambda of the application runs under this claim. */
+  volatile boolean isInBlock;
+
+  /** The application has called an unlock, other than from a callback. */
+  volatile boolean isGivenBack;
+
+  /**
+   * The ticket's deadline when the claim's own thread read that the lock is not held. If a late
+   * renewal moves the deadline, that reading does not count for a later loss.
+   */
+  volatile long endSeenAt = Clock.NEVER;
 
   private final Hold.Place place;
 
@@ -47,27 +59,61 @@ final class Claim {
     place = new Hold.Place(Thread.currentThread(), Arguments.required("key", key));
   }
 
+  /** The application's thread calls this before an unlock. */
+  void noteUnlock() {
+    if (Thread.currentThread() == place.thread() || !sessions.callbacks.isCurrentThread()) {
+      isGivenBack = true;
+    }
+  }
+
+  /** The application's thread calls this when it learns that the lock is not held. */
+  void noteEndSeen(long deadline) {
+    if (Thread.currentThread() == place.thread()) {
+      endSeenAt = deadline;
+    }
+  }
+
   void acquire() {
-    Hold own = options.isReentrant ? sessions.own.get(place) : null;
     if (sessions.isClosing) {
       end(null, Sessions.closedError());
-    } else if (own == null) {
-      hold = new Hold(sessions, place, this);
-      hold.send();
+    } else if (options.isReentrant) {
+      reenter();
+    } else {
+      send();
+    }
+  }
+
+  private void send() {
+    hold = new Hold(sessions, place, this);
+    hold.send();
+  }
+
+  private void reenter() {
+    Hold own = sessions.own.get(place);
+    if (own != null) {
+      own.expireIfDue();
+    }
+
+    Hold lost = sessions.lost.find(place);
+    if (lost != null) {
+      String text = lost.loss.text() + "; unlock it before this thread locks it again";
+      end(null, new LockLostException(lost.loss.reason(), text));
+    } else if (own == null || own.loss != null) {
+      send();
     } else if (own.isJob()) {
       // Only the outcome of the last entry would reach the server.
       String problem =
           " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the"
               + " existing lock";
       end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
-    } else if (!own.hasModeOf(options.terms)) {
+    } else if (options.isAttempt && own.needsUpgradeFor(options.terms)) {
+      end(null, new NotAcquiredException("MODE_MISMATCH", "this thread reads " + place.key()));
+    } else if (!own.covers(options.terms)) {
       String problem =
           place.key()
               + " is already held with other values of shared, poolMember or permits; use the same"
               + " ones";
       end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
-    } else if (own.ticket.deadline <= Clock.now()) {
-      end(null, own.ticket.loss("EXPIRED", "has ended"));
     } else {
       hold = own;
       own.claims.add(this);
@@ -193,9 +239,12 @@ final class Claim {
 
   /** Fails the result unless the lock is held. */
   private boolean checkHeld(CompletableFuture<?> result) {
+    if (!isStopped) {
+      hold.expireIfDue();
+    }
     if (sessions.isClosing) {
       result.completeExceptionally(Sessions.closedError());
-    } else if (isStopped || hold.ticket.deadline <= Clock.now()) {
+    } else if (isStopped) {
       result.completeExceptionally(
           reason == null ? hold.ticket.loss("EXPIRED", "has ended") : reason);
     }

@@ -49,7 +49,7 @@ public final class Client implements AutoCloseable {
   final Sessions sessions;
 
   /** The state that all objects from {@link #reentrantLock} share. */
-  private final Map<Hold.Place, Deque<Lock>> entries = new ConcurrentHashMap<>();
+  private final Map<ReentrantKeyLock.Holder, Deque<Lock>> entries = new ConcurrentHashMap<>();
 
   /**
    * Connects to the servers in the variable TICKETLOCK_ENDPOINT, by default to {@code
@@ -140,7 +140,7 @@ public final class Client implements AutoCloseable {
     Lock lock = lock(key, options);
     T result;
     try {
-      result = work.run(lock);
+      result = lock.runBlock(work);
     } catch (Throwable error) {
       try {
         lock.endWork(Messages.FAILURE);

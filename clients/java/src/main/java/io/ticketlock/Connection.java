@@ -110,6 +110,12 @@ final class Connection implements Transport.Listener {
     return session.nextDeadline(now);
   }
 
+  /** See {@link Session#expire}. */
+  void expire(Ticket ticket) {
+    session.expire(ticket, Clock.now());
+    runNotifications();
+  }
+
   void close(TicketlockException error) {
     disconnect();
     session.close(error);

@@ -20,8 +20,15 @@ final class Hold implements Ticket.Observer {
   Ticket ticket;
 
   Connection connection;
+  final Place place;
+
+  /** Set if the lock was lost before its unlock. */
+  LockLostException loss;
+
+  /** The claims at the time of that loss. */
+  private List<Claim> lostClaims = List.of();
+
   private final Sessions sessions;
-  private final Place place;
   private final LockOptions options;
   private final long waitEnd;
 
@@ -54,11 +61,39 @@ final class Hold implements Ticket.Observer {
     return Messages.isJob(options.terms);
   }
 
-  boolean hasModeOf(LockRequest other) {
+  /** True if this is a reader's lock, and the request is a writer's. */
+  boolean needsUpgradeFor(LockRequest other) {
+    return Messages.isShared(options.terms) && Messages.isExclusive(other);
+  }
+
+  /** True if a re-entry in the mode of the request can join this lock. */
+  boolean covers(LockRequest other) {
     LockRequest terms = options.terms;
+    if (Messages.isExclusive(terms) && Messages.isShared(other)) {
+      return true;
+    }
     return terms.getMode() == other.getMode()
         && terms.getPermits() == other.getPermits()
         && terms.getCapacity() == other.getCapacity();
+  }
+
+  /** After a loss: true if the thread is still inside a lambda that runs under this lock. */
+  boolean hasOpenBlock() {
+    return lostClaims.stream().anyMatch(claim -> claim.isInBlock);
+  }
+
+  /** After a loss: true if the thread may still work as if it had the lock. */
+  boolean isReliedOn() {
+    boolean isUnlocked = lostClaims.stream().allMatch(claim -> claim.isGivenBack);
+    boolean isKnown = lostClaims.stream().anyMatch(claim -> claim.endSeenAt == ticket.deadline);
+    return hasOpenBlock() || !(isUnlocked || isKnown);
+  }
+
+  /** Reports the end of the lease now, instead of at the next tick. */
+  void expireIfDue() {
+    if (ticket.deadline <= Clock.now()) {
+      connection.expire(ticket);
+    }
   }
 
   /** Releases the lock, or leaves the queue. */
@@ -117,6 +152,7 @@ final class Hold implements Ticket.Observer {
     if (error == null) {
       if (!claims.isEmpty()) {
         sessions.own.putIfAbsent(place, this);
+        sessions.lost.onGranted(place);
         claims.get(0).onGranted(ticket);
       }
     } else if (ticket.phase == Phase.ENDED
@@ -145,6 +181,11 @@ final class Hold implements Ticket.Observer {
 
   @Override
   public void onLost(LockLostException error) {
+    loss = error;
+    lostClaims = List.copyOf(claims);
+    if (sessions.own.getOrDefault(place, this) == this) {
+      sessions.lost.add(this);
+    }
     end(error, error);
   }
 

@@ -59,6 +59,9 @@ final class Leases {
   void confirm(Ticket ticket, long sent, long length, long now) {
     ticket.deadline = Math.max(ticket.deadline, Clock.after(sent, certainPart(length)));
     ticket.leaseEnd = Math.max(ticket.leaseEnd, Clock.after(now, length));
+    if (sent >= ticket.stallEnd) {
+      ticket.stall = 0;
+    }
     if (length < certainPart(ticket.ttl) && ticket.terms.hasMaxHold()) {
       ticket.expiryReason = "MAX_HOLD";
     }

@@ -7,6 +7,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.OptionalInt;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 
 /**
  * A lock that this client holds. It is renewed until it is released or lost. Any thread can use it.
@@ -72,7 +74,7 @@ public final class Lock implements AutoCloseable {
    * it has ended.
    */
   public void extend(Duration ttl) {
-    claim.sessions.<Void>ask(result -> claim.extend(ttl, result));
+    askWhileHeld(result -> claim.extend(ttl, result));
   }
 
   /**
@@ -81,7 +83,7 @@ public final class Lock implements AutoCloseable {
    * renewals also stop if this throws {@link UnavailableException}.
    */
   public long detach() {
-    claim.sessions.ask(claim::detach);
+    askWhileHeld(claim::detach);
     RenewItem item =
         RenewItem.newBuilder().setKey(key()).setFencingToken(fencingToken).setDetach(true).build();
     if (claim.sessions.askToRenew(item).getStatus() != RenewStatus.RENEW_STATUS_RENEWED) {
@@ -133,6 +135,16 @@ public final class Lock implements AutoCloseable {
     close(null);
   }
 
+  /** Runs work during which each re-entry of this lock fails after a loss. */
+  <T, E extends Exception> T runBlock(Client.Work<T, E> work) throws E {
+    claim.isInBlock = true;
+    try {
+      return work.run(this);
+    } finally {
+      claim.isInBlock = false;
+    }
+  }
+
   /**
    * Ends work that relied on the lock until now. Unlike {@link #close()}, this also reports that
    * the client has released it.
@@ -157,6 +169,7 @@ public final class Lock implements AutoCloseable {
 
   /** Returns true if this call has released the lock. */
   private boolean finish(Outcome outcome) {
+    claim.noteUnlock();
     boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
     if (Messages.isJobSuccess(ticket.terms, outcome)
         && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
@@ -166,11 +179,25 @@ public final class Lock implements AutoCloseable {
     return isFirst;
   }
 
+  private void askWhileHeld(Consumer<CompletableFuture<Void>> task) {
+    try {
+      claim.sessions.ask(task);
+    } catch (LockLostException loss) {
+      claim.noteEndSeen(ticket.deadline);
+      throw loss;
+    }
+  }
+
   private Outcome defaultOutcome() {
     return Messages.isJob(ticket.terms) ? null : Messages.SUCCESS;
   }
 
   private long validNanos() {
-    return claim.isStopped ? 0 : Math.max(0, ticket.deadline - Clock.now());
+    long deadline = ticket.deadline;
+    long nanos = claim.isStopped ? 0 : Math.max(0, deadline - Clock.now());
+    if (nanos == 0) {
+      claim.noteEndSeen(deadline);
+    }
+    return nanos;
   }
 }

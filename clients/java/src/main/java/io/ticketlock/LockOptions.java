@@ -36,6 +36,9 @@ public final class LockOptions {
   boolean autoRenew = true;
   boolean isReentrant;
 
+  /** Set by {@link ReentrantKeyLock#tryLock}, for which a reader's request to write is no error. */
+  boolean isAttempt;
+
   /**
    * Limits the time in the queue. Zero means that the request never waits, and 100 years or more no
    * limit. Default: no limit.
@@ -87,7 +90,13 @@ public final class LockOptions {
   /**
    * If this thread already holds the key, the request joins that lock instead of waiting for it.
    * The lock is released when its last entry ends, and keeps the limits of the first one. {@link
-   * #shared} and {@link #permits} must be the same in all entries.
+   * #shared} and {@link #permits} must be the same in all entries, except that a shared request
+   * joins an exclusive lock, which stays exclusive.
+   *
+   * <p>If the thread's lock was lost, the request throws {@link LockLostException}. Inside a lambda
+   * that runs under that lock, it does so each time. Otherwise, the thread gets a new lock once all
+   * entries are unlocked, or once it has itself learned of the loss from a method of its lock, such
+   * as {@link Lock#isHeld}. Callbacks and failed re-entries do not count for that.
    */
   public LockOptions reentrant() {
     isReentrant = true;
@@ -226,6 +235,7 @@ public final class LockOptions {
     copy.onReleaseRequested = onReleaseRequested;
     copy.autoRenew = autoRenew;
     copy.isReentrant = isReentrant;
+    copy.isAttempt = isAttempt;
     return copy;
   }
 

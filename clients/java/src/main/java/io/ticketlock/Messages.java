@@ -1,5 +1,6 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.OutcomeStatus;
@@ -44,6 +45,14 @@ final class Messages {
     OutcomeStatus status =
         success ? OutcomeStatus.OUTCOME_STATUS_SUCCESS : OutcomeStatus.OUTCOME_STATUS_FAILURE;
     return Outcome.newBuilder().setStatus(status).setNote(note).build();
+  }
+
+  static boolean isExclusive(LockRequest terms) {
+    return terms.getMode() == LockMode.LOCK_MODE_UNSPECIFIED;
+  }
+
+  static boolean isShared(LockRequest terms) {
+    return terms.getMode() == LockMode.LOCK_MODE_SHARED;
   }
 
   /** True if earlier runs decide whether the request is granted. */

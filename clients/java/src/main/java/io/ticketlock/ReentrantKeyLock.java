@@ -1,5 +1,6 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.LockMode;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
@@ -12,14 +13,22 @@ import java.util.concurrent.locks.Condition;
 /**
  * A key as a {@link java.util.concurrent.locks.Lock}, from {@link Client#reentrantLock}. The thread
  * that locks it owns it, can lock it again, and has to unlock it as often. All objects of a client
- * for the same key stand for the same lock. Threads and processes get it in the order of their
- * requests.
+ * for the same key and mode stand for the same lock. Threads and processes get it in the order of
+ * their requests.
+ *
+ * <p>With {@link LockOptions#shared}, the object is the key's read lock. A writer can also take
+ * that, and the key stays exclusive until its last unlock. A reader cannot take the write lock:
+ * {@code tryLock} returns false at once, and {@code lock} fails with {@code MODE_MISMATCH}.
  *
  * <p>Unlike a lock in memory, it can be lost. Then {@link #isHeldByCurrentThread} is false, and
- * {@link #unlock} throws. Each method that locks can throw {@link TicketlockException}, for example
- * if no server responds.
+ * {@link #unlock} throws. A re-entry, also by {@code tryLock}, throws {@link LockLostException}
+ * until the thread has unlocked all its entries, or has got false from {@link
+ * #isHeldByCurrentThread}. Each method that locks can throw {@link TicketlockException}, for
+ * example if no server responds.
  */
 public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
+  record Holder(Thread thread, String key, LockMode mode) {}
+
   private final Client client;
   private final String key;
   private final LockOptions options;
@@ -28,10 +37,10 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
    * The entries of each thread of the client, the latest one first. Only that thread uses its
    * queue.
    */
-  private final Map<Hold.Place, Deque<Lock>> entries;
+  private final Map<Holder, Deque<Lock>> entries;
 
   ReentrantKeyLock(
-      Client client, String key, LockOptions options, Map<Hold.Place, Deque<Lock>> entries) {
+      Client client, String key, LockOptions options, Map<Holder, Deque<Lock>> entries) {
     this.client = client;
     this.key = Arguments.required("key", key);
     this.options = Arguments.required("options", options).copy().reentrant().checked();
@@ -56,7 +65,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   @Override
   public boolean tryLock() {
     try {
-      enter(client.lockUninterruptibly(key, options.copy().waitTimeout(Duration.ZERO)));
+      enter(client.lockUninterruptibly(key, attempt(Duration.ZERO)));
       return true;
     } catch (NotAcquiredException refused) {
       return false;
@@ -68,7 +77,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     Duration timeout =
         Duration.ofNanos(Math.max(0, Arguments.required("unit", unit).toNanos(time)));
     try {
-      enter(client.lock(key, options.copy().waitTimeout(timeout)));
+      enter(client.lock(key, attempt(timeout)));
       return true;
     } catch (NotAcquiredException refused) {
       return false;
@@ -85,7 +94,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     Deque<Lock> own = ownEntries();
     Lock latest = own.pop();
     if (own.isEmpty()) {
-      entries.remove(place());
+      entries.remove(holder());
     }
     latest.endWork(null);
   }
@@ -98,7 +107,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
 
   /** True if this thread has entered the lock, and certainly holds it at this moment. */
   public boolean isHeldByCurrentThread() {
-    Deque<Lock> own = entries.get(place());
+    Deque<Lock> own = entries.get(holder());
     return own != null && own.peek().isHeld();
   }
 
@@ -126,19 +135,25 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
     return ownEntries().peek().members();
   }
 
+  private LockOptions attempt(Duration timeout) {
+    LockOptions attempt = options.copy().waitTimeout(timeout);
+    attempt.isAttempt = true;
+    return attempt;
+  }
+
   private void enter(Lock lock) {
-    entries.computeIfAbsent(place(), absent -> new ArrayDeque<>(2)).push(lock);
+    entries.computeIfAbsent(holder(), absent -> new ArrayDeque<>(2)).push(lock);
   }
 
   private Deque<Lock> ownEntries() {
-    Deque<Lock> own = entries.get(place());
+    Deque<Lock> own = entries.get(holder());
     if (own == null) {
-      throw new IllegalMonitorStateException("this thread has not locked " + key);
+      throw new IllegalMonitorStateException("this thread has not locked " + key + " in this mode");
     }
     return own;
   }
 
-  private Hold.Place place() {
-    return new Hold.Place(Thread.currentThread(), key);
+  private Holder holder() {
+    return new Holder(Thread.currentThread(), key, options.terms.getMode());
   }
 }

@@ -359,7 +359,10 @@ final class Requests {
     if (ticket.expiryReason.equals("MAX_HOLD")) {
       return "has reached its maxHold";
     }
-    return ticket.autoRenew ? "could not be renewed: " + problem : "was not extended in time";
+    if (!ticket.autoRenew) {
+      return "was not extended in time";
+    }
+    return ticket.hasStalled() ? "could not be renewed" : "could not be renewed: " + problem;
   }
 
   void answer(Call call, Message response, TicketlockException error) {

@@ -59,6 +59,9 @@ final class Session {
   /** The minimum time between two searches for overdue calls. */
   private static final long SEARCH_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
 
+  /** A tick that is this late shows that the program could not run. */
+  private static final long STALL_NANOS = TimeUnit.MILLISECONDS.toNanos(50);
+
   /** The layer above runs these when the machine has finished a step. */
   final Queue<Runnable> notifications = new ArrayDeque<>();
 
@@ -82,6 +85,9 @@ final class Session {
   private long lastTick;
   private long searchAt;
 
+  /** The time for which the session has requested its next tick. */
+  private long tickDueAt = Clock.NEVER;
+
   /** The run time of the last test of a silent server. */
   private long testedAt;
 
@@ -104,6 +110,14 @@ final class Session {
   /** See {@link Requests#extend}. */
   void extend(Ticket ticket, Duration ttl, Call.Done done) {
     requests.extend(ticket, ttl, done);
+  }
+
+  /** Ends a lock whose lease is over, unless it has ended already. */
+  void expire(Ticket ticket, long now) {
+    measureStall(now);
+    if (ticket.phase == Phase.HELD) {
+      requests.giveUp(ticket);
+    }
   }
 
   /** Leaves a lock to its lease. */
@@ -168,10 +182,14 @@ final class Session {
     boolean isWaiting =
         outbox.nextRetry() < Clock.NEVER || (requests.isWelcomed || hasWork()) && expectsResponse();
     long step = isWaiting || requests.hasLateRequest ? now + STEP_NANOS : Clock.NEVER;
-    return Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
+    long deadline =
+        Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
+    tickDueAt = Math.max(now, deadline);
+    return deadline;
   }
 
   void tick(long now) {
+    measureStall(now);
     requests.runTime += Math.min(now - lastTick, STEP_MAX_NANOS);
     lastTick = now;
     leases.expired(now).forEach(requests::giveUp);
@@ -242,6 +260,7 @@ final class Session {
   }
 
   void onMessage(SessionResponse message, long now) {
+    measureStall(now);
     lastReceived = message.getNumber();
     heardAt = now;
     if (!requests.isWelcomed && message.hasWelcome()) {
@@ -298,6 +317,17 @@ final class Session {
     for (Ticket ticket : List.copyOf(requests.tickets)) {
       if (ticket.phase == Phase.WAITING && (isFinal || requests.isOutOfPatience(ticket, now))) {
         requests.failRequest(ticket, error, now);
+      }
+    }
+  }
+
+  private void measureStall(long now) {
+    long lateness = now - tickDueAt;
+    if (lateness >= STALL_NANOS) {
+      tickDueAt = now;
+      for (Ticket ticket : requests.tickets) {
+        ticket.stall = Math.max(ticket.stall, lateness);
+        ticket.stallEnd = now;
       }
     }
   }

@@ -34,6 +34,8 @@ final class Sessions {
   /** Locks that are held, by their thread and key. */
   final Map<Hold.Place, Hold> own = new HashMap<>();
 
+  final LostHolds lost = new LostHolds();
+
   /** Completed at the end of closing. */
   final CompletableFuture<Void> closed = new CompletableFuture<>();
 

@@ -12,6 +12,7 @@ import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.util.List;
+import java.util.Locale;
 import java.util.OptionalInt;
 import java.util.concurrent.TimeUnit;
 
@@ -125,6 +126,12 @@ final class Ticket {
 
   String expiryReason = "EXPIRED";
 
+  /** The longest stall of this program since it has sent the last successful renewal. */
+  long stall;
+
+  /** The end of the latest stall. */
+  long stallEnd;
+
   Ticket(Observer observer, String key, LockRequest terms, boolean autoRenew, long waitEnd) {
     this.observer = observer;
     this.key = key;
@@ -172,8 +179,19 @@ final class Ticket {
         .setFencingToken(phase == Phase.HELD ? token : 0);
   }
 
+  /** True if a stall was long enough to miss a renewal. */
+  boolean hasStalled() {
+    return stall > lease / 3;
+  }
+
   LockLostException loss(String reason, String problem) {
-    return new LockLostException(reason, "the lock " + key + " " + problem);
+    String text = "the lock " + key + " " + problem;
+    if (hasStalled() && (reason.equals("EXPIRED") || reason.equals("DISCONNECTED"))) {
+      // The stall may have begun before the tick that it has delayed.
+      text +=
+          String.format(Locale.ROOT, ": this program has stalled for %.1f s or more", stall / 1e9);
+    }
+    return new LockLostException(reason, text);
   }
 
   LockLostException loss(Lost lost) {

@@ -78,7 +78,8 @@ class HabitsIT extends WithServers {
     Lock inner = client.lock("k", reentrant);
     assertEquals(outer.fencingToken(), inner.fencingToken());
     assertNull(inThread(() -> client.tryLock("k", reentrant)).get());
-    assertFails("MODE_MISMATCH", () -> client.lock("k", new LockOptions().reentrant().shared()));
+    assertFails(
+        "MODE_MISMATCH", () -> client.lock("k", new LockOptions().reentrant().permits(1, 2)));
     assertThrows(IllegalStateException.class, inner::detach);
     assertTrue(outer.release());
     assertEquals(List.of(false, true), List.of(outer.isHeld(), inner.isHeld()));

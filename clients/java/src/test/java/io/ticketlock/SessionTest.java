@@ -276,6 +276,41 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aStallIsNotBlamedOnTheServer() {
+    hold("k", new LockOptions());
+    now = session.nextDeadline(now);
+    pause(seconds(40));
+    assertEquals(List.of("k lost EXPIRED"), events());
+    assertEquals(
+        "the lock k could not be renewed: this program has stalled for 40.0 s or more",
+        lastError.text());
+  }
+
+  @Test
+  void aStallIsNamedIfTheServerReportsTheLossFirst() {
+    Ticket ticket = hold("k", new LockOptions());
+    now = session.nextDeadline(now) + seconds(40);
+    receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ticket.callId);
+    assertEquals(List.of("k lost EXPIRED"), events());
+    assertEquals(
+        "the lock k was lost: this program has stalled for 40.0 s or more", lastError.text());
+  }
+
+  @Test
+  void anOutageIsNotBlamedOnAnEarlierOrShortStall() {
+    hold("k", new LockOptions());
+    now = session.nextDeadline(now);
+    pause(seconds(20));
+    receive("heartbeat { as_of: %d }", sent().get(0).getNumber());
+    now = session.nextDeadline(now);
+    pause(seconds(1));
+    sent();
+    runFor(seconds(30));
+    assertEquals(List.of("k lost EXPIRED"), events());
+    assertEquals("the lock k could not be renewed: " + Requests.NO_RESPONSE, lastError.text());
+  }
+
+  @Test
   void theEndOfTheMaximumHoldIsNotBlamedOnTheServer() {
     request("k", new LockOptions().maxHold(Duration.ofSeconds(2)));
     answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 2 } }");
