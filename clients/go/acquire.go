@@ -206,6 +206,9 @@ func (h *hold) onContended(waiters uint64) {
 
 func (h *hold) onReleaseRequested(request ReleaseRequest) {
 	for _, l := range h.entries {
+		if l.run != nil {
+			l.run.onReleaseRequested()
+		}
 		if callback := l.onReleaseRequested; callback != nil {
 			l.callBack(func() { callback(request) })
 		}

@@ -20,6 +20,7 @@ if ! diff -r --ignore-matching-lines='^//.*protoc  *v[0-9]' "$generated/ticketlo
 fi
 
 go build -o "$output/agent" ./internal/agent
+go build -o "$output/work-agent" ./internal/workagent
 number=0
 for name in example example-sigterm example-handler; do
   awk -v wanted=$((++number)) '/^```/ { inside = $0 == "```go" && ++seen == wanted; next } inside' README.md >"$output/$name.go"

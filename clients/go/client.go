@@ -22,8 +22,8 @@ type Client struct {
 	closing           *sync.Once
 	// Ends the context of Hooks.Token.
 	cancelHooks context.CancelFunc
-	// Closed when Close has finished its releases.
-	disconnected chan struct{}
+	// Closed when Close begins, and when it has finished its releases.
+	closeBegun, disconnected chan struct{}
 
 	closed bool
 	routes routes
@@ -51,6 +51,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		followsPartitions: options.FollowPartitions,
 		closing:           &sync.Once{},
 		cancelHooks:       cancelHooks,
+		closeBegun:        make(chan struct{}),
 		disconnected:      make(chan struct{}),
 		routes:            routes{},
 		working:           map[*run]struct{}{},
@@ -139,7 +140,7 @@ func (c *Client) unlockToken(ctx context.Context, key string, fencingToken uint6
 // in Lock.Err, but does not wait for the work. It returns ErrUnavailable if no server confirms the releases within 5 s. The locks then
 // end with their leases.
 //
-// The work of WithLock keeps its lock: Close ends its context, and waits for it within the same 5 s.
+// The work of WithLock, WithLocks and Lead keeps its lock: Close ends its context, and waits for it within the same 5 s.
 // If it still runs then, as when it has called Close itself, its lock is left to its lease, and Close returns ErrWorkInterrupted.
 //
 // All goroutines of the client end, except for one in a callback or hook that has not returned.
@@ -174,6 +175,7 @@ func (c *Client) unlockAll() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
+	close(c.closeBegun)
 	c.stopWork()
 	released := make(chan struct{})
 	done := false

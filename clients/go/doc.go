@@ -7,7 +7,7 @@ package ticketlock
 // The package has three layers, each of which only knows the next one:
 //
 //   - client.go, acquire.go and lock.go are the public API. They choose a session for each key, and count re-entries.
-//     work.go runs a function under such locks.
+//     work.go runs a function under such locks, also for several_keys.go and leader.go.
 //   - connection.go runs a session on a stream, and notices silence. servers.go chooses the address, and dial.go connects to it.
 //   - session.go is a state machine without I/O or clocks. Its parts are requests.go, failures.go, leases.go, stalls.go,
 //     outbox.go and ticket.go.

@@ -41,6 +41,8 @@ type Error struct {
 	// RetryAfter is the pause before a retry that the server requests, or 0.
 	RetryAfter time.Duration
 	kind       error
+	// The server is overloaded, or has reached a limit.
+	isExhausted bool
 	// Encoded like the query of a URL. With a map, errors could not be compared.
 	metadata string
 }
@@ -87,7 +89,7 @@ func newError(code codes.Code, reason, message string, metadata map[string]strin
 	for name, value := range metadata {
 		values.Set(name, value)
 	}
-	err := &Error{Reason: reason, Message: message, metadata: values.Encode()}
+	err := &Error{Reason: reason, Message: message, metadata: values.Encode(), isExhausted: code == codes.ResourceExhausted}
 	if code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Internal {
 		err.kind = ErrUnavailable
 	}

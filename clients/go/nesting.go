@@ -5,6 +5,12 @@ package ticketlock
 
 import "context"
 
+// The number of enclosing keys that the server accepts, and the bytes that fit into a message beside the rest of a request.
+const (
+	enclosingKeysMax  = 100
+	enclosingBytesMax = 6 * 1024
+)
+
 // holdKey is the key of the innermost hold in a context.
 type holdKey struct{}
 
@@ -56,4 +62,25 @@ func (c *Client) findHold(innermost *hold, key string) (found *hold) {
 		}
 	}
 	return found
+}
+
+// enclosingKeys returns the last keys that the caller still holds through this client, the innermost last.
+func (h *hold) enclosingKeys() []string {
+	var keys []string
+	bytes := 0
+	for outer := h.next(); outer != nil && len(keys) < enclosingKeysMax; outer = outer.next() {
+		if outer.client != h.client || outer.over.Load() {
+			continue
+		}
+		bytes += len(outer.ticket.key)
+		if bytes > enclosingBytesMax {
+			break
+		}
+		keys = append(keys, outer.ticket.key)
+	}
+
+	for i, j := 0, len(keys)-1; i < j; i, j = i+1, j-1 {
+		keys[i], keys[j] = keys[j], keys[i]
+	}
+	return keys
 }

@@ -31,7 +31,7 @@ type outbox struct {
 	// Calls for existing locks overtake the requests for new ones.
 	urgent, requests, unary []*call
 	delayed                 delayedCalls
-	// The size of the largest message on this stream, and its call if it had only one.
+	// The size of the largest message on this stream, and its call if it had only one, which cannot be made smaller.
 	largestBytes int
 	largestCall  *call
 }
@@ -96,6 +96,11 @@ func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent fun
 		}
 		message := (*queue)[0].message(o.lastID+1, now)
 		size := proto.Size(message) + callPrefixBytes
+		if request := message.GetLock(); size > o.batchBytes && request.GetEnclosing() != nil {
+			// These keys only serve a diagnosis, so a server with a low limit must not refuse the request because of them.
+			request.Enclosing = nil
+			size = proto.Size(message) + callPrefixBytes
+		}
 		if len(batch) > 0 && bytes+size > o.batchBytes {
 			break
 		}
@@ -109,7 +114,7 @@ func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent fun
 	if bytes > o.largestBytes {
 		o.largestBytes = bytes
 		o.largestCall = nil
-		if len(batch) == 1 {
+		if len(batch) == 1 && batch[0].GetLock().GetEnclosing() == nil {
 			o.largestCall = last
 		}
 	}

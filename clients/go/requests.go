@@ -160,6 +160,8 @@ func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Dura
 	}
 	t.phase = granted
 	t.token = grant.FencingToken
+	t.lowestValid = grant.LowestValid
+	t.previousOutcome = grant.PreviousOutcome
 	t.slot = grant.GetSlot()
 	t.members = grant.Members
 	if len(t.members) == 0 && grant.Member != "" {

@@ -24,6 +24,8 @@ type observer interface {
 	onEnded(err error)
 	// onUnlockOverdue reports that no server has confirmed the unlock within the timeout. The session continues to try.
 	onUnlockOverdue()
+	// enclosingKeys returns the keys that the caller holds at this moment, so that the server can name a deadlock.
+	enclosingKeys() []string
 }
 
 type phase uint8
@@ -68,9 +70,11 @@ type ticket struct {
 	// The run time since which the present stream has owed the end of the wait, or never.
 	owedSince time.Duration
 
-	token   uint64
-	slot    uint32
-	members []string
+	token           uint64
+	slot            uint32
+	members         []string
+	lowestValid     uint64
+	previousOutcome *pb.Outcome
 	// The lock is certainly held until the deadline. The server ends the lease a little later, at most at leaseEnd.
 	deadline, leaseEnd time.Duration
 	// The length of the lease that the caller wants, and the length that a renewal gives.
@@ -150,6 +154,12 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	} else if t.waitEnd != never {
 		// With a timeout of 0, the reason of a refusal would be another one.
 		request.WaitTimeout = durationpb.New(later(time.Millisecond, t.waitEnd-now))
+	}
+	if t.phase != held && o.WaitTimeout != 0 {
+		// An empty list would promise that all requests within this lock name it, but they may have another context.
+		if keys := t.observer.enclosingKeys(); len(keys) > 0 {
+			request.Enclosing = &pb.EnclosingLocks{Keys: keys}
+		}
 	}
 	if t.phase == held || (t.wasInQueue && t.dependsOnArrival()) {
 		request.Attach = &pb.Attach{Mode: pb.AttachMode_ATTACH_MODE_ONLY}

@@ -33,6 +33,8 @@ func (c *Client) WithLock(ctx context.Context, key string, options LockOptions, 
 type run struct {
 	client *Client
 	caller context.Context
+	// An operator's request for the lock stops the work.
+	yields bool
 	// The context of the wait and of the work. The end of each lock calls stop.
 	ctx  context.Context
 	stop context.CancelFunc
@@ -45,7 +47,7 @@ type run struct {
 	unconfirmed error
 
 	// The mutex of the client protects the following fields, which do not change after the work.
-	stoppedByClose bool
+	stoppedByClose, hasYielded bool
 }
 
 func (c *Client) newRun(caller context.Context) *run {
