@@ -5,7 +5,7 @@
 """
 
 from ticketlock.blocking import Client, Lock
-from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
+from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, WorkInterrupted, WorkUnconfirmed
 from ticketlock.info import Freeze, Holder, LockInfo, Promotion, ReleaseRequest, WaitDetails, Waiter
 
 __all__ = [
@@ -23,4 +23,6 @@ __all__ = [
     "Unavailable",
     "WaitDetails",
     "Waiter",
+    "WorkInterrupted",
+    "WorkUnconfirmed",
 ]

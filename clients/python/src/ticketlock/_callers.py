@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 _RECENT_LOSSES_MAX = 1000
 # True in the application's callbacks, and in the tasks that they start.
 is_in_callback = contextvars.ContextVar("ticketlock.is_in_callback", default=False)
+# The task of a work, and the caller that awaits it. Further tasks inherit this value.
+_deputy = contextvars.ContextVar[tuple[object, object]](
+    "ticketlock.deputy", default=(None, None)
+)
 
 
 def this_task(loop: asyncio.AbstractEventLoop | None = None) -> object:
@@ -32,7 +36,14 @@ def this_task(loop: asyncio.AbstractEventLoop | None = None) -> object:
     except RuntimeError:
         return None
     # A lock must not keep a task alive whose loop was closed.
-    return weakref.ref(task) if task else None
+    reference = weakref.ref(task) if task else None
+    deputy, caller = _deputy.get()
+    return caller if reference == deputy else reference
+
+
+def act_for(caller: object) -> None:
+    """Lets the present task share the locks of the task that awaits it."""
+    _deputy.set((weakref.ref(asyncio.current_task()), caller))
 
 
 class LostClaims:

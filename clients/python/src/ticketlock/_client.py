@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from ticketlock import _api, _options, _process
 from ticketlock._callers import Callers
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 _Response = TypeVar("_Response", bound="_messages.Message")
 _log = logging.getLogger("ticketlock")
-# The maximum time for which `close` waits for callbacks and releases.
+# The maximum time for which `close` waits for callbacks, work and releases.
 CLOSE_SECONDS = 5.0
 # The part of this time that callbacks can use.
 _CALLBACK_SECONDS = 1.0
@@ -87,6 +87,14 @@ class Configuration:
         )
 
 
+class OpenRun(Protocol):
+    """A `Run`, for whose end `close` waits."""
+
+    def on_close(self) -> None: ...
+
+    def abandon(self) -> None: ...
+
+
 class Sessions:
     """Only its loop may call the methods. Results and exceptions go to `done`."""
 
@@ -97,6 +105,7 @@ class Sessions:
         # Locks that are held or requested.
         self.holds: set[Hold] = set()
         self.callers = Callers()
+        self.runs: set[OpenRun] = set()
         self.partitions = Partitions(
             configuration.settings, configuration.follows_partitions
         )
@@ -105,6 +114,8 @@ class Sessions:
         self._connections: dict[Endpoints, list[Connection]] = {}
         # Those who wait for `close`. `None` after its end.
         self._closing: list[Callable[[None], object]] | None = []
+        # `close` no longer waits for callbacks.
+        self._is_releasing = False
 
     def connection(self, key: str, *, needs_room: bool = True) -> Connection:
         """Returns the connection for a key.
@@ -190,6 +201,8 @@ class Sessions:
             release_timer.cancel()
 
         self._closing.append(cancel_timers)
+        for run in list(self.runs):
+            run.on_close()
         has_callbacks = False
         for hold in list(self.holds):
             if hold.announce_close():
@@ -199,14 +212,23 @@ class Sessions:
         else:
             self.loop.call_soon(self._release_all)
 
+    def forget_run(self, run: OpenRun) -> None:
+        self.runs.discard(run)
+        if self._is_releasing:
+            self.loop.call_soon(self._finish_if_released)
+
     def _release_all(self) -> None:
+        self._is_releasing = True
         for hold in list(self.holds):
-            hold.release(None)
+            if not hold.outlasts_close():
+                hold.release(None)
         for connection in self._all():
             connection.on_progress = self._finish_if_released
         self._finish_if_released()
 
     def _finish_if_released(self) -> None:
+        if self.runs:
+            return
         if not any(connection.session.has_unlocks() for connection in self._all()):
             self._finish()
 
@@ -224,6 +246,8 @@ class Sessions:
                         ticket.key,
                     )
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))
+        for run in list(self.runs):
+            run.abandon()
         for done in waiting:
             done(None)
 

@@ -122,6 +122,7 @@ class Claim:
         "is_in_block",
         "is_given_back",
         "lost_claims",
+        "outlasts_close",
         "_lacks_outcome",
         "_answer",
         "_unlocking",
@@ -143,6 +144,8 @@ class Claim:
         # The program has called `unlock`, with any result, or has cancelled the request.
         self.is_given_back = False
         self.lost_claims: _callers.LostClaims | None = None
+        # A `Run` releases this claim when its work has ended, and `close` never does.
+        self.outlasts_close = False
         # The unlock has reported neither a success nor a failure.
         self._lacks_outcome = False
         # Those who wait for the grant, for the unlock, and for the end.
@@ -176,6 +179,13 @@ class Claim:
         """Raises the loss that `unlock` does not report. Any thread may call this."""
         if self.reason and self.is_closed():
             raise self.reason
+
+    def not_held(self) -> LockLost:
+        """Returns why the lock is not held. Any thread may call this."""
+        if self.reason:
+            return self.reason
+        loss = LockLost("EXPIRED", f"the lock {self.options.key} has ended")
+        return self.hold.explain(loss) if self.hold and not self.is_stopped else loss
 
     def notice_end(self) -> None:
         """The program reads that the lock is not held. Any thread may call this."""
@@ -288,21 +298,21 @@ class Claim:
 
     def extend(self, ttl: float | None, done: Done[None]) -> None:
         if not self.hold or not self.valid_for():
-            done(self._not_held())
+            done(self.not_held())
             return
 
         def on_extended(error: Exception | None) -> None:
             if self.valid_for():
                 done(error)
             else:
-                done(self._not_held())
+                done(self.not_held())
 
         self.hold.connection.session.requests.extend(self.hold.ticket, ttl, on_extended)
         self.hold.connection.wake()
 
     def detach(self, done: Done[int]) -> None:
         if not self.hold or not self.valid_for():
-            done(self._not_held())
+            done(self.not_held())
         elif len(self.hold.claims) > 1:
             done(
                 RuntimeError(
@@ -371,7 +381,7 @@ class Claim:
         own = self.sessions.callers.hold(caller, key)
         if own and own.ticket.deadline <= clock():
             if any(claim.is_relied_on() for claim in own.claims):
-                raise own.explain(self._not_held())
+                raise own.claims[0].not_held()
             own.give_up()
             own = None
 
@@ -384,11 +394,6 @@ class Claim:
                 "`permits` or `capacity`; use the same ones",
             )
         return own
-
-    def _not_held(self) -> LockLost:
-        if self.reason:
-            return self.reason
-        return LockLost("EXPIRED", f"the lock {self.options.key} has ended")
 
 
 class Hold:
@@ -462,10 +467,16 @@ class Hold:
     def explain(self, loss: LockLost) -> LockLost:
         return self.connection.stalls.explain(self.ticket, loss, clock())
 
+    def outlasts_close(self) -> bool:
+        return any(claim.outlasts_close for claim in self.claims)
+
     def announce_close(self) -> bool:
         """Ends the claims. Returns true if a callback has been told."""
-        is_told = any("on_lost" in claim.options.callbacks for claim in self.claims)
-        for claim in self.claims:
+        ending = [claim for claim in self.claims if not claim.outlasts_close]
+        if self.outlasts_close():
+            self.claims = [claim for claim in self.claims if claim.outlasts_close]
+        is_told = any("on_lost" in claim.options.callbacks for claim in ending)
+        for claim in ending:
             if self.ticket.phase is HELD:
                 claim.end(
                     LockLost(

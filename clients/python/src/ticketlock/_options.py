@@ -235,6 +235,19 @@ def key_function(
     """Checks the arguments of `locked` when the function is decorated, and not only
     when it is called.
     """
+    arguments = with_defaults(lock, options)
+    if callable(key):
+        # Only the options can be checked now, because each call has its own key.
+        Options.of("", arguments)
+        return key
+    checked = Options.of(key, arguments)
+    return lambda *_, **__: checked.key
+
+
+def with_defaults(
+    lock: Callable[..., object], options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Returns all keywords of a `lock` method."""
     defaults = lock.__kwdefaults__ or {}
     unknown = sorted(options.keys() - defaults)
     if unknown:
@@ -242,13 +255,7 @@ def key_function(
             f"{unknown[0]}: not an option of `lock`; "
             f"expected one of {', '.join(defaults)}"
         )
-    arguments = {**defaults, **options}
-    if callable(key):
-        # Only the options can be checked now, because each call has its own key.
-        Options.of("", arguments)
-        return key
-    checked = Options.of(key, arguments)
-    return lambda *_, **__: checked.key
+    return {**defaults, **options}
 
 
 def held(key: str, fencing_token: int) -> tuple[str, int]:

@@ -59,6 +59,8 @@ class Requests:
         self.run_time = 0.0
         # True if the server has accepted the present stream.
         self.is_welcomed = False
+        # Set from the failure of a server until the next `Welcome`.
+        self.outage: Unavailable | None = None
         # Set if the stream must be replaced.
         self.failure: Error | None = None
         # A call other than a renewal was answered since the last `fail_overdue`.
@@ -202,6 +204,7 @@ class Requests:
     def on_welcome(self, welcome: _messages.Welcome, is_new_store: bool) -> None:
         """Requests the tickets again on a new stream."""
         self.is_welcomed = True
+        self.outage = None
         self._problem = "no server has responded in time"
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
         for ticket in list(self.tickets):
@@ -260,6 +263,7 @@ class Requests:
                 ticket.was_served = True
         self.is_welcomed = False
         self.failure = None
+        self.outage = error if isinstance(error, Unavailable) else None
         self._problem = str(error)
         attached = self._attached
         self._attached = {}

@@ -17,11 +17,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from ticketlock import _callers, _options, _process
+from ticketlock import _callers, _options, _process, _work
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock._runs import Run
 from ticketlock._ticket import Done
 from ticketlock.errors import (
     AlreadyDone,
@@ -29,6 +30,8 @@ from ticketlock.errors import (
     LockLost,
     NotAcquired,
     Unavailable,
+    WorkInterrupted,
+    WorkUnconfirmed,
     from_grpc,
 )
 from ticketlock.info import Holder, LockInfo, ReleaseRequest, WaitDetails, Waiter  # noqa: F401
@@ -50,6 +53,8 @@ __all__ = [
     "NotAcquired",
     "Request",
     "Unavailable",
+    "WorkInterrupted",
+    "WorkUnconfirmed",
     "from_grpc",
 ]
 
@@ -125,6 +130,44 @@ class Client:
         # Entries of the parent process stay, because their finalizers would write to
         # its connections.
         self._loops: dict[tuple[_process.Process, _EventLoop], Sessions] = {}
+
+    async def run(
+        self,
+        key: str,
+        work: Callable[[Lock, asyncio.Event], Awaitable[_T]],
+        *,
+        timeout: Seconds | None = None,
+        **options: Any,
+    ) -> _T:
+        """Awaits `work(lock, stop)` under the lock, and returns its value.
+
+        `timeout` limits the whole call, also in an outage, except that work which has
+        begun is always awaited. The other options are those of `lock`.
+
+        The event `stop` is set if the lock is lost, the caller is cancelled, `timeout`
+        has passed, the client is closed, or the work of an enclosing call has to stop.
+        The lock is renewed until the work ends. Work that stops early should raise an
+        exception, because a return reports a success.
+
+        The work runs in a task of its own, which can re-enter the caller's locks. If the
+        caller is cancelled, it awaits the work and the unlock, and then raises
+        `CancelledError`. Let the call end before `asyncio.run` does, because that
+        cancels all remaining tasks, including that of the work.
+
+        Raises:
+            WorkInterrupted: The lock was lost before the work ended, or the work has
+                failed after `stop` was set, or with an error of this library. Its other
+                exceptions pass unchanged.
+            WorkUnconfirmed: The work of a job has finished, but no server has confirmed
+                its success.
+            Error: After any other error of this library, the work never began.
+        """
+        _work.check(work, is_blocking=False)
+        run = self._new_run([key], timeout, options)
+        value = await _work.in_task(
+            run, lambda: work(_work.only_lock(run, Lock), run.stop)
+        )
+        return run.result(value)
 
     def lock(
         self,
@@ -215,7 +258,7 @@ class Client:
             on_contended=on_contended,
             on_release_requested=on_release_requested,
         )
-        return self._request(options)
+        return Request(self._claim(options))
 
     async def try_lock(
         self,
@@ -271,7 +314,7 @@ class Client:
             on_release_requested=on_release_requested,
         )
         try:
-            return await self._request(options)
+            return await Request(self._claim(options))
         except NotAcquired as refusal:
             if is_busy(refusal):
                 return None
@@ -348,15 +391,20 @@ class Client:
         """Tells the holders of this process with `on_lost`, releases their locks, and
         closes the connections.
 
-        Waits at most 5 s.
+        It tells the work of `run` to stop, and waits for that work and its unlock.
+
+        Waits at most 5 s. If work still runs then, its lock is neither released nor
+        renewed.
         """
         here = asyncio.get_running_loop()
         self._is_closed = True
+        closings = {}
         for (process, loop), sessions in self._loops.copy().items():
             if process == _process.current() and loop.is_running():
-                closing = _ask(here, sessions, sessions.close, None)
-                # Another loop can end before it has finished.
-                await _wait(closing, None if loop is here else CLOSE_SECONDS)
+                closings[loop] = _ask(here, sessions, sessions.close, None)
+        for loop, closing in closings.items():
+            # Another loop can end before it has finished.
+            await _wait(closing, None if loop is here else CLOSE_SECONDS)
 
     async def __aenter__(self) -> Client:
         return self
@@ -374,13 +422,21 @@ class Client:
             asyncio.get_running_loop(), sessions, operation, sessions, *arguments
         )
 
-    def _request(self, options: Options) -> Request:
+    def _new_run(
+        self, keys: list[str], timeout: Seconds | None, options: Mapping[str, Any]
+    ) -> Run[asyncio.Event]:
+        seconds = _options.limit("timeout", timeout)
+        arguments = _options.with_defaults(Client.lock, options)
+        claims = [self._claim(Options.of(key, arguments)) for key in keys]
+        return Run(claims, _callers.this_task(), asyncio.Event(), timeout=seconds)
+
+    def _claim(self, options: Options) -> Claim:
         if options.callbacks:
             options.callbacks = {
                 name: _in_context(callback)
                 for name, callback in options.callbacks.items()
             }
-        return Request(Claim(self._sessions(), options))
+        return Claim(self._sessions(), options)
 
     def _sessions(self) -> Sessions:
         if self._is_closed:

@@ -15,16 +15,18 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from ticketlock import _options, _process, aio
+from ticketlock import _options, _process, _work, aio
 from ticketlock._client import Configuration, Sessions
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
+from ticketlock._runs import Run
 from ticketlock._threads import CallbackThread, ThreadLoop
-from ticketlock._waits import POLL_SECONDS, Result, ask
+from ticketlock._waits import POLL_SECONDS, Result, ask, new_event
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
+_T = TypeVar("_T")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
@@ -74,6 +76,28 @@ class Client:
         )
         self._runtimes: dict[_process.Process, _Runtime] = {}
 
+    def run(
+        self,
+        key: str,
+        work: Callable[[Lock, threading.Event], _T],
+        *,
+        timeout: Seconds | None = None,
+        cancel: threading.Event | None = None,
+        **options: Any,
+    ) -> _T:
+        """Calls `work(lock, stop)` in this thread under the lock, and returns its value.
+
+        `ticketlock.aio.Client.run` describes `stop`, `timeout` and the errors. The other
+        options are those of `lock`.
+
+        Another thread or a signal handler can set `cancel`. That ends the wait with
+        `NotAcquired`, or sets `stop` if the work has begun.
+        """
+        _work.check(work, is_blocking=True)
+        run = self._new_run([key], timeout, cancel, options)
+        value = _work.in_thread(run, lambda: work(_work.only_lock(run, Lock), run.stop))
+        return run.result(value)
+
     def lock(
         self,
         key: str,
@@ -107,10 +131,7 @@ class Client:
         If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are
         called in another thread, one after the other.
         """
-        if cancel is not None and not hasattr(cancel, "is_set"):
-            raise TypeError(
-                f"cancel: expected a threading.Event, not {type(cancel).__name__}"
-            )
+        _check_cancel(cancel)
         options = Options(
             key,
             wait_timeout=wait_timeout,
@@ -297,7 +318,10 @@ class Client:
         """Tells the holders of this process with `on_lost`, releases their locks, and
         closes the connections.
 
-        Waits at most 5 s.
+        It tells the work of `run` to stop, and waits for that work and its unlock.
+
+        Waits at most 5 s. If work still runs then, its lock is neither released nor
+        renewed.
         """
         runtime = self._runtime()
         # The error means that the client is closed already.
@@ -329,6 +353,21 @@ class Client:
                 with contextlib.suppress(RuntimeError):
                     Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
             raise
+
+    def _new_run(
+        self,
+        keys: list[str],
+        timeout: Seconds | None,
+        cancel: threading.Event | None,
+        options: Mapping[str, Any],
+    ) -> Run[threading.Event]:
+        _check_cancel(cancel)
+        seconds = _options.limit("timeout", timeout)
+        arguments = _options.with_defaults(Client.lock, options)
+        runtime = self._runtime()
+        claims = [runtime.claim(Options.of(key, arguments)) for key in keys]
+        caller = runtime.sessions.callers.this_thread()
+        return Run(claims, caller, new_event(), timeout=seconds, cancel=cancel)
 
     def _runtime(self) -> _Runtime:
         process = _process.current()
@@ -455,3 +494,10 @@ class _Runtime:
             self._callbacks.add(self._loop.post, task)
 
         self.sessions.close(after_callbacks, on_closed)
+
+
+def _check_cancel(cancel: object) -> None:
+    if cancel is not None and not hasattr(cancel, "is_set"):
+        raise TypeError(
+            f"cancel: expected a threading.Event, not {type(cancel).__name__}"
+        )

@@ -48,6 +48,17 @@ class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
 
 
+class WorkInterrupted(Error):
+    """The work has begun, but may be incomplete or unprotected. `__cause__` is its error, or else the loss of the lock."""
+
+
+class WorkUnconfirmed(Error):
+    """The work of a job has finished, but no server has confirmed its success, so the job may run again."""
+
+    # What the work has returned.
+    value: Any = None
+
+
 def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
     """Converts an error of the server. The codes are DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE."""
     return (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)

@@ -1,0 +1,229 @@
+"""Goal: `run` keeps its lock until the work has ended, with Python's own ways to cancel, exit and nest."""
+
+import _thread
+import asyncio
+import contextlib
+import gc
+import logging
+import os
+import pickle
+import signal
+import sys
+import threading
+import unittest
+import weakref
+from unittest import mock
+
+import anyio
+from processes import BOUND_SECONDS, Server
+from support.paths import ROOT
+from support.pauses import wait_for
+
+sys.path.insert(0, str(ROOT / "clients/python/src"))
+
+import ticketlock  # noqa: E402
+from ticketlock import NotAcquired, WorkInterrupted, _waits  # noqa: E402
+
+
+def never(*_: object) -> None:
+    raise AssertionError("the work has begun")
+
+
+class WorkCase(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        logging.disable(logging.WARNING)
+        self.addCleanup(logging.disable, logging.NOTSET)
+        self.enterContext(self.assertNoLogs(level="ERROR"))
+        self.server = self.enterContext(Server())
+        self.client = self.enterContext(ticketlock.Client(self.server.grpc))
+        self.other = self.enterContext(ticketlock.Client(self.server.grpc))
+        self.aio = await self.enterAsyncContext(ticketlock.aio.Client(self.server.grpc))
+
+    def is_taken(self, key: str = "k") -> bool:
+        return bool(self.other.get(key).holders)
+
+    def take_away(self, lock: ticketlock.Lock) -> None:
+        self.other.unlock_token(lock.key, lock.fencing_token, success=False)
+
+
+class BlockingTest(WorkCase):
+    def test_wrong_arguments_are_named(self) -> None:
+        async def coroutine(*_: object) -> None:
+            pass
+
+        def generator(*_: object):
+            yield
+
+        for work in (None, coroutine, generator, lambda *_: coroutine()):
+            self.assertRaisesRegex(TypeError, "^work: ", self.client.run, "k", work)
+        for name in ("timeout", "cancel", "ttl", "unknown"):
+            with self.assertRaisesRegex(TypeError, f"^{name}: "):
+                self.client.run("k", never, **{name: "5"})
+
+    def test_no_work_begins_after_its_deadline(self) -> None:
+        with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT"):
+            self.client.run("k", never, timeout=-1)
+
+    def test_exits_pass_unchanged_and_count_as_in_a_block(self) -> None:
+        for error in (
+            StopIteration(),
+            KeyboardInterrupt(),
+            SystemExit(1),
+            SystemExit(),
+        ):
+            with self.assertRaises(type(error)) as raised:
+                self.client.run("k", mock.Mock(side_effect=error), once="1")
+            self.assertIs(raised.exception, error)
+            self.assertFalse(self.is_taken())
+        self.assertRaises(ticketlock.AlreadyDone, self.client.run, "k", never, once="1")
+
+    def test_an_exit_after_the_stop_signal_is_no_success(self) -> None:
+        cancel = threading.Event()
+        with self.assertRaises(SystemExit):
+            self.client.run(
+                "k", lambda *_: sys.exit(cancel.set()), once="1", cancel=cancel
+            )
+        self.client.lock("k", once="1")
+
+    def test_the_work_may_detach_its_lock(self) -> None:
+        token = self.client.run("k", lambda lock, _: lock.detach())
+        self.assertTrue(self.other.unlock_token("k", token))
+
+    def test_an_unconfirmed_job_keeps_its_value(self) -> None:
+        cancel = threading.Event()
+
+        def work(*_: object) -> int:
+            self.addCleanup(self.server.process.send_signal, signal.SIGCONT)
+            self.server.process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, self.server.process.pid, os.WSTOPPED)
+            cancel.set()
+            return 7
+
+        with self.assertRaises(ticketlock.WorkUnconfirmed) as raised:
+            self.client.run("k", work, once="1", cancel=cancel)
+        self.assertEqual(pickle.loads(pickle.dumps(raised.exception)).value, 7)
+
+    def test_close_in_reentered_work_neither_hangs_nor_releases(self) -> None:
+        outer = self.client.lock("k")
+        with (
+            mock.patch("ticketlock._client.CLOSE_SECONDS", 0.2),
+            self.assertRaisesRegex(WorkInterrupted, "^CLOSED"),
+        ):
+            self.client.run("k", lambda *_: self.client.close(), reentrant=True)
+        self.assertFalse(outer.is_held)
+        self.assertTrue(self.is_taken())
+
+    def test_ctrl_c_ends_waits_that_it_cannot_wake_as_on_windows(self) -> None:
+        def press_soon(*_: object) -> None:
+            threading.Timer(0.05, _thread.interrupt_main).start()
+
+        def wait_for_stop(_, stop: threading.Event) -> None:
+            self.assertFalse(stop.wait(0.15))
+            press_soon()
+            stop.wait()
+
+        def wait_for_loss(lock: ticketlock.Lock, _) -> None:
+            press_soon()
+            lock.lost()
+
+        handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+        self.addCleanup(signal.signal, signal.SIGINT, handler)
+        self.enterContext(mock.patch.object(_waits, "_DELAYS_SIGNALS", True))
+        for work in (wait_for_stop, wait_for_loss):
+            self.assertRaises(KeyboardInterrupt, self.client.run, "k", work)
+        self.other.lock("k")
+        with self.assertRaises(KeyboardInterrupt):
+            self.client.lock("k", on_queued=press_soon)
+        with self.assertRaises(KeyboardInterrupt):
+            self.client.run("k", never, on_queued=press_soon)
+        wait_for("an empty queue", lambda: not self.other.get("k").waiters)
+
+
+class AsyncioTest(WorkCase):
+    async def test_repeated_cancellation_awaits_the_thread_of_the_work(self) -> None:
+        seen = []
+
+        async def work(_, stop: asyncio.Event) -> None:
+            for _ in range(3):
+                caller.cancel()
+                seen.append(await asyncio.to_thread(self.is_taken))
+            await stop.wait()
+
+        caller = asyncio.create_task(self.aio.run("k", work))
+        with self.assertRaises(asyncio.CancelledError):
+            await caller
+        self.assertEqual(seen, [True] * 3)
+        await self.aio.lock("k", wait_timeout=0)
+
+    async def test_a_cancelled_scope_of_anyio_causes_no_busy_loop(self) -> None:
+        caller = asyncio.current_task()
+        cancellations = []
+
+        async def work(*_: object) -> None:
+            scope.cancel()
+            for _ in range(100):
+                await asyncio.sleep(0)
+            cancellations.append(caller.cancelling())
+
+        with anyio.CancelScope() as scope:
+            await self.aio.run("k", work)
+        self.assertTrue(scope.cancelled_caught)
+        self.assertLess(cancellations[0], 5)
+
+    async def test_a_cancellation_in_any_turn_leaves_no_request(self) -> None:
+        for turns in range(60):
+            call = self.aio.run("k", lambda *_: asyncio.sleep(0), wait_timeout=0)
+            task = asyncio.create_task(call)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
+
+    async def test_the_work_reenters_until_the_loss(self) -> None:
+        async def work(lock, stop: asyncio.Event) -> None:
+            async with self.aio.lock("k", reentrant=True) as inner:
+                self.assertEqual(inner.fencing_token, outer.fencing_token)
+            stranger = asyncio.create_task(self.aio.try_lock("k", reentrant=True))
+            self.assertIsNone(await stranger)
+            self.take_away(lock)
+            await stop.wait()
+            self.assertFalse(lock.is_held)
+            await self.aio.lock("k", reentrant=True)
+
+        outer = await self.aio.lock("k")
+        with self.assertRaisesRegex(WorkInterrupted, "^UNLOCKED") as raised:
+            await self.aio.run("k", work, reentrant=True)
+        self.assertIn("leave its block", str(raised.exception.__cause__))
+
+    async def test_a_loss_reaches_nested_work_of_another_client(self) -> None:
+        async def work(lock, _) -> None:
+            def nested(_, stop: threading.Event) -> None:
+                self.take_away(lock)
+                raise InterruptedError(stop.wait(BOUND_SECONDS))
+
+            await asyncio.to_thread(self.client.run, "inner", nested)
+
+        with self.assertRaisesRegex(WorkInterrupted, "^UNLOCKED") as raised:
+            await self.aio.run("k", work)
+        self.assertRegex(str(raised.exception.__cause__), r"^CANCELLED.*\(True\)")
+
+    async def test_work_that_blocks_the_loop_for_a_lease_is_interrupted(self) -> None:
+        async def work(lock, _) -> None:
+            wait_for("the end of the lease", lambda: not lock.is_held)
+
+        with self.assertRaisesRegex(WorkInterrupted, "^EXPIRED.*has stalled for"):
+            await self.aio.run("k", work, ttl=2)
+
+    async def test_a_finished_call_leaves_nothing_behind(self) -> None:
+        async def nested(_, stop: asyncio.Event) -> object:
+            return weakref.ref(stop)
+
+        async def work(*_: object) -> None:
+            stop = await self.aio.run("inner", nested, timeout=600)
+            await self.aio.get("k")
+            gc.collect()
+            self.assertIsNone(stop())
+
+        await self.aio.run("k", work)
