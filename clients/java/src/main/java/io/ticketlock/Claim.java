@@ -11,9 +11,21 @@ import java.util.concurrent.CompletableFuture;
  * it, except for the fields that record what the application has done.
  */
 final class Claim {
+  /** Learns in the loop what stops the work. A slow callback of the application cannot delay it. */
+  interface Listener {
+    void onLost(LockLostException error);
+
+    void onClosing();
+  }
+
   final Sessions sessions;
   final LockOptions options;
   final CompletableFuture<Lock> answer = new CompletableFuture<>();
+
+  /**
+   * Set before the request if closing has to wait for the work under this claim. Otherwise null.
+   */
+  Listener listener;
 
   /** A claim stops when its unlock begins, and ends with the result. */
   volatile boolean isStopped;
@@ -46,7 +58,7 @@ final class Claim {
   /** The outcome of the first unlock, or null. Later ones are not sent. */
   private Outcome firstOutcome;
 
-  private Hold hold;
+  private volatile Hold hold;
   private boolean hasEnded;
 
   /** What an unlock throws. It differs from the reason after the client was closed. */
@@ -71,6 +83,30 @@ final class Claim {
     if (Thread.currentThread() == place.thread()) {
       endSeenAt = deadline;
     }
+  }
+
+  String key() {
+    return place.key();
+  }
+
+  /** Returns why the request has no server, if that is known, or null. Any thread may call this. */
+  TicketlockException outage() {
+    Connection connection = hold == null ? null : hold.connection;
+    return connection == null ? null : connection.session.outage;
+  }
+
+  /**
+   * True if the lease is over, but the loop has not noticed. Any thread may call this after the
+   * grant.
+   */
+  boolean isOverdue() {
+    return !isStopped && hold.ticket.deadline <= Clock.now();
+  }
+
+  /** Ends a lock that was overdue, even if a renewal has arrived since. */
+  void expire(CompletableFuture<Void> result) {
+    hold.connection.expire(hold.ticket);
+    result.complete(null);
   }
 
   void acquire() {
@@ -218,6 +254,9 @@ final class Claim {
     isStopped = true;
     hasEnded = true;
     loss = cause == error ? cause : null;
+    if (cause != null && listener != null) {
+      listener.onLost(cause);
+    }
     if (cause != null && options.onLost != null) {
       sessions.callbacks.run(() -> options.onLost.accept(cause));
     }
@@ -242,7 +281,7 @@ final class Claim {
     if (!isStopped) {
       hold.expireIfDue();
     }
-    if (sessions.isClosing) {
+    if (isStopped && sessions.isClosing) {
       result.completeExceptionally(Sessions.closedError());
     } else if (isStopped) {
       result.completeExceptionally(

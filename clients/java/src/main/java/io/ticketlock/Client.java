@@ -13,6 +13,7 @@ import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.time.Duration;
 import java.util.Deque;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -23,15 +24,15 @@ import java.util.concurrent.ExecutionException;
  * their requests together. A wait does not pin a virtual thread.
  *
  * <pre>{@code
- * try (var client = new Client(); var lock = client.lock("reports/daily")) {
- *     // Send lock.fencingToken() with each write.
+ * try (var client = new Client()) {
+ *     var report = client.run("reports/daily", lock -> writeReport(lock.fencingToken()));
  * }
  * }</pre>
  */
 public final class Client implements AutoCloseable {
   /**
-   * Work with a result, for {@link Client#withLock}. {@code E} is the checked exception that it
-   * throws, if any.
+   * Work with a result, for {@link Client#run} and {@link Client#withLock}. {@code E} is the
+   * checked exception that it throws, if any.
    */
   @FunctionalInterface
   public interface Work<T, E extends Exception> {
@@ -45,6 +46,8 @@ public final class Client implements AutoCloseable {
     /** Runs while the lock is held. */
     void run(Lock lock) throws E;
   }
+
+  private static final Duration NO_TIMEOUT = Duration.ofNanos(Clock.NEVER);
 
   final Sessions sessions;
 
@@ -73,6 +76,51 @@ public final class Client implements AutoCloseable {
             new Settings(
                 Arguments.required("endpoints", endpoints),
                 Arguments.required("options", options)));
+  }
+
+  /** Like {@link #run(String, LockOptions, Work)}, with the default options. */
+  public <T, E extends Exception> T run(String key, Work<T, E> work)
+      throws E, InterruptedException {
+    return run(key, new LockOptions(), work);
+  }
+
+  /**
+   * Waits for a lock, runs the work in this thread, and releases the lock when the work has ended.
+   * Returns the result of the work, or passes on its exception. The next holder learns whether the
+   * work has thrown.
+   *
+   * <p>The client interrupts the work once if the lock is lost, the client is closed, or the work
+   * of an enclosing call in this thread has to stop. It clears its own interrupt before this call
+   * ends. To cancel the call, interrupt the thread: that ends the wait with {@link
+   * InterruptedException}, and otherwise leaves the interrupt status set.
+   *
+   * <p>Once the work has done blocking I/O on a channel of {@code java.nio}, Java does not reveal
+   * who interrupts it. If both the client and the application then do so, the client can take the
+   * two interrupts for its own. {@link #close} stops the call in any case.
+   *
+   * <p>The exceptions of {@link #lock(String, LockOptions)} mean that the work never began.
+   *
+   * @throws WorkInterruptedException if the work has begun, but has lost its lock or was cut short
+   * @throws WorkUnconfirmedException if a job has finished, but no server has confirmed its success
+   */
+  public <T, E extends Exception> T run(String key, LockOptions options, Work<T, E> work)
+      throws E, InterruptedException {
+    return run(key, options, NO_TIMEOUT, work);
+  }
+
+  /**
+   * Like {@link #run(String, LockOptions, Work)}, with a limit for the whole call, also in an
+   * outage. The timeout ends the wait with {@link NotAcquiredException}, or with {@link
+   * UnavailableException} if the client knows that no server responds. Work that has begun is
+   * interrupted, and keeps its lock until it ends.
+   */
+  public <T, E extends Exception> T run(
+      String key, LockOptions options, Duration timeout, Work<T, E> work)
+      throws E, InterruptedException {
+    Arguments.required("work", work);
+    long nanos = Clock.nanos(Arguments.required("timeout", timeout));
+    Run<T, E> run = new Run<>(sessions, options, nanos, locks -> work.run(locks.get(0)));
+    return run.call(List.of(Arguments.required("key", key)));
   }
 
   /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */
@@ -240,6 +288,9 @@ public final class Client implements AutoCloseable {
    * Releases all locks, cancels all requests, and closes the connections. Before that, each
    * holder's {@link LockOptions#onLost} is called with the reason {@code CLOSED}. Waits at most 5
    * s, of which these callbacks can use 1 s.
+   *
+   * <p>The work of {@link #run} is interrupted instead, and keeps its lock until it ends. If it
+   * still runs after the 5 s, its lock counts as lost, and ends with its lease.
    */
   @Override
   public void close() {

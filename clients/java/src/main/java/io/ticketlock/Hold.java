@@ -19,7 +19,7 @@ final class Hold implements Ticket.Observer {
   /** Both are replaced if the request moves to another session. */
   Ticket ticket;
 
-  Connection connection;
+  volatile Connection connection;
   final Place place;
 
   /** Set if the lock was lost before its unlock. */
@@ -112,22 +112,35 @@ final class Hold implements Ticket.Observer {
     end(null, null);
   }
 
-  /** Ends the claims, but keeps the lock. Returns true if a callback will be told. */
+  /**
+   * Ends the claims, except those whose work is awaited, but keeps the lock. Returns true if a
+   * callback will be told.
+   */
   boolean announceClose() {
-    boolean isHeld = ticket.phase == Phase.HELD;
-    boolean isTold = isHeld && claims.stream().anyMatch(claim -> claim.options.onLost != null);
+    boolean isTold = false;
     for (Claim claim : claims) {
-      if (isHeld) {
-        claim.end(
-            new LockLostException(
-                "CLOSED", "the client was closed while it held the lock " + place.key()),
-            null);
-      } else {
+      if (ticket.phase != Phase.HELD) {
         claim.end(null, Sessions.closedError());
+      } else if (claim.listener != null) {
+        claim.listener.onClosing();
+      } else {
+        claim.end(closedLoss(), null);
+        isTold |= claim.options.onLost != null;
       }
     }
-    claims.clear();
+    claims.removeIf(claim -> claim.isStopped);
     return isTold;
+  }
+
+  /** Leaves the lock to its lease, because its work still runs at the end of closing. */
+  void abandon() {
+    connection.session.detach(ticket);
+    end(closedLoss(), null);
+  }
+
+  private LockLostException closedLoss() {
+    return new LockLostException(
+        "CLOSED", "the client was closed while it held the lock " + place.key());
   }
 
   @Override

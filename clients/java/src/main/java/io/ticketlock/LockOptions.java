@@ -225,6 +225,13 @@ public final class LockOptions {
     return this;
   }
 
+  /** Returns the options with what is left of the wait timeout. */
+  LockOptions afterWaiting(long nanos) {
+    long timeout = Messages.nanos(terms.getWaitTimeout());
+    // With a timeout of zero, the reason of a refusal would be another one.
+    return timeout <= 0 ? this : copy().waitTimeout(Duration.ofNanos(Math.max(1, timeout - nanos)));
+  }
+
   LockOptions copy() {
     LockOptions copy = new LockOptions();
     copy.terms = terms;

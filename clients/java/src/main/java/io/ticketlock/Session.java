@@ -65,6 +65,9 @@ final class Session {
   /** The layer above runs these when the machine has finished a step. */
   final Queue<Runnable> notifications = new ArrayDeque<>();
 
+  /** Why the last stream has failed, until the next welcome. Any thread may read it. */
+  volatile TicketlockException outage;
+
   final Outbox outbox = new Outbox();
   private final Leases leases = new Leases();
   private final Requests requests;
@@ -298,6 +301,7 @@ final class Session {
     TicketlockException error = isFinal ? cause : cause.asUnavailable();
     resetStream();
     requests.problem = cause.getMessage();
+    outage = cause instanceof UnavailableException ? cause : null;
     for (Call call : outbox.takeAll()) {
       // The other calls are created again after the next welcome.
       if (call.done != null || call.kind == Kind.UNLOCK) {
@@ -384,6 +388,7 @@ final class Session {
   private void onWelcome(Welcome welcome) {
     boolean isNewStore = !storeId.isEmpty() && !storeId.equals(welcome.getStoreId());
     requests.isWelcomed = true;
+    outage = null;
     storeId = welcome.getStoreId();
     requests.problem = Requests.NO_RESPONSE;
     requests.ticketsMax = Math.min(limit(welcome.getLocksMax()), limit(welcome.getWaitersMax()));

@@ -18,11 +18,13 @@ import java.util.function.Consumer;
 
 /** The sessions and locks of a client. Only its loop may use them, except through {@link #ask}. */
 final class Sessions {
-  /** The maximum time for which closing waits for callbacks and releases. */
+  /** The maximum time for which closing waits for callbacks, work and releases. */
   private static final long CLOSE_NANOS = TimeUnit.SECONDS.toNanos(5);
 
   /** The part of this time that callbacks can use. */
   private static final long CALLBACK_NANOS = TimeUnit.SECONDS.toNanos(1);
+
+  private static final String CLOSED_TEXT = "the client is closed";
 
   final Loop loop = new Loop(this::step);
   final Callbacks callbacks = new Callbacks();
@@ -39,8 +41,8 @@ final class Sessions {
   /** Completed at the end of closing. */
   final CompletableFuture<Void> closed = new CompletableFuture<>();
 
-  /** True if new requests are refused. */
-  boolean isClosing;
+  /** True if new requests are refused. Any thread may read it. */
+  volatile boolean isClosing;
 
   private final Settings settings;
   private final Map<List<Endpoint>, List<Connection>> byEndpoints = new HashMap<>();
@@ -53,7 +55,12 @@ final class Sessions {
   }
 
   static IllegalStateException closedError() {
-    return new IllegalStateException("the client is closed");
+    return new IllegalStateException(CLOSED_TEXT);
+  }
+
+  /** The error has no class of its own, because programs expect exactly this one. */
+  static boolean isClosedError(Throwable error) {
+    return error instanceof IllegalStateException && CLOSED_TEXT.equals(error.getMessage());
   }
 
   /** Returns an error of the loop with the stack trace of the current thread. */
@@ -155,7 +162,12 @@ final class Sessions {
 
   private void releaseAll() {
     isReleasing = true;
-    List.copyOf(holds).forEach(hold -> hold.release(null));
+    for (Hold hold : List.copyOf(holds)) {
+      // The remaining claims belong to work, which releases its lock when it ends.
+      if (hold.claims.isEmpty()) {
+        hold.release(null);
+      }
+    }
   }
 
   private long step() {
@@ -164,6 +176,7 @@ final class Sessions {
       deadline = Math.min(deadline, connections.get(index).step());
     }
     if (isReleasing
+        && holds.isEmpty()
         && connections.stream().noneMatch(connection -> connection.session.hasUnlocks())) {
       finish();
     }
@@ -173,14 +186,14 @@ final class Sessions {
   private void finish() {
     if (!closed.isDone()) {
       releaseAll();
+      List.copyOf(holds).forEach(Hold::abandon);
       if (connections.stream().anyMatch(connection -> connection.session.hasUnlocks())) {
         Settings.LOG.log(
             System.Logger.Level.WARNING,
             "no server has confirmed all releases; such locks end with their leases");
       }
       connections.forEach(
-          connection ->
-              connection.close(new UnavailableException("UNAVAILABLE", "the client is closed")));
+          connection -> connection.close(new UnavailableException("UNAVAILABLE", CLOSED_TEXT)));
       callbacks.stop();
       loop.stop();
       closed.complete(null);

@@ -1,0 +1,103 @@
+package io.ticketlock;
+
+import java.nio.channels.SelectionKey;
+import java.nio.channels.Selector;
+import java.nio.channels.spi.AbstractSelectableChannel;
+import java.nio.channels.spi.AbstractSelector;
+import java.util.Set;
+
+/**
+ * Tells the interrupts of the application from those of this library, although a thread has only
+ * one status for both. Otherwise, a shutdown would be overlooked if it came while the work reacts
+ * to a loss.
+ *
+ * <p>This is a selector only because {@link Thread#interrupt} calls {@link #wakeup}, which is
+ * Java's way to observe each interrupt. It has no resources. Blocking I/O on a channel ends the
+ * observation, so {@link StopSignal} also reads the status of the thread.
+ */
+final class InterruptWatch extends AbstractSelector {
+  /** The application has interrupted the thread. */
+  volatile boolean isCancelled;
+
+  final Thread thread = Thread.currentThread();
+
+  /** The thread that is inside {@link #send}, or null. */
+  private volatile Thread sender;
+
+  /** Until this library has set the status for the first time, only the application can have. */
+  private boolean hasSent;
+
+  InterruptWatch() {
+    super(null);
+  }
+
+  /** Only the watched thread may call this and {@link #stop}. */
+  void start() {
+    begin();
+  }
+
+  void stop() {
+    end();
+  }
+
+  /** Interrupts the thread for this library. Calls must not overlap. */
+  void send() {
+    if (!hasSent && thread.isInterrupted()) {
+      isCancelled = true;
+    }
+    hasSent = true;
+
+    sender = Thread.currentThread();
+    try {
+      thread.interrupt();
+    } finally {
+      sender = null;
+    }
+  }
+
+  @Override
+  public Selector wakeup() {
+    // Work that interrupts itself usually restores a status that it has cleared.
+    Thread source = Thread.currentThread();
+    if (source != sender && source != thread) {
+      isCancelled = true;
+    }
+    return this;
+  }
+
+  @Override
+  protected void implCloseSelector() {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  protected SelectionKey register(
+      AbstractSelectableChannel channel, int operations, Object attachment) {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  public Set<SelectionKey> keys() {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  public Set<SelectionKey> selectedKeys() {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  public int selectNow() {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  public int select(long timeout) {
+    throw new UnsupportedOperationException();
+  }
+
+  @Override
+  public int select() {
+    throw new UnsupportedOperationException();
+  }
+}
