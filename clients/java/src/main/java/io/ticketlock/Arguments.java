@@ -2,7 +2,12 @@ package io.ticketlock;
 
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
 import java.util.Objects;
+import java.util.TreeMap;
 
 /**
  * Checks the arguments of the application. Each error names its option. The server checks the
@@ -26,6 +31,18 @@ final class Arguments {
 
   static com.google.protobuf.Duration duration(String name, Duration value) {
     return Messages.toProto(required(name, value));
+  }
+
+  /** Removes duplicates, and sorts by the bytes in UTF-8, as the clients in all languages do. */
+  static List<String> sortedKeys(Collection<String> keys) {
+    Map<byte[], String> sorted = new TreeMap<>(Arrays::compareUnsigned);
+    for (String key : required("keys", keys)) {
+      sorted.put(required("key", key).getBytes(StandardCharsets.UTF_8), key);
+    }
+    if (sorted.isEmpty()) {
+      throw new TicketlockException("INVALID_KEY", "keys: expected at least one key");
+    }
+    return List.copyOf(sorted.values());
   }
 
   static String once(String id) {

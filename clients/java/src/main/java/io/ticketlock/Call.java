@@ -67,12 +67,22 @@ final class Call {
     this.done = done;
   }
 
-  static Call lock(Ticket ticket) {
+  /** Leaves out the enclosing keys if the request would exceed {@code nestedBytesMax} with them. */
+  static Call lock(Ticket ticket, int nestedBytesMax) {
     LockRequest.Builder request =
         ticket.terms.toBuilder().setKey(ticket.key).setRequestId(ticket.requestId);
     if (Messages.dependsOnRuns(ticket.terms)) {
       // An older server refuses this mode, instead of ignoring the options.
       request.setMode(LockMode.LOCK_MODE_EXCLUSIVE_JOB);
+    }
+
+    for (Ticket outer : ticket.enclosing) {
+      if (outer.phase == Phase.HELD) {
+        request.getEnclosingBuilder().addKeys(outer.key);
+      }
+    }
+    if (request.hasEnclosing() && request.build().getSerializedSize() > nestedBytesMax) {
+      request.clearEnclosing();
     }
     return new Call(Kind.LOCK, request.build(), ticket, null);
   }

@@ -16,6 +16,8 @@ final class Claim {
     void onLost(LockLostException error);
 
     void onClosing();
+
+    void onReleaseRequested();
   }
 
   final Sessions sessions;
@@ -83,6 +85,11 @@ final class Claim {
     if (Thread.currentThread() == place.thread()) {
       endSeenAt = deadline;
     }
+  }
+
+  /** After a failure: true if the client has refused the request without asking a server. */
+  boolean isRefusedLocally() {
+    return hold == null;
   }
 
   String key() {
@@ -228,6 +235,9 @@ final class Claim {
   }
 
   void onReleaseRequested(ReleaseRequest request) {
+    if (listener != null && !isStopped) {
+      listener.onReleaseRequested();
+    }
     if (options.onReleaseRequested != null && !isStopped) {
       sessions.callbacks.run(() -> options.onReleaseRequested.accept(request));
     }

@@ -12,7 +12,10 @@ import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
 import java.time.Duration;
+import java.util.Collection;
+import java.util.Collections;
 import java.util.Deque;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -38,6 +41,13 @@ public final class Client implements AutoCloseable {
   public interface Work<T, E extends Exception> {
     /** Runs while the lock is held. */
     T run(Lock lock) throws E;
+  }
+
+  /** Work under several locks, for {@link Client#runMany}. */
+  @FunctionalInterface
+  public interface ManyWork<T, E extends Exception> {
+    /** Gets the lock of each key, in the order of their grants. The map cannot be changed. */
+    T run(Map<String, Lock> locks) throws E;
   }
 
   /** Work without a result, for {@link Client#runWithLock}. */
@@ -121,6 +131,62 @@ public final class Client implements AutoCloseable {
     long nanos = Clock.nanos(Arguments.required("timeout", timeout));
     Run<T, E> run = new Run<>(sessions, options, nanos, locks -> work.run(locks.get(0)));
     return run.call(List.of(Arguments.required("key", key)));
+  }
+
+  /** Like {@link #runMany(Collection, LockOptions, ManyWork)}, with the default options. */
+  public <T, E extends Exception> T runMany(Collection<String> keys, ManyWork<T, E> work)
+      throws E, InterruptedException {
+    return runMany(keys, new LockOptions(), work);
+  }
+
+  /**
+   * Like {@link #run(String, LockOptions, Work)}, for one or more keys. It removes duplicates, and
+   * acquires the keys in the order of their bytes in UTF-8, so that two such calls cannot wait for
+   * each other. The options apply to each key, but {@link LockOptions#waitTimeout} is one limit for
+   * all.
+   *
+   * <p>A failure releases all keys. If a key is lost during the wait for a later one, this throws
+   * {@link LockLostException}, and the work never begins.
+   */
+  public <T, E extends Exception> T runMany(
+      Collection<String> keys, LockOptions options, ManyWork<T, E> work)
+      throws E, InterruptedException {
+    return runMany(keys, options, NO_TIMEOUT, work);
+  }
+
+  /**
+   * Like {@link #runMany(Collection, LockOptions, ManyWork)}, with a limit for the whole call as in
+   * {@link #run(String, LockOptions, Duration, Work)}.
+   */
+  public <T, E extends Exception> T runMany(
+      Collection<String> keys, LockOptions options, Duration timeout, ManyWork<T, E> work)
+      throws E, InterruptedException {
+    Arguments.required("work", work);
+    long nanos = Clock.nanos(Arguments.required("timeout", timeout));
+    Run<T, E> run = new Run<>(sessions, options, nanos, locks -> work.run(byKey(locks)));
+    return run.call(Arguments.sortedKeys(keys));
+  }
+
+  /** Like {@link #lead(String, LockOptions, Work)}, with the default options. */
+  public <T, E extends Exception> T lead(String key, Work<T, E> work)
+      throws E, InterruptedException {
+    return lead(key, new LockOptions(), work);
+  }
+
+  /**
+   * Runs the work whenever this caller holds the key. It waits through outages of any length, so
+   * {@link LockOptions#waitTimeout} is not allowed. After a loss or an operator's request for the
+   * lock, it interrupts the work, awaits its end, logs its exception, and queues again after a
+   * pause of up to 5 s.
+   *
+   * <p>The call ends like {@link #run(String, LockOptions, Work)} if the work ends by itself, the
+   * application interrupts the thread, or the client is closed. An error that a retry cannot cure
+   * ends it, too, such as an invalid key or a missing permission.
+   */
+  public <T, E extends Exception> T lead(String key, LockOptions options, Work<T, E> work)
+      throws E, InterruptedException {
+    Arguments.required("work", work);
+    return new Leader(sessions, key, options).<T, E>lead(locks -> work.run(locks.get(0)));
   }
 
   /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */
@@ -289,8 +355,9 @@ public final class Client implements AutoCloseable {
    * holder's {@link LockOptions#onLost} is called with the reason {@code CLOSED}. Waits at most 5
    * s, of which these callbacks can use 1 s.
    *
-   * <p>The work of {@link #run} is interrupted instead, and keeps its lock until it ends. If it
-   * still runs after the 5 s, its lock counts as lost, and ends with its lease.
+   * <p>The work of {@link #run}, {@link #runMany} and {@link #lead} is interrupted instead, and
+   * keeps its lock until it ends. If it still runs after the 5 s, its lock counts as lost, and ends
+   * with its lease.
    */
   @Override
   public void close() {
@@ -305,6 +372,14 @@ public final class Client implements AutoCloseable {
 
   Lock lockUninterruptibly(String key, LockOptions options) {
     return Sessions.join(request(key, options).answer);
+  }
+
+  private static Map<String, Lock> byKey(List<Lock> locks) {
+    Map<String, Lock> byKey = new LinkedHashMap<>();
+    for (Lock lock : locks) {
+      byKey.put(lock.key(), lock);
+    }
+    return Collections.unmodifiableMap(byKey);
   }
 
   private Claim request(String key, LockOptions options) {

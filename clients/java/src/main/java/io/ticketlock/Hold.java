@@ -37,6 +37,9 @@ final class Hold implements Ticket.Observer {
 
   private boolean hasQueued;
 
+  /** Set while the lock is held. */
+  private Nesting.Entry nestingEntry;
+
   Hold(Sessions sessions, Place place, Claim claim) {
     this.sessions = sessions;
     this.place = place;
@@ -52,6 +55,9 @@ final class Hold implements Ticket.Observer {
   void send() {
     if (!claims.isEmpty()) {
       ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
+      if (Messages.canWait(options.terms)) {
+        ticket.enclosing = sessions.nesting.enclosing(place.thread());
+      }
       connection = sessions.connection(place.key(), true);
       connection.session.lock(ticket);
     }
@@ -166,6 +172,7 @@ final class Hold implements Ticket.Observer {
       if (!claims.isEmpty()) {
         sessions.own.putIfAbsent(place, this);
         sessions.lost.onGranted(place);
+        nestingEntry = sessions.nesting.add(place.thread(), ticket);
         claims.get(0).onGranted(ticket);
       }
     } else if (ticket.phase == Phase.ENDED
@@ -225,5 +232,9 @@ final class Hold implements Ticket.Observer {
   private void forget() {
     sessions.holds.remove(this);
     sessions.own.remove(place, this);
+    if (nestingEntry != null) {
+      sessions.nesting.remove(place.thread(), nestingEntry);
+      nestingEntry = null;
+    }
   }
 }

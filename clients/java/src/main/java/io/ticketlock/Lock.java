@@ -41,6 +41,21 @@ public final class Lock implements AutoCloseable {
     return fencingToken;
   }
 
+  /**
+   * The smallest token of all holders at the time of the grant. A resource that several holders
+   * share should refuse smaller ones. For an exclusive lock, it is the {@link #fencingToken}.
+   */
+  public long lowestValid() {
+    return ticket.lowestValid;
+  }
+
+  /**
+   * The result of the previous holder, if this request was already waiting when that lock ended.
+   */
+  public PreviousOutcome previousOutcome() {
+    return PreviousOutcome.fromProto(ticket.previousOutcome);
+  }
+
   /** With permits: a number from 0 to capacity - 1 that no other holder has. */
   public OptionalInt slot() {
     return slot;

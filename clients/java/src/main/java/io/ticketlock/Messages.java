@@ -55,6 +55,10 @@ final class Messages {
     return terms.getMode() == LockMode.LOCK_MODE_SHARED;
   }
 
+  static boolean canWait(LockRequest terms) {
+    return !terms.hasWaitTimeout() || nanos(terms.getWaitTimeout()) > 0;
+  }
+
   /** True if earlier runs decide whether the request is granted. */
   static boolean dependsOnRuns(LockRequest terms) {
     return terms.hasOnce() || terms.hasSequence();

@@ -1,5 +1,6 @@
 package io.ticketlock;
 
+import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.SessionRequest;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -37,6 +38,9 @@ final class Outbox {
 
   /** The maximum number of calls in a message, from the welcome. */
   int callsMax = 1;
+
+  /** A larger request names no enclosing keys, because the server may refuse its size. */
+  int nestedBytesMax = Integer.MAX_VALUE;
 
   /** The calls on the session's stream. */
   private final Map<Long, Call> inFlight = new HashMap<>();
@@ -189,11 +193,14 @@ final class Outbox {
 
   /**
    * The server has refused a message for its size. Returns the call that is too large by itself, or
-   * makes batches smaller.
+   * makes batches or nested requests smaller.
    */
   Call onTooLarge() {
     if (largestCall == null) {
       batchBytes = largestBytes / 2;
+    } else if (largestCall.body instanceof LockRequest request && request.hasEnclosing()) {
+      nestedBytesMax = request.getSerializedSize() / 2;
+      return null;
     }
     return largestCall;
   }

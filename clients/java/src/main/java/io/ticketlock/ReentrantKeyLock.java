@@ -120,6 +120,22 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   }
 
   /**
+   * See {@link Lock#lowestValid}. Throws {@link IllegalMonitorStateException} if this thread has
+   * not entered the lock.
+   */
+  public long lowestValid() {
+    return ownEntries().peek().lowestValid();
+  }
+
+  /**
+   * See {@link Lock#previousOutcome}. Throws {@link IllegalMonitorStateException} if this thread
+   * has not entered the lock.
+   */
+  public PreviousOutcome previousOutcome() {
+    return ownEntries().peek().previousOutcome();
+  }
+
+  /**
    * See {@link Lock#member}. Throws {@link IllegalMonitorStateException} if this thread has not
    * entered the lock.
    */

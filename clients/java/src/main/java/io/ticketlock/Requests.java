@@ -88,7 +88,7 @@ final class Requests {
     ticket.mayExist = false;
     ticket.unservedSince = isWelcomed ? Clock.NEVER : runTime;
     if (isWelcomed) {
-      outbox.add(Call.lock(ticket));
+      outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
     }
   }
 

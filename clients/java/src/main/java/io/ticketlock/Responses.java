@@ -120,6 +120,8 @@ final class Responses {
     }
     ticket.phase = Phase.GRANTED;
     ticket.token = granted.getFencingToken();
+    ticket.lowestValid = granted.getLowestValid();
+    ticket.previousOutcome = granted.getPreviousOutcome();
     ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
     ticket.members = List.copyOf(granted.getMembersList());
     if (ticket.members.isEmpty() && !granted.getMember().isEmpty()) {
@@ -143,6 +145,7 @@ final class Responses {
       return;
     }
     ticket.phase = Phase.HELD;
+    ticket.enclosing = List.of();
     leases.add(ticket);
     leases.planRound(ticket, now);
     notifications.add(() -> ticket.observer.onAnswer(null));
@@ -187,7 +190,7 @@ final class Responses {
       requests.failRequest(ticket, error, now);
     } else {
       ticket.isDelayed = true;
-      outbox.addLater(Call.lock(ticket), now + pause);
+      outbox.addLater(Call.lock(ticket, outbox.nestedBytesMax), now + pause);
     }
   }
 

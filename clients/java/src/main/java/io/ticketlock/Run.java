@@ -11,9 +11,9 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
 /**
- * One call of {@link Client#run}: it acquires the keys, runs the work, releases the keys, and
- * decides what the caller is told. It belongs to the caller's thread, except that the loop calls
- * the methods of {@link Claim.Listener}.
+ * One call of {@link Client#run} or {@link Client#runMany}, or one term of a leader: it acquires
+ * the keys, runs the work, releases the keys, and decides what the caller is told. It belongs to
+ * the caller's thread, except that the loop calls the methods of {@link Claim.Listener}.
  */
 final class Run<T, E extends Exception> implements Claim.Listener {
   /** The work, which gets the locks in the order of their keys. */
@@ -23,6 +23,11 @@ final class Run<T, E extends Exception> implements Claim.Listener {
 
   /** How long a caller that wants to leave still waits for the unlocks. */
   private static final long LEAVE_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
+
+  /**
+   * If this is set before {@link #begin}, an operator's request for the lock stops the work, too.
+   */
+  boolean isLeader;
 
   private final Sessions sessions;
   private final LockOptions options;
@@ -49,12 +54,16 @@ final class Run<T, E extends Exception> implements Claim.Listener {
 
   private T value;
   private Throwable failure;
+  private long workNanos;
 
   /** A loss that may have preceded the end of the work, or null. */
   private LockLostException loss;
 
   /** {@code CANCELLED} or {@code CLOSED} if the work was told to stop for that reason, or null. */
   private String stopReason;
+
+  /** The {@link #stopCause} at the end of the work. */
+  private RuntimeException stoppedBy;
 
   Run(Sessions sessions, LockOptions options, long timeout, Body<T, E> work) {
     this.sessions = sessions;
@@ -99,6 +108,7 @@ final class Run<T, E extends Exception> implements Claim.Listener {
 
   /** Runs the work, and releases the locks. */
   void work() {
+    long started = Clock.now();
     try {
       startTimer();
       value = work.run(locks);
@@ -106,7 +116,9 @@ final class Run<T, E extends Exception> implements Claim.Listener {
       failure = error;
     }
     signal.endWork(failure);
+    workNanos = Clock.now() - started;
     stopReason = findStopReason();
+    stoppedBy = stopCause;
     loss = findLoss();
     stopTimer();
 
@@ -115,6 +127,10 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     release(failure == null ? Messages.SUCCESS : Messages.FAILURE, isLeaving);
     if (loss == null) {
       loss = findLossInResponses();
+    }
+    if (stoppedBy != null && stopReason == null) {
+      // A leader that has given way can be cancelled during its unlock.
+      stopReason = findStopReason();
     }
     signal.passOn();
   }
@@ -150,6 +166,31 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     throw Run.<E>rethrow(failure);
   }
 
+  /**
+   * After {@link #work}: returns the loss or the operator's request that has ended a leader's term.
+   * Returns null if the call has to end.
+   */
+  RuntimeException endOfTerm() {
+    if (stopReason != null || failure instanceof Error) {
+      return null;
+    }
+    return loss == null ? stoppedBy : loss;
+  }
+
+  long workNanos() {
+    return workNanos;
+  }
+
+  /** Returns what the work has thrown, or null. */
+  Throwable failure() {
+    return failure;
+  }
+
+  /** See {@link Claim#isRefusedLocally}. */
+  boolean isRefusedLocally() {
+    return request.isRefusedLocally();
+  }
+
   @Override
   public void onLost(LockLostException error) {
     stop(error);
@@ -158,6 +199,15 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   @Override
   public void onClosing() {
     stop(Sessions.closedError());
+  }
+
+  @Override
+  public void onReleaseRequested() {
+    if (isLeader) {
+      stop(
+          new NotAcquiredException(
+              "REVOKED", "an operator has asked for the lock " + request.key()));
+    }
   }
 
   private void stop(RuntimeException cause) {

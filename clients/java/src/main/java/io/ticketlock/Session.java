@@ -399,7 +399,7 @@ final class Session {
       if (isNewStore && ticket.token != 0) {
         requests.lose(ticket, ticket.loss("STORE_CHANGED", "is not in the store of the server"));
       } else if (ticket.isWanted() && !ticket.isDelayed) {
-        outbox.add(Call.lock(ticket));
+        outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
       }
     }
   }

@@ -13,6 +13,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
@@ -37,6 +38,10 @@ final class Sessions {
   final Map<Hold.Place, Hold> own = new HashMap<>();
 
   final LostHolds lost = new LostHolds();
+  final Nesting nesting = new Nesting();
+
+  /** Opens at the start of closing. */
+  final CountDownLatch closing = new CountDownLatch(1);
 
   /** Completed at the end of closing. */
   final CompletableFuture<Void> closed = new CompletableFuture<>();
@@ -146,6 +151,7 @@ final class Sessions {
   void close() {
     if (!isClosing) {
       isClosing = true;
+      closing.countDown();
       boolean hasTold = false;
       for (Hold hold : List.copyOf(holds)) {
         hasTold |= hold.announceClose();

@@ -5,6 +5,7 @@ import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Lost;
 import io.ticketlock.v1.LostReason;
 import io.ticketlock.v1.Operator;
+import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.Refused;
 import io.ticketlock.v1.RefusedReason;
 import io.ticketlock.v1.ReleasedBy;
@@ -72,6 +73,12 @@ final class Ticket {
   Phase phase = Phase.WAITING;
   ByteString requestId;
 
+  /**
+   * The locks that the thread held when it made the request, the innermost last. Empty after the
+   * grant.
+   */
+  List<Ticket> enclosing = List.of();
+
   /** The length of the lease that the caller wants. */
   long ttl;
 
@@ -97,6 +104,8 @@ final class Ticket {
   boolean isDelayed;
 
   long token;
+  long lowestValid;
+  Outcome previousOutcome = Outcome.getDefaultInstance();
   OptionalInt slot = OptionalInt.empty();
   List<String> members = List.of();
 

@@ -26,6 +26,9 @@ public class TicketlockException extends RuntimeException {
   private Map<String, String> metadata = Map.of();
   private Duration retryAfter;
 
+  /** The server is overloaded, or one of its limits is reached for now. */
+  private boolean isExhausted;
+
   TicketlockException(String reason, String text) {
     super(reason + ": " + text);
     this.reason = reason;
@@ -76,6 +79,10 @@ public class TicketlockException extends RuntimeException {
     return copyAs(UnavailableException::new);
   }
 
+  boolean isExhausted() {
+    return isExhausted;
+  }
+
   /** Returns the message without the reason. */
   String text() {
     return text;
@@ -85,6 +92,7 @@ public class TicketlockException extends RuntimeException {
     TicketlockException copy = constructor.apply(reason, text);
     copy.metadata = metadata;
     copy.retryAfter = retryAfter;
+    copy.isExhausted = isExhausted;
     copy.initCause(getCause());
     return copy;
   }
@@ -107,6 +115,9 @@ public class TicketlockException extends RuntimeException {
             ? new UnavailableException(error.getReason(), error.getMessage())
             : new TicketlockException(error.getReason(), error.getMessage());
     result.metadata = Map.copyOf(error.getMetadataMap());
+    result.isExhausted =
+        error.getCode() == Status.Code.RESOURCE_EXHAUSTED.value()
+            && !error.getReason().equals("MESSAGE_TOO_LARGE");
     result.retryAfter = error.hasRetryAfter() ? Messages.fromProto(error.getRetryAfter()) : null;
     return result;
   }

@@ -12,6 +12,7 @@ import java.nio.ByteBuffer;
 import java.nio.channels.Pipe;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
@@ -170,6 +171,33 @@ class WorkIT extends WithServers {
             () -> client.run("k", new LockOptions().once("1"), job));
     assertEquals("value", error.value());
     assertTrue(Thread.interrupted());
+  }
+
+  @Test
+  void aLeaderOutlastsALossButNotAnInterruptDuringIt() {
+    AtomicInteger terms = new AtomicInteger();
+    Client.Work<Void, IOException> work =
+        lock -> {
+          lose(lock);
+          if (terms.incrementAndGet() == 2) {
+            interruptFromOutside();
+          }
+          throw new IOException();
+        };
+    assertThrows(WorkInterruptedException.class, () -> client.lead("k", work));
+    assertEquals(2, terms.get());
+    assertTrue(Thread.interrupted());
+  }
+
+  @Test
+  void aLeaderDoesNotRepeatAHopelessRequest() throws Exception {
+    assertFails("MESSAGE_TOO_LARGE", () -> client.lead("k".repeat(100_000), lock -> fail()));
+
+    CompletableFuture<LockLostException> lost = new CompletableFuture<>();
+    Lock outer = client.lock("k", new LockOptions().onLost(lost::complete));
+    other.unlockToken("k", outer.fencingToken());
+    lost.get();
+    assertFails("UNLOCKED", () -> client.lead("k", new LockOptions().reentrant(), lock -> fail()));
   }
 
   /** Returns the cause. */

@@ -1,0 +1,100 @@
+package io.ticketlock;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+
+/** One call of {@link Client#lead}: a {@link Run} for each term, and the pauses between them. */
+final class Leader {
+  private static final long PAUSE_MIN_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
+  private static final long PAUSE_MAX_NANOS = TimeUnit.SECONDS.toNanos(5);
+
+  /** After a term of this length, the pauses start again with the shortest one. */
+  private static final long STABLE_NANOS = TimeUnit.SECONDS.toNanos(10);
+
+  private final Sessions sessions;
+  private final String key;
+  private final LockOptions options;
+  private long pauseNanos = PAUSE_MIN_NANOS;
+
+  /** A failed request has been logged since the last term. */
+  private boolean hasWarned;
+
+  Leader(Sessions sessions, String key, LockOptions options) {
+    this.sessions = sessions;
+    this.key = Arguments.required("key", key);
+    this.options = Arguments.required("options", options).copy();
+    if (options.terms.hasWaitTimeout()) {
+      throw new IllegalArgumentException(
+          "waitTimeout: a leader waits without a limit; remove the option, and interrupt the thread"
+              + " to end the wait");
+    }
+  }
+
+  <T, E extends Exception> T lead(Run.Body<T, E> work) throws E, InterruptedException {
+    while (true) {
+      Run<T, E> term = new Run<>(sessions, options, Clock.NEVER, work);
+      term.isLeader = true;
+      if (!begin(term)) {
+        continue;
+      }
+
+      term.work();
+      RuntimeException end = term.endOfTerm();
+      if (end == null) {
+        return term.result();
+      }
+
+      warn(end, term.failure());
+      if (term.workNanos() >= STABLE_NANOS) {
+        pauseNanos = PAUSE_MIN_NANOS;
+      }
+      pause(Duration.ZERO);
+    }
+  }
+
+  /** Returns false, after a pause, if the request has to be repeated. */
+  private boolean begin(Run<?, ?> term) throws InterruptedException {
+    try {
+      term.begin(List.of(key));
+      hasWarned = false;
+      return true;
+    } catch (TicketlockException error) {
+      if (term.isRefusedLocally() || !isTemporary(error)) {
+        throw error;
+      }
+      if (!hasWarned) {
+        warn(error, null);
+        hasWarned = true;
+      }
+      pause(error.retryAfter().orElse(Duration.ZERO));
+      return false;
+    }
+  }
+
+  private static boolean isTemporary(TicketlockException error) {
+    if (error instanceof NotAcquiredException) {
+      return !(error instanceof AlreadyDoneException) && !error.reason().equals("REPLACED");
+    }
+    return error instanceof UnavailableException
+        || error instanceof LockLostException
+        || error.isExhausted();
+  }
+
+  private void warn(RuntimeException cause, Throwable failure) {
+    String text = "the candidate for " + key + " queues again after " + cause.getMessage();
+    // This is the expected response to the signal, and needs no stack trace.
+    Throwable logged = failure instanceof InterruptedException ? null : failure;
+    Settings.LOG.log(System.Logger.Level.WARNING, text, logged);
+  }
+
+  private void pause(Duration minimum) throws InterruptedException {
+    // The random part keeps the candidates from coming back together.
+    long nanos = ThreadLocalRandom.current().nextLong(pauseNanos * 3 / 4, pauseNanos);
+    pauseNanos = Math.min(2 * pauseNanos, PAUSE_MAX_NANOS);
+    if (sessions.closing.await(Math.max(nanos, Clock.nanos(minimum)), TimeUnit.NANOSECONDS)) {
+      throw Sessions.closedError();
+    }
+  }
+}

@@ -1,0 +1,77 @@
+package io.ticketlock;
+
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+
+/**
+ * Keeps the locks of each thread in the order of their grants. A request names them, so that the
+ * server can show a deadlock. No method gets slower with the number of locks. Only the loop may use
+ * this class.
+ */
+final class Nesting {
+  /** The number of enclosing keys that the server accepts. */
+  private static final int KEYS_MAX = 100;
+
+  /** The bytes of these keys that fit into a message beside the rest of a request. */
+  private static final int BYTES_MAX = 6 * 1024;
+
+  /** A lock in the linked list of its thread. Locks can end in any order. */
+  static final class Entry {
+    private final Ticket ticket;
+    private Entry outer;
+    private Entry inner;
+
+    private Entry(Ticket ticket) {
+      this.ticket = ticket;
+    }
+  }
+
+  private final Map<Thread, Entry> innermost = new HashMap<>();
+
+  Entry add(Thread thread, Ticket ticket) {
+    Entry entry = new Entry(ticket);
+    entry.outer = innermost.put(thread, entry);
+    if (entry.outer != null) {
+      entry.outer.inner = entry;
+    }
+    return entry;
+  }
+
+  void remove(Thread thread, Entry entry) {
+    if (entry.outer != null) {
+      entry.outer.inner = entry.inner;
+    }
+    if (entry.inner != null) {
+      entry.inner.outer = entry.outer;
+    } else if (entry.outer != null) {
+      innermost.put(thread, entry.outer);
+    } else {
+      innermost.remove(thread);
+    }
+  }
+
+  /** Returns as many of the thread's latest locks as a request can name, the innermost last. */
+  List<Ticket> enclosing(Thread thread) {
+    Entry entry = innermost.get(thread);
+    if (entry == null) {
+      return List.of();
+    }
+
+    List<Ticket> tickets = new ArrayList<>();
+    int bytes = 0;
+    while (entry != null && tickets.size() < KEYS_MAX) {
+      bytes += entry.ticket.key.getBytes(StandardCharsets.UTF_8).length;
+      if (bytes > BYTES_MAX) {
+        break;
+      }
+      tickets.add(entry.ticket);
+      entry = entry.outer;
+    }
+    Collections.reverse(tickets);
+    return tickets;
+  }
+}
