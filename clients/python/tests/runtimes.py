@@ -53,6 +53,34 @@ def fork() -> None:
         assert client.get("parent").holders
 
 
+def fork_in_work() -> None:
+    """The child has runs of its own, and returns from the work of its parent."""
+
+    def work(*_: object) -> int:
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+            assert client.get("leader").holders
+        else:
+            assert client.run_many(["a", "b"], lambda locks, _: len(locks)) == 2
+        return child
+
+    if not client.lead("leader", work):
+        sys.exit()
+
+
+def stop_one_greenlet() -> None:
+    import gevent
+
+    cancel = threading.Event()
+
+    def work(_: object, stop: threading.Event) -> bool:
+        cancel.set()
+        assert stop.wait(20)
+        return gevent.spawn(client.run, "b", lambda _, other: other.is_set()).get()
+
+    assert client.run("a", work, cancel=cancel) is False
+
+
 def orphan() -> None:
     """The child does not renew the lock of its dead parent."""
     if os.fork():
@@ -122,6 +150,8 @@ def greenlets() -> None:
         client.lock("job", on_queued=lambda _: first.unlock()).unlock()
     # This fails if the loop of the client is visible.
     asyncio.run(asyncio.sleep(0))
+    stop_one_greenlet()
+    fork_in_work()
     fork()
 
 

@@ -205,7 +205,7 @@ class JobTest(unittest.TestCase):
             sys.executable,
             "-B",
             "-c",
-            program.replace("127.0.0.1:8476", self.server.grpc).replace(
+            program.replace("Client()", f"Client({self.server.grpc!r})").replace(
                 "today.isoformat()", "'a'"
             ),
         ]

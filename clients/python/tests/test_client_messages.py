@@ -3,7 +3,7 @@
 import sys
 import typing
 import unittest
-from collections.abc import Mapping, MutableMapping, Sequence
+from collections.abc import Mapping, MutableMapping, MutableSequence, Sequence
 
 from support.paths import ROOT
 
@@ -32,7 +32,7 @@ def allowed_types(field: FieldDescriptor) -> list[object]:
         return [Mapping[key, value], MutableMapping[key, value]]
     item = getattr(_messages, message.name) if message else SCALARS[field.type]
     if field.is_repeated:
-        return [Sequence[item], _messages.Repeated[item]]
+        return [Sequence[item], MutableSequence[item], _messages.Repeated[item]]
     return [item]
 
 

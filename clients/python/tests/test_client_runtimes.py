@@ -51,6 +51,9 @@ class RuntimeTest(unittest.TestCase):
     def test_a_child_does_not_renew_the_lock_of_its_parent(self) -> None:
         self.check("orphan")
 
+    def test_a_fork_in_the_work(self) -> None:
+        self.check("fork_in_work")
+
     def test_multiprocessing(self) -> None:
         self.check("pool")
 
@@ -94,10 +97,8 @@ class RuntimeTest(unittest.TestCase):
     def test_the_second_program_of_the_readme_releases_its_lock_after_sigterm(
         self,
     ) -> None:
-        program = (
-            blocks("clients/python/README.md", "python")[1]
-            .replace("127.0.0.1:8476", self.server.grpc)
-            .replace("(2)", "(600)")
+        program = blocks("clients/python/README.md", "python")[1].replace(
+            "(2)", "(600)"
         )
         with (
             Child(sys.executable, "-c", program, env=self.environment) as child,

@@ -1,4 +1,4 @@
-"""Goal: `run` keeps its lock until the work has ended, with Python's own ways to cancel, exit and nest."""
+"""Goal: `run`, `run_many` and `lead` keep their locks until the work has ended, with Python's own ways to cancel, exit and nest."""
 
 import _thread
 import asyncio
@@ -23,6 +23,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
 from ticketlock import NotAcquired, WorkInterrupted, _waits  # noqa: E402
+from ticketlock._requests import Requests  # noqa: E402
 
 
 def never(*_: object) -> None:
@@ -227,3 +228,113 @@ class AsyncioTest(WorkCase):
             self.assertIsNone(stop())
 
         await self.aio.run("k", work)
+
+
+class SeveralKeysTest(WorkCase):
+    def test_a_string_is_no_list_of_keys(self) -> None:
+        for keys in ("ab", b"ab", None, [1]):
+            self.assertRaisesRegex(
+                TypeError, "^keys: ", self.client.run_many, keys, never
+            )
+
+    async def test_more_keys_than_the_stack_has_frames(self) -> None:
+        keys = [str(number) for number in range(1100)]
+
+        async def names(locks, _) -> list[str]:
+            return list(locks)
+
+        async def reenter(*_: object) -> list[str]:
+            return await self.aio.run_many(keys * 2, names, reentrant=True)
+
+        self.assertEqual(await self.aio.run_many(iter(keys), reenter), sorted(keys))
+
+    def test_after_a_loss_no_key_records_the_job(self) -> None:
+        def work(locks, stop: threading.Event) -> None:
+            self.take_away(locks["b"])
+            stop.wait(BOUND_SECONDS)
+
+        self.assertRaises(
+            WorkInterrupted, self.client.run_many, ["a", "b"], work, once="1"
+        )
+        self.client.run_many(["a", "b"], lambda *_: None, once="1")
+
+    async def test_a_request_names_the_latest_locks_that_its_task_holds(self) -> None:
+        named = {}
+        admit = Requests.admit
+
+        def record(requests, call, *arguments):
+            if call.kind == "lock" and call.body.HasField("enclosing"):
+                named[call.body.key] = list(call.body.enclosing.keys)
+            return admit(requests, call, *arguments)
+
+        self.enterContext(mock.patch.object(Requests, "admit", record))
+        locks = {key: await self.aio.try_lock(key) for key in "edcba"}
+        await locks["d"].unlock()
+        await locks["c"].detach()
+        self.take_away(locks["b"])
+        await locks["b"].lost()
+        await asyncio.ensure_future(self.aio.lock("other task"))
+        await self.aio.lock("k")
+        self.assertEqual(named, {"k": ["e", "a"]})
+
+        for length, count in ((3, 100), (128, 48)):
+            keys = [f"{number:0{length}}" for number in range(102)]
+            for key in keys:
+                await self.aio.lock(key)
+            self.assertEqual(named[keys.pop()], keys[-count:])
+
+    def test_no_request_is_too_large_because_of_its_enclosing_locks(self) -> None:
+        server = self.enterContext(Server("--request-bytes-max", "2048"))
+        with ticketlock.Client(server.grpc) as client:
+            client.run_many([f"{number:0100}" for number in range(70)], lambda *_: None)
+
+    def test_a_reentry_has_the_facts_of_the_grant(self) -> None:
+        first = self.other.lock("k")
+        outer = self.client.lock(
+            "k", on_queued=lambda _: first.unlock(success=False, note="half")
+        )
+        inner = self.client.lock("k", reentrant=True)
+        self.assertEqual(inner.previous_outcome, ticketlock.Outcome("FAILURE", "half"))
+        self.assertEqual(inner.lowest_valid, outer.fencing_token)
+
+
+class LeaderTest(WorkCase):
+    def test_an_exit_after_a_loss_ends_the_call(self) -> None:
+        errors = [SystemExit(1), OSError()]
+
+        def work(lock, stop: threading.Event) -> None:
+            self.take_away(lock)
+            stop.wait(BOUND_SECONDS)
+            raise errors.pop()
+
+        self.assertRaises(SystemExit, self.client.lead, "k", work)
+
+    def test_the_reentry_of_a_lost_lock_ends_the_call(self) -> None:
+        with contextlib.suppress(ticketlock.LockLost), self.client.lock("k") as lock:
+            self.take_away(lock)
+            lock.lost()
+            with self.assertRaises(ticketlock.LockLost):
+                self.client.lead("k", never, reentrant=True)
+
+    async def test_cancellation_and_close_end_a_pause(self) -> None:
+        pauses = asyncio.Queue()
+
+        def long_pause(*_: object) -> float:
+            pauses.put_nowait(None)
+            return 1e6
+
+        async def work(lock, stop: asyncio.Event) -> None:
+            self.take_away(lock)
+            await stop.wait()
+
+        self.enterContext(mock.patch("ticketlock._leader._random.uniform", long_pause))
+        cancelled = asyncio.create_task(self.aio.lead("a", work))
+        closed = asyncio.create_task(self.aio.lead("b", work))
+        await pauses.get()
+        await pauses.get()
+        cancelled.cancel()
+        with self.assertRaises(asyncio.CancelledError):
+            await cancelled
+        await self.aio.close()
+        with self.assertRaisesRegex(RuntimeError, "closed"):
+            await closed

@@ -6,7 +6,7 @@
 
 from ticketlock.blocking import Client, Lock
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, WorkInterrupted, WorkUnconfirmed
-from ticketlock.info import Freeze, Holder, LockInfo, Promotion, ReleaseRequest, WaitDetails, Waiter
+from ticketlock.info import Freeze, Holder, LockInfo, Outcome, Promotion, ReleaseRequest, WaitDetails, Waiter
 
 __all__ = [
     "AlreadyDone",
@@ -18,6 +18,7 @@ __all__ = [
     "LockInfo",
     "LockLost",
     "NotAcquired",
+    "Outcome",
     "Promotion",
     "ReleaseRequest",
     "Unavailable",

@@ -8,17 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import itertools
 import math
 import threading
 import weakref
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ticketlock._ticket import Ticket
 from ticketlock.errors import LockLost
 
 if TYPE_CHECKING:
     from ticketlock._lock import Claim, Hold
 
+# The number of enclosing locks that the server accepts in a request.
+_ENCLOSING_KEYS_MAX = 100
 # The number of losses that are remembered although the program has dropped their locks.
 _RECENT_LOSSES_MAX = 1000
 # True in the application's callbacks, and in the tasks that they start.
@@ -81,6 +86,14 @@ class Callers:
         """Any thread may call this."""
         holds = self._held.get(caller)
         return holds.get(key) if holds else None
+
+    def innermost(self, caller: object) -> Sequence[Ticket]:
+        """Returns the locks that enclose the caller's next request, the latest first."""
+        holds = self._held.get(caller)
+        if not holds:
+            return ()
+        latest = itertools.islice(reversed(holds.values()), _ENCLOSING_KEYS_MAX)
+        return [hold.ticket for hold in latest]
 
     def add(self, hold: Hold) -> None:
         key = hold.ticket.key

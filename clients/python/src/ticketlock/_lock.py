@@ -46,6 +46,11 @@ class BaseLock:
         # Higher than all earlier tokens of this key. Resources should refuse writes
         # with a token that is smaller than the highest one.
         self.fencing_token = ticket.token
+        # The smallest token of the key's holders at the time of the grant. For an
+        # exclusive lock, it is `fencing_token`.
+        self.lowest_valid = ticket.lowest_valid
+        # How the previous holder's work has ended, if this request was waiting then.
+        self.previous_outcome = ticket.previous_outcome
         # With permits: a number from 0 to capacity - 1 that no other holder has.
         self.slot = ticket.slot
         # With permits of a pool: the names of the members that no other holder has,
@@ -418,7 +423,7 @@ class Hold:
         self.claims = [claim]
         self.terms = terms
         self._sessions = claim.sessions
-        wait_end = clock() + terms.wait_timeout
+        wait_end = options.wait_end or clock() + terms.wait_timeout
         self.ticket = Ticket(
             observer=self,
             key=options.key,
@@ -428,6 +433,8 @@ class Hold:
             wait_timeout=terms.wait_timeout,
             wait_end=wait_end,
         )
+        if terms.wait_timeout:
+            self.ticket.enclosing = self._sessions.callers.innermost(caller)
         self.caller = caller
         # When the caller has last read that the lock is not held. A late response can
         # still extend the lease beyond that. Infinite if the end was final.
@@ -582,5 +589,6 @@ class Hold:
             claim.end(reason, error)
 
     def _forget(self) -> None:
-        self._sessions.holds.discard(self)
-        self._sessions.callers.remove(self)
+        if self in self._sessions.holds:
+            self._sessions.holds.remove(self)
+            self._sessions.callers.remove(self)

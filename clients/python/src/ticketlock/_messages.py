@@ -10,7 +10,7 @@ Import this module only under `TYPE_CHECKING`, so that it costs nothing at run t
 
 from __future__ import annotations
 
-from collections.abc import Mapping, MutableMapping, Sequence
+from collections.abc import Mapping, MutableMapping, MutableSequence, Sequence
 from typing import Protocol, TypeVar
 
 _Self = TypeVar("_Self")
@@ -89,6 +89,11 @@ class LockRequest(Message, Protocol):
     newest: bool
     once: str
     record_run: bool
+    enclosing: EnclosingLocks
+
+
+class EnclosingLocks(Message, Protocol):
+    keys: MutableSequence[str]
 
 
 class Attach(Message, Protocol):
@@ -107,6 +112,7 @@ class UnlockRequest(Message, Protocol):
 
 class Outcome(Message, Protocol):
     status: int
+    note: str
 
 
 class RenewItem(Message, Protocol):
@@ -165,6 +171,8 @@ class Queued(Message, Protocol):
 class Granted(Message, Protocol):
     fencing_token: int
     ttl: Duration
+    lowest_valid: int
+    previous_outcome: Outcome
     slot: int
     member: str
     members: Sequence[str]

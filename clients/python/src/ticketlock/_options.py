@@ -13,11 +13,11 @@ import logging
 import math
 import operator
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat
 
 from ticketlock import _api
-from ticketlock.errors import LockLost
+from ticketlock.errors import Error, LockLost
 from ticketlock.info import ReleaseRequest, WaitDetails
 
 if TYPE_CHECKING:
@@ -38,6 +38,9 @@ UNSTATED: Any = object()
 
 class Options:
     """The options of a request, which `ticketlock.aio.Client.lock` describes."""
+
+    # Set if several requests share one `wait_timeout`, which ends at this time.
+    wait_end: float | None = None
 
     def __init__(
         self,
@@ -256,6 +259,19 @@ def with_defaults(
             f"expected one of {', '.join(defaults)}"
         )
     return {**defaults, **options}
+
+
+def sorted_keys(keys: object) -> list[str]:
+    """All clients lock in the order of UTF-8 bytes, which is that of code points."""
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise TypeError(
+            f"keys: expected a list of strings, not {type(keys).__name__}; "
+            "use `run` for one key"
+        )
+    unique = {text("keys", key) for key in keys}
+    if not unique:
+        raise Error("INVALID_KEY", "keys: the list is empty; pass at least one key")
+    return sorted(unique)
 
 
 def held(key: str, fencing_token: int) -> tuple[str, int]:

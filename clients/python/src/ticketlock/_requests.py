@@ -41,6 +41,8 @@ _CONNECT_SECONDS = 5.0
 _EXTRA_SECONDS = 3.0
 # The same for a server that keeps its stream alive.
 _OWED_SECONDS = 5.0
+# The room in a request for the keys of its enclosing locks.
+_ENCLOSING_BYTES_MAX = 6 * 1024
 # Unlike the default generator, this one does not depend on a seed of the application.
 _random = random.SystemRandom()
 # Functions of the layer above with their arguments.
@@ -71,6 +73,7 @@ class Requests:
         self.tickets_max = math.inf
         # In the order of their requests.
         self.tickets: dict[Ticket, None] = {}
+        self._enclosing_bytes_max = _ENCLOSING_BYTES_MAX
         self._timeout = timeout
         self._outbox = outbox
         self._leases = leases
@@ -84,7 +87,7 @@ class Requests:
         self.tickets[ticket] = None
         ticket.unserved_since = None if self.is_welcomed else self.run_time
         if self.is_welcomed:
-            self._outbox.add(Call("lock", ticket.request, ticket))
+            self._outbox.add(self._lock_call(ticket))
 
     def unlock(
         self, ticket: Ticket, outcome: _messages.Outcome | None, now: float
@@ -213,7 +216,7 @@ class Requests:
                 text = f"the server does not know the lock {ticket.key} any more"
                 self._lose(ticket, LockLost("STORE_CHANGED", text))
             elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
-                self._outbox.add(Call("lock", ticket.request, ticket))
+                self._outbox.add(self._lock_call(ticket))
 
     def on_events(self, events: Sequence[_messages.SessionEvent], now: float) -> None:
         for event in events:
@@ -257,7 +260,7 @@ class Requests:
         is_final = not self.is_welcomed and not isinstance(error, Unavailable)
         too_large = None
         if error.reason == "MESSAGE_TOO_LARGE":
-            too_large = self._outbox.on_too_large()
+            too_large = self._on_too_large()
             # The server responds, but finding its limit takes several streams.
             for ticket in self.tickets:
                 ticket.was_served = True
@@ -332,6 +335,21 @@ class Requests:
                 self._check_timeout(call)
         self._outbox.drop_obsolete_unary()
         self.has_progress = False
+
+    def _lock_call(self, ticket: Ticket) -> Call:
+        if ticket.enclosing:
+            ticket.name_enclosing(self._enclosing_bytes_max)
+        return Call("lock", ticket.request, ticket)
+
+    def _on_too_large(self) -> Call | None:
+        """Returns the call that has to fail. None fails for its enclosing locks."""
+        call = self._outbox.on_too_large()
+        if call and call.kind == "lock" and call.ticket and call.ticket.enclosing:
+            room = call.body.ByteSize() // 2
+            self._enclosing_bytes_max = min(self._enclosing_bytes_max, room)
+            call.ticket.drop_enclosing()
+            return None
+        return call
 
     def _check_timeout(self, call: Call) -> None:
         # A short timeout must not fail the calls of a server that works.
@@ -424,6 +442,9 @@ class Requests:
             return
         ticket.phase = GRANTED
         ticket.token = granted.fencing_token
+        ticket.lowest_valid = granted.lowest_valid
+        if granted.HasField("previous_outcome"):
+            ticket.set_previous_outcome(granted.previous_outcome)
         ticket.slot = granted.slot if granted.HasField("slot") else None
         ticket.members = tuple(granted.members)
         if granted.member and not ticket.members:
@@ -442,6 +463,8 @@ class Requests:
         if ticket.deadline <= now:
             return self.renew(ticket)
         ticket.phase = HELD
+        if ticket.enclosing:
+            ticket.drop_enclosing()
         self._leases.add(ticket)
         self._leases.plan_round(ticket, now)
         self._notifications.append((ticket.observer.on_answer, None))
@@ -501,7 +524,7 @@ class Requests:
             ticket.was_served = True
             ticket.unserved_since = None
         ticket.is_delayed = True
-        self._outbox.add_later(Call("lock", ticket.request, ticket), now + pause)
+        self._outbox.add_later(self._lock_call(ticket), now + pause)
 
     def _on_response(
         self,
@@ -614,7 +637,7 @@ class Requests:
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
             ticket.start_again()
-            self._outbox.add(Call("lock", ticket.request, ticket))
+            self._outbox.add(self._lock_call(ticket))
 
     def _error(self, event: _messages.SessionEvent) -> Error:
         wire = event.error

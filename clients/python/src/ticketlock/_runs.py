@@ -36,7 +36,7 @@ from ticketlock.errors import (
 
 _log = logging.getLogger("ticketlock")
 _T = TypeVar("_T")
-Stop = TypeVar("Stop", threading.Event, asyncio.Event)
+Stop = TypeVar("Stop", bound=threading.Event | asyncio.Event)
 # The time for which a caller that has cancelled still waits for the unlock.
 _UNLOCK_SECONDS = 0.25
 # The same if the work never began. A program that then exits leaves no request behind.
@@ -62,7 +62,7 @@ class Run(Generic[Stop]):
         """The caller creates this in its own thread and context."""
         self.claims = claims
         self.caller = caller
-        self.stop: Stop = stop
+        self.stop = stop
         self.sessions = claims[0].sessions
         # The grants so far, in the order of the claims.
         self.tickets: list[Ticket] = []
@@ -72,9 +72,15 @@ class Run(Generic[Stop]):
         self.error: BaseException | None = None
         # `CANCELLED` or `CLOSED`, if that has happened before the work ended.
         self.stop_reason: str | None = None
+        # Set if a leader was asked to step down before its work ended.
+        self.dismissal: NotAcquired | None = None
         self.has_work_ended = False
+        self.work_seconds = 0.0
+        # The time before the first request.
+        self.pause_seconds = 0.0
 
         self._deadline = clock() + timeout
+        self._wait_end = clock() + claims[0].options.terms.wait_timeout
         self._cancel = cancel
         self._is_cancelled = False
         self._outer = [run for run in _enclosing.get() if run._encloses()]
@@ -102,7 +108,10 @@ class Run(Generic[Stop]):
         for run in self._outer:
             run._inner.add(self)
         self._watch_caller()
-        self._request_next()
+        if self.pause_seconds and not self.refusal:
+            self._schedule(self.pause_seconds, self._request_next)
+        else:
+            self._request_next()
 
     def begin(self) -> bool:
         """Returns whether the work may begin. The thread of the work calls this."""
@@ -115,11 +124,14 @@ class Run(Generic[Stop]):
             self.refusal = self._cancellation()
         elif lapsed := self._lapsed_claims():
             self.refusal = lapsed[0].not_held()
+        else:
+            self.refusal = self.dismissal
         return not self.refusal
 
     @contextlib.contextmanager
     def working(self) -> Iterator[None]:
         """Surrounds the work in its thread or task, and keeps its error for `result`."""
+        began = clock()
         token = _enclosing.set((*self._outer, self))
         try:
             yield
@@ -130,6 +142,7 @@ class Run(Generic[Stop]):
             with contextlib.suppress(ValueError):
                 _enclosing.reset(token)
 
+        self.work_seconds = clock() - began
         self._lapsed = set(self._lapsed_claims())
         if not self.stop_reason and self._has_caller_left():
             self.stop_reason = "CANCELLED"
@@ -205,6 +218,11 @@ class Run(Generic[Stop]):
         if self._on_released and self.has_work_ended:
             self._schedule(_UNLOCK_SECONDS, self._finish)
 
+    def step_down(self, dismissal: NotAcquired) -> None:
+        if not self.has_work_ended:
+            self.dismissal = dismissal
+            self._signal(dismissal)
+
     def on_close(self) -> None:
         self._stop_for("CLOSED", closed())
 
@@ -218,6 +236,7 @@ class Run(Generic[Stop]):
     def _request_next(self) -> None:
         if self._on_acquired:
             claim = self.claims[len(self.tickets)]
+            claim.options.wait_end = self._wait_end
             claim.acquire(self.caller, self._on_answer)
 
     def _on_answer(self, answer: Ticket | Exception) -> None:

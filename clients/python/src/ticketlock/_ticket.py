@@ -10,13 +10,13 @@ import datetime
 import enum
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ticketlock import _api
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
-from ticketlock.info import Freeze, Promotion, ReleaseRequest, WaitDetails
+from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
 
 if TYPE_CHECKING:
     from ticketlock import _messages
@@ -26,6 +26,7 @@ _T = TypeVar("_T")
 Done = Callable[[_T | Exception], object]
 # A `Done` or a method of `Observer`, in a place that holds them for all types of values.
 Notify = Callable[[Any], object]
+_NO_OUTCOME = Outcome("UNSPECIFIED", "")
 
 
 class Observer(Protocol):
@@ -109,6 +110,8 @@ class Ticket:
     # The request is sent again after a pause, and not earlier because of a new stream.
     is_delayed: bool = False
     token: int = 0
+    lowest_valid: int = 0
+    previous_outcome: Outcome = _NO_OUTCOME
     slot: int | None = None
     members: tuple[str, ...] = ()
     # What the observer was last told. The server repeats it with each position.
@@ -128,18 +131,44 @@ class Ticket:
     # An automatic `renew` call has no response yet.
     is_renewing: bool = False
     expiry_reason: str = "EXPIRED"
+    # Until the grant: the other locks of the caller, the innermost first.
+    enclosing: Sequence[Ticket] = ()
 
     def start_again(self) -> None:
         """Makes this a new request, which no server knows."""
         self.request.request_id = os.urandom(16)
         self.phase = WAITING
         self.token = 0
+        self.previous_outcome = _NO_OUTCOME
         self.deadline = 0.0
         self.may_exist = False
         self.was_in_queue = False
         self.request.ClearField("attach")
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
+
+    def name_enclosing(self, bytes_max: int) -> None:
+        """Puts the innermost of the enclosing locks that are still held into the request."""
+        keys = []
+        size = 0
+        for outer in self.enclosing:
+            if outer.phase is HELD:
+                size += len(outer.key.encode())
+                if size > bytes_max:
+                    break
+                keys.append(outer.key)
+        self.request.ClearField("enclosing")
+        # An empty list would promise that all nested requests name this lock.
+        if keys:
+            self.request.enclosing.keys.extend(reversed(keys))
+
+    def drop_enclosing(self) -> None:
+        self.enclosing = ()
+        self.request.ClearField("enclosing")
+
+    def set_previous_outcome(self, wire: _messages.Outcome) -> None:
+        name = _api.enum_name("OutcomeStatus", wire.status)
+        self.previous_outcome = Outcome(name.removeprefix("OUTCOME_STATUS_"), wire.note)
 
     def depends_on_arrival(self) -> bool:
         """True if only its time of arrival says how new the request is.

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from ticketlock import _callers
 from ticketlock._lock import Claim
-from ticketlock._runs import Run
+from ticketlock._runs import Run, Stop
 from ticketlock._ticket import Ticket
 from ticketlock._waits import ask
 
@@ -37,17 +37,33 @@ def check(work: object, *, is_blocking: bool) -> None:
         raise TypeError(_NEEDS_ASYNCIO)
 
 
-def only_lock(run: Run[Any], kind: Callable[[Claim, Ticket], _Lock]) -> _Lock:
-    return kind(run.claims[0], run.tickets[0])
+def for_one_key(
+    work: Callable[[_Lock, Stop], _T], new_lock: Callable[[Claim, Ticket], _Lock]
+) -> Callable[[Run[Stop]], _T]:
+    return lambda run: work(new_lock(run.claims[0], run.tickets[0]), run.stop)
 
 
-def in_thread(run: Run[threading.Event], work: Callable[[], _T]) -> _T | None:
+def for_all_keys(
+    work: Callable[[dict[str, _Lock], Stop], _T],
+    new_lock: Callable[[Claim, Ticket], _Lock],
+) -> Callable[[Run[Stop]], _T]:
+    def call(run: Run[Stop]) -> _T:
+        grants = zip(run.claims, run.tickets, strict=True)
+        locks = {ticket.key: new_lock(claim, ticket) for claim, ticket in grants}
+        return work(locks, run.stop)
+
+    return call
+
+
+def in_thread(
+    run: Run[threading.Event], work: Callable[[Run[threading.Event]], _T]
+) -> _T | None:
     value = None
     try:
         ask(run.sessions, run.acquire)
         if run.begin():
             with run.working():
-                value = work()
+                value = work(run)
                 if inspect.iscoroutine(value):
                     value.close()
                     raise TypeError(_NEEDS_ASYNCIO)
@@ -60,7 +76,7 @@ def in_thread(run: Run[threading.Event], work: Callable[[], _T]) -> _T | None:
 
 
 async def in_task(
-    run: Run[asyncio.Event], work: Callable[[], Awaitable[_T]]
+    run: Run[asyncio.Event], work: Callable[[Run[asyncio.Event]], Awaitable[_T]]
 ) -> _T | None:
     """The work has a task of its own, which the caller's cancellation does not reach.
 
@@ -75,7 +91,7 @@ async def in_task(
         _callers.act_for(run.caller)
         if run.begin():
             with run.working():
-                value = await work()
+                value = await work(run)
 
     async def wait(future: asyncio.Future[Any]) -> None:
         nonlocal cancellation

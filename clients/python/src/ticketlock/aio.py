@@ -12,13 +12,22 @@ import contextvars
 import functools
 import inspect
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from ticketlock import _callers, _options, _process, _work
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
+from ticketlock._leader import Candidate
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
@@ -79,14 +88,25 @@ class Client:
     `token_function` returns the access token, and replaces `token` and `token_file`.
     The client calls it for each new connection, and about once per second while it is
     busy, so it should cache its result. A coroutine function runs in the event loop,
-    and any other function in a thread.
+    and any other function in a thread. The client reconnects for a new token, but only
+    once per minute if each call returns another one.
+
+    If that function fails or needs more than 1 s, the client uses the last valid token.
+    If the server refuses that token, the client tries again as if no server were
+    available. After `timeout`, but at least 5 s, the client gives up a call that hangs,
+    and starts another one. It cancels a coroutine. It cannot stop a thread, so a session
+    starts no further call while eight of them hang.
 
     `ssl_context` replaces `ca`, `cert` and `cert_key`. Create it with
     `ssl.create_default_context()`, because a bare `ssl.SSLContext()` accepts any
-    server. The client sets its ALPN protocols to HTTP/2, so do not share it with other
-    libraries.
+    server. The client logs a warning if `check_hostname` is off. It sets the context's
+    ALPN protocols to HTTP/2, so do not share it with other libraries.
 
-    `headers` are sent with all calls.
+    `headers` are sent with all calls. Their values are printable ASCII, and the client
+    removes the spaces around them. It refuses names that gRPC or HTTP/2 reserve, names
+    that end in `-bin`, and two names that differ only in case. A `user-agent` is appended
+    to that of the client. If a standby behind `https` names an active server with
+    `http`, a client with `headers` only follows it to loopback.
 
     With `follow_partitions`, the client goes to the servers that
     `WRONG_PARTITION` names, instead of raising that error.
@@ -164,10 +184,52 @@ class Client:
         """
         _work.check(work, is_blocking=False)
         run = self._new_run([key], timeout, options)
-        value = await _work.in_task(
-            run, lambda: work(_work.only_lock(run, Lock), run.stop)
-        )
-        return run.result(value)
+        return run.result(await _work.in_task(run, _work.for_one_key(work, Lock)))
+
+    async def run_many(
+        self,
+        keys: Iterable[str],
+        work: Callable[[dict[str, Lock], asyncio.Event], Awaitable[_T]],
+        *,
+        timeout: Seconds | None = None,
+        **options: Any,
+    ) -> _T:
+        """Like `run`, but the work gets a dictionary with a lock for each key.
+
+        It locks each key once, in the order of their UTF-8 bytes, so that two such calls
+        cannot wait for each other. The options apply to each key, and `wait_timeout` is
+        one limit for all of them.
+
+        If a lock is lost during the wait for another one, the call raises `LockLost`,
+        and the work never begins. After any failure, it releases the locks that it has.
+        """
+        _work.check(work, is_blocking=False)
+        run = self._new_run(_options.sorted_keys(keys), timeout, options)
+        return run.result(await _work.in_task(run, _work.for_all_keys(work, Lock)))
+
+    async def lead(
+        self,
+        key: str,
+        work: Callable[[Lock, asyncio.Event], Awaitable[_T]],
+        **options: Any,
+    ) -> _T:
+        """Like `run`, but waits through outages, and queues again after a loss.
+
+        `ticketlock revoke` also sets `stop`. After that or a loss, the call awaits the
+        work, logs its error, and queues again after a pause of up to 5 s.
+
+        The call ends as `run` does if the work ends by itself, the caller is cancelled,
+        or the client is closed. It also raises the errors that a retry cannot cure, such
+        as a missing permission. It has neither `timeout` nor `wait_timeout`.
+        """
+        _work.check(work, is_blocking=False)
+        candidate = Candidate(options)
+        while True:
+            run = self._new_run([key], None, options)
+            candidate.prepare(run)
+            value = await _work.in_task(run, _work.for_one_key(work, Lock))
+            if not candidate.continues_after(run):
+                return run.result(value)
 
     def lock(
         self,
@@ -391,7 +453,8 @@ class Client:
         """Tells the holders of this process with `on_lost`, releases their locks, and
         closes the connections.
 
-        It tells the work of `run` to stop, and waits for that work and its unlock.
+        It tells the work of `run`, `run_many` and `lead` to stop, and waits for that work
+        and its unlock.
 
         Waits at most 5 s. If work still runs then, its lock is neither released nor
         renewed.
@@ -459,16 +522,13 @@ class Request(Awaitable["Lock"]):
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self._is_used = False
+        self._has_block = True
 
     def __await__(self) -> Generator[Any, None, Lock]:
-        return self._acquire().__await__()
+        self._has_block = False
+        return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Lock:
-        lock = await self._acquire()
-        self._claim.is_in_block = True
-        return lock
-
-    async def _acquire(self) -> Lock:
         if self._is_used:
             raise RuntimeError("each request can only be used once")
         here = asyncio.get_running_loop()
@@ -482,6 +542,7 @@ class Request(Awaitable["Lock"]):
         except asyncio.CancelledError:
             await _withdraw(claim)
             raise
+        claim.is_in_block = self._has_block
         return self._lock
 
     async def __aexit__(

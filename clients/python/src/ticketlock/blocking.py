@@ -10,13 +10,14 @@ import functools
 import inspect
 import ssl
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from ticketlock import _options, _process, _work, aio
 from ticketlock._client import Configuration, Sessions
+from ticketlock._leader import Candidate
 from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
@@ -95,8 +96,45 @@ class Client:
         """
         _work.check(work, is_blocking=True)
         run = self._new_run([key], timeout, cancel, options)
-        value = _work.in_thread(run, lambda: work(_work.only_lock(run, Lock), run.stop))
-        return run.result(value)
+        return run.result(_work.in_thread(run, _work.for_one_key(work, Lock)))
+
+    def run_many(
+        self,
+        keys: Iterable[str],
+        work: Callable[[dict[str, Lock], threading.Event], _T],
+        *,
+        timeout: Seconds | None = None,
+        cancel: threading.Event | None = None,
+        **options: Any,
+    ) -> _T:
+        """Like `run`, but the work gets a dictionary with a lock for each key.
+
+        See `ticketlock.aio.Client.run_many`.
+        """
+        _work.check(work, is_blocking=True)
+        run = self._new_run(_options.sorted_keys(keys), timeout, cancel, options)
+        return run.result(_work.in_thread(run, _work.for_all_keys(work, Lock)))
+
+    def lead(
+        self,
+        key: str,
+        work: Callable[[Lock, threading.Event], _T],
+        *,
+        cancel: threading.Event | None = None,
+        **options: Any,
+    ) -> _T:
+        """Like `run`, but waits through outages, and queues again after a loss.
+
+        See `ticketlock.aio.Client.lead`. Set `cancel` to end the call.
+        """
+        _work.check(work, is_blocking=True)
+        candidate = Candidate(options)
+        while True:
+            run = self._new_run([key], None, cancel, options)
+            candidate.prepare(run)
+            value = _work.in_thread(run, _work.for_one_key(work, Lock))
+            if not candidate.continues_after(run):
+                return run.result(value)
 
     def lock(
         self,
@@ -318,7 +356,8 @@ class Client:
         """Tells the holders of this process with `on_lost`, releases their locks, and
         closes the connections.
 
-        It tells the work of `run` to stop, and waits for that work and its unlock.
+        It tells the work of `run`, `run_many` and `lead` to stop, and waits for that work
+        and its unlock.
 
         Waits at most 5 s. If work still runs then, its lock is neither released nor
         renewed.

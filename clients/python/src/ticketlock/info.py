@@ -38,6 +38,17 @@ class LockInfo:
 
 
 @dataclass(frozen=True)
+class Outcome:
+    """How a holder's work has ended.
+
+    `status` is `UNSPECIFIED`, `SUCCESS`, `FAILURE` or `LOST`.
+    """
+
+    status: str
+    note: str
+
+
+@dataclass(frozen=True)
 class ReleaseRequest:
     """An operator asks for a lock.
 
