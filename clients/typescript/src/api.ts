@@ -60,6 +60,7 @@ const lockRequest = message({
   once: [21, text],
   sequence: [22, integer],
   recordRun: [23, flag],
+  enclosing: [24, message({ keys: [1, repeated(text)] })],
   reportsDetach: [25, flag],
 });
 const freeze = message({
@@ -188,7 +189,9 @@ const sessionEvent = message({
     4,
     message({
       fencingToken: [2, integer],
+      lowestValid: [3, integer],
       ttl: [4, duration],
+      previousOutcome: [7, outcome],
       slot: [9, integer],
       member: [10, text],
       members: [11, repeated(text)],

@@ -10,6 +10,7 @@ import { dependsOnArrival, type Request } from "./ticket.js";
 import {
   closed,
   invalidTtl,
+  isSkip,
   LockLost,
   NotAcquired,
   TicketlockError,
@@ -23,6 +24,8 @@ import {
   type Hooks,
 } from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
+import { toSortedKeys, type Keys } from "./keys.js";
+import { lead } from "./leader.js";
 import { certainUntil } from "./leases.js";
 import { endsWithin, keepAlive } from "./liveness.js";
 import { keptOptions, LEAVE_MS, Lock, newRequestId } from "./lock.js";
@@ -38,8 +41,10 @@ import {
   toOutcome,
   toRequest,
   toText,
+  toWaitMs,
 } from "./options.js";
 import type {
+  LeadOptions,
   LockOptions,
   UnlockOptions,
   WaitMode,
@@ -56,7 +61,13 @@ import {
   tokenSource,
   type Credentials,
 } from "./settings.js";
-import { currentScope, findHold, inScope, Scope } from "./tasks.js";
+import {
+  currentScope,
+  enclosingKeys,
+  findHold,
+  inScope,
+  Scope,
+} from "./tasks.js";
 
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
 const HOPS_MAX = 8;
@@ -78,6 +89,8 @@ type StoppableWork<Locks, T> = (
   locks: Locks,
   signal: AbortSignal,
 ) => T | Promise<T>;
+
+type LocksByKey = ReadonlyMap<string, Lock>;
 
 /** Connects to the active one of several servers, by default to those in TICKETLOCK_ENDPOINT. */
 export class Client {
@@ -152,6 +165,61 @@ export class Client {
     return this.track(plan, new Run(plan).execute());
   }
 
+  /**
+   * Like `run`, for several keys. It locks them in the order of their bytes in UTF-8, which is also that of the map. The options apply to
+   * each key, but `waitTimeoutMs` is one limit for all. If a lock is lost during the wait for a later one, this throws `LockLost`.
+   */
+  runMany<T>(keys: Keys, work: StoppableWork<LocksByKey, T>): Promise<T>;
+  runMany<T>(
+    keys: Keys,
+    options: WithLockOptions | undefined,
+    work: StoppableWork<LocksByKey, T>,
+  ): Promise<T>;
+  async runMany<T>(
+    keys: Keys,
+    second: WithLockOptions | StoppableWork<LocksByKey, T> | undefined,
+    third?: StoppableWork<LocksByKey, T>,
+  ): Promise<T> {
+    const { options, work } = toArguments(second, third);
+    const plan = this.plan(toSortedKeys(keys), options, (locks, signal) => {
+      const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
+      return work(locksByKey, signal);
+    });
+    return this.track(plan, new Run(plan).execute());
+  }
+
+  /**
+   * Runs `work` whenever this program is the leader. It is like `run`, but waits through outages. After a loss or a `ticketlock revoke`,
+   * it aborts the work's signal, awaits the work, and queues again. The errors that it survives become warnings of the process, with the
+   * code `TICKETLOCK_LEADER`. The call ends with `options.signal`, with `close`, or if the work ends by itself.
+   */
+  lead<T>(key: string, work: StoppableWork<Lock, T>): Promise<T>;
+  lead<T>(
+    key: string,
+    options: LeadOptions | undefined,
+    work: StoppableWork<Lock, T>,
+  ): Promise<T>;
+  async lead<T>(
+    key: string,
+    second: LeadOptions | StoppableWork<Lock, T> | undefined,
+    third?: StoppableWork<Lock, T>,
+  ): Promise<T> {
+    const { options, work } = toArguments<StoppableWork<Lock, T>>(
+      second,
+      third,
+    );
+    if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
+      throw new TypeError(
+        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`",
+      );
+    }
+    key = toKey(key);
+    const plan = this.plan([key], options, ([lock], signal) =>
+      work(lock!, signal),
+    );
+    return this.track(plan, lead(key, plan));
+  }
+
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key: string, options?: LockOptions): Promise<Lock> {
     try {
@@ -171,11 +239,7 @@ export class Client {
       const request = this.checkRequest(key, options, "try");
       return await this.acquire(request, options ?? {});
     } catch (error) {
-      if (
-        error instanceof NotAcquired &&
-        error.reason !== "ALREADY_DONE" &&
-        error.reason !== "REPLACED"
-      ) {
+      if (error instanceof NotAcquired && !isSkip(error)) {
         return null;
       }
       throw error;
@@ -366,7 +430,11 @@ export class Client {
   }
 
   /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  private async acquire(request: Request, options: LockOptions): Promise<Lock> {
+  private async acquire(
+    request: Request,
+    options: LockOptions,
+    scope = currentScope(),
+  ): Promise<Lock> {
     const { key } = request;
     findHold(this, key)?.warnOfWait(request);
     let hops = 0;
@@ -375,6 +443,11 @@ export class Client {
         throw closed();
       }
       options.signal?.throwIfAborted();
+      if (scope && request.waitEnd > -Infinity) {
+        const keys = enclosingKeys(this, scope);
+        // An empty list would promise that the task holds nothing, but the locks of `lock` and `tryLock` are in no scope.
+        request.message.enclosing = keys.length > 0 ? { keys } : undefined;
+      }
       const partition = this.partitions.find(key);
       try {
         const requested = new Lock(

@@ -166,6 +166,11 @@ export function isTemporary(error: TicketlockError): boolean {
   return error instanceof Unavailable || error.retryAfterMs !== undefined;
 }
 
+/** Returns true if another run of the job has made this one unnecessary. */
+export function isSkip({ reason }: NotAcquired): boolean {
+  return reason === "ALREADY_DONE" || reason === "REPLACED";
+}
+
 /** Returns the error for a refused request. Its message says who blocks the key, if the server has reported that. */
 export function notAcquired(
   key: string,

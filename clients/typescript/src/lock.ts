@@ -11,6 +11,7 @@ import type { Connection } from "./connection.js";
 import {
   Ticket,
   type Notification,
+  type ReleaseRequest,
   type Renewal,
   type Request,
 } from "./ticket.js";
@@ -43,6 +44,13 @@ interface Owner {
 /** A call of the safe form that uses a lock. `close` does not release a lock that has a guard. */
 export interface Guard {
   onLost(loss: LockLost): void;
+  onReleaseRequested?(request: ReleaseRequest): void;
+}
+
+/** What the previous holder has reported about its work. */
+interface PreviousOutcome {
+  status: "UNSPECIFIED" | "SUCCESS" | "FAILURE" | "LOST";
+  note: string;
 }
 
 /** A promise with the functions that settle it. */
@@ -130,6 +138,16 @@ export class Lock {
 
   get key(): string {
     return this.ticket.request.key;
+  }
+
+  /** The smallest token that was valid for the key at the grant. For an exclusive lock, it is `fencingToken`. */
+  get lowestValid(): number {
+    return this.ticket.lowestValid;
+  }
+
+  /** How the previous holder has ended. The status is `UNSPECIFIED` unless this request was already waiting at that time. */
+  get previousOutcome(): PreviousOutcome {
+    return { status: "UNSPECIFIED", note: "", ...this.ticket.previousOutcome };
   }
 
   /** True if the lock is certainly held at this moment. */
@@ -423,7 +441,7 @@ export class Lock {
         );
       case "releaseRequested":
         return this.callLater(() =>
-          this.options.onReleaseRequested?.(notification.request),
+          this.onReleaseRequested(notification.request),
         );
       case "extended": {
         const result = this.extensions?.get(notification.renewal);
@@ -452,6 +470,11 @@ export class Lock {
     } catch (error) {
       this.giveUp(error);
     }
+  }
+
+  private onReleaseRequested(request: ReleaseRequest): void {
+    this.guards?.forEach((guard) => guard.onReleaseRequested?.(request));
+    this.options.onReleaseRequested?.(request);
   }
 
   private onGranted(): void {

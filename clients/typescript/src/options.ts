@@ -78,6 +78,9 @@ export interface WithLockOptions extends LockOptions {
   reentrant?: boolean;
 }
 
+/** A leader waits without a limit. */
+export type LeadOptions = Omit<WithLockOptions, "waitTimeoutMs">;
+
 /** The result of the work, for the next holder. */
 export interface UnlockOptions {
   /** Default: true. But `unlock` and `release` report no outcome by default for a job (`once`, `sequence` or `recordRun`). */
@@ -182,6 +185,7 @@ export function toRequest(
     once,
     sequence,
     recordRun,
+    enclosing: undefined,
   };
   let bytes = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {
@@ -333,7 +337,7 @@ export function checkCallback(name: string, value: unknown): void {
 }
 
 /** Returns the longest time that a request may wait, which is `Infinity` by default. */
-function toWaitMs(value: unknown): number {
+export function toWaitMs(value: unknown): number {
   // Programs in JavaScript can pass `null` for a request that never waits.
   if (value === null) {
     return 0;
@@ -456,7 +460,11 @@ function toEntries(
   }));
 }
 
-function wrongType(name: string, value: unknown, expected: string): TypeError {
+export function wrongType(
+  name: string,
+  value: unknown,
+  expected: string,
+): TypeError {
   return new TypeError(
     `${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`,
   );

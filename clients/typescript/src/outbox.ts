@@ -1,6 +1,6 @@
 // The part of a session that decides which calls go into the next message, and remembers those that have no response yet.
 
-import type { SessionCall } from "./api.js";
+import type { LockRequest, SessionCall } from "./api.js";
 import { CLOCK_MS } from "./clock.js";
 import type { TicketlockError } from "./errors.js";
 import type {
@@ -17,6 +17,8 @@ import { dependsOnArrival } from "./ticket.js";
 export const IN_FLIGHT_MAX = 1_000;
 /** A quarter of what a server accepts by default. */
 const MESSAGE_BYTES = 16 * 1024;
+/** At least the size of an item of `enclosing` without its key. */
+const ENCLOSING_ITEM_BYTES = 8;
 /** The pause before a call is repeated, unless the server asks for another one. */
 const PAUSE_MS = 200;
 /** Makes a `lock` call continue an existing ticket, and never create one. */
@@ -51,6 +53,8 @@ export class Outbox {
   };
   private lastId = 0;
   private messageBytes = MESSAGE_BYTES;
+  /** Lowered if the server refuses a call for its size. `enclosing` only explains waits, so it must not make a request fail. */
+  private enclosingBytesMax = Infinity;
   /** The largest message on this stream, and the id of its call if it had only one. */
   private largest = { bytes: 0, id: 0 };
   /** The calls that `take` has chosen so far, and their size. */
@@ -164,8 +168,13 @@ export class Outbox {
     return this.batch;
   }
 
-  /** Makes further messages smaller after the server has refused one. If it had a single call, returns its id instead. */
+  /** Makes further messages smaller after the server has refused one. If it had a single call that cannot shrink, returns its id instead. */
   onMessageTooLarge(): number {
+    const message = this.attached.get(this.largest.id)?.request.message;
+    if (message?.enclosing) {
+      this.enclosingBytesMax = enclosingBytes(message) / 2;
+      return 0;
+    }
     if (!this.largest.id) {
       this.messageBytes = this.largest.bytes / 2;
     }
@@ -284,15 +293,19 @@ export class Outbox {
         this.onFull(ticket);
         continue;
       }
+      const { message, waitEnd } = ticket.request;
+      if (enclosingBytes(message) > this.enclosingBytesMax) {
+        message.enclosing = undefined;
+      }
+      const bytes = ticket.request.bytes + enclosingBytes(message);
       // The server counts a request as a waiter until it has answered it.
       const mustWait =
         counts.unanswered > 0 &&
         counts.unanswered + counts.queued >= this.limits.waitersMax;
-      if (mustWait || !this.reserve(ticket.request.bytes, inFlightMax)) {
+      if (mustWait || !this.reserve(bytes, inFlightMax)) {
         return false;
       }
       tickets.delete(ticket);
-      const { message, waitEnd } = ticket.request;
       message.requestId = ticket.requestId;
       // A held lock must not wait for another grant.
       const mustExist =
@@ -311,6 +324,17 @@ export class Outbox {
     }
     return true;
   }
+}
+
+function enclosingBytes({ enclosing }: LockRequest): number {
+  if (!enclosing?.keys) {
+    return 0;
+  }
+  let bytes = 0;
+  for (const key of enclosing.keys) {
+    bytes += ENCLOSING_ITEM_BYTES + Buffer.byteLength(key);
+  }
+  return bytes;
 }
 
 function toSessionCall(

@@ -4,6 +4,7 @@ import { clearTimeout, setTimeout } from "node:timers";
 
 import { isJob } from "./api.js";
 import type { Cancellation } from "./cancellation.js";
+import { clock } from "./clock.js";
 import {
   LockLost,
   messageOf,
@@ -34,10 +35,13 @@ export interface Plan<T> {
 
 /** One attempt to run the work of a plan. */
 export class Run<T> implements Guard {
+  /** The time that the work has taken. It has no value if the work has never begun. */
+  workMs: number | undefined;
   /** The first loss that may have happened before the end of the work. */
-  loss: LockLost | undefined;
+  protected loss: LockLost | undefined;
   /** Set if the call was stopped from outside before the work ended. */
-  stopReason: string | undefined;
+  protected stopReason: string | undefined;
+  protected isReentry = false;
   /** Ends the wait, and later tells the work to stop. */
   private readonly controller = new AbortController();
   /** Unlike the scope, this includes the re-entries. */
@@ -63,7 +67,9 @@ export class Run<T> implements Guard {
       throw error;
     }
 
+    const beganAt = clock();
     const result = await this.runWork();
+    this.workMs = clock() - beganAt;
     this.checkLeases();
 
     // After the loss of one lock, the others must not record the interrupted work as done.
@@ -84,7 +90,7 @@ export class Run<T> implements Guard {
     this.tell(loss);
   }
 
-  private tell(reason: unknown): void {
+  protected tell(reason: unknown): void {
     outsideOfScopes(() => this.controller.abort(reason));
   }
 
@@ -99,6 +105,7 @@ export class Run<T> implements Guard {
 
     for (const request of requests) {
       let hold = isReentrant ? findHold(client, request.key) : undefined;
+      this.isReentry ||= hold !== undefined;
       // Order: a re-entry of a lost lock reports the loss, and not the cancellation that the loss has caused.
       hold?.checkReentry(request);
       cancellation.throwIfStopped();
@@ -194,7 +201,7 @@ export class Run<T> implements Guard {
       }
       // The caller would take the error of a nested request for that of its own, and believe that the work has not begun.
       if (cause instanceof TicketlockError) {
-        const text = `the work has begun, and a call within it has failed: ${messageOf(cause)}`;
+        const text = `the work has begun, but has failed: ${messageOf(cause)}`;
         throw new WorkInterrupted(cause.reason, text, { cause });
       }
       throw cause;

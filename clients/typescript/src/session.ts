@@ -391,7 +391,7 @@ export class Session {
       ticket.hasReachedServer = true;
     }
 
-    // If the message had several calls, the id is 0, which belongs to no call, so nothing fails.
+    // If the message can become smaller, the id is 0, which belongs to no call, so nothing fails.
     const id = this.outbox.onMessageTooLarge();
     const ticket = this.outbox.attached.get(id);
     if (ticket) {
@@ -523,6 +523,8 @@ export class Session {
     ticket: Ticket,
     {
       fencingToken = 0,
+      lowestValid = 0,
+      previousOutcome,
       ttl = 0,
       slot,
       member,
@@ -535,6 +537,8 @@ export class Session {
     if (ticket.phase !== "held") {
       ticket.phase = "granted";
       ticket.token = fencingToken;
+      ticket.lowestValid = lowestValid;
+      ticket.previousOutcome = previousOutcome;
       ticket.slot = slot;
       // An older server only names one member.
       ticket.members = members ?? (member ? [member] : []);

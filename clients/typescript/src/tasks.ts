@@ -5,6 +5,10 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { Hold } from "./holds.js";
 
+/** Bound: the number of enclosing locks that the server accepts, and the bytes of their keys. */
+const ENCLOSING_KEYS_MAX = 100;
+const ENCLOSING_BYTES_MAX = 6 * 1024;
+
 /** The locks that one call has acquired for its callback. */
 export class Scope {
   /** In the order in which they were acquired. */
@@ -43,6 +47,34 @@ export function findHold(client: object, key: string): Hold | undefined {
     }
   }
   return undefined;
+}
+
+/** Returns the last keys that are still held through this client in the scope and around it, the innermost last. */
+export function enclosingKeys(client: object, scope: Scope): string[] {
+  const keys: string[] = [];
+  let bytes = 0;
+  for (const key of heldKeysOutwards(client, scope)) {
+    bytes += Buffer.byteLength(key);
+    if (keys.length === ENCLOSING_KEYS_MAX || bytes > ENCLOSING_BYTES_MAX) {
+      break;
+    }
+    keys.push(key);
+  }
+  return keys.reverse();
+}
+
+function* heldKeysOutwards(client: object, innermost: Scope): Iterable<string> {
+  for (let scope: Scope | undefined = innermost; scope; scope = scope.outer) {
+    if (scope.client !== client) {
+      continue;
+    }
+    for (let index = scope.holds.length - 1; index >= 0; index--) {
+      const { lock } = scope.holds[index]!;
+      if (lock.isHeld) {
+        yield lock.key;
+      }
+    }
+  }
 }
 
 /** Returns the stop signals of all enclosing work that still runs, whatever its client. */

@@ -8,7 +8,7 @@ export interface Request {
   key: string;
   /** The session sets `requestId`, `attach` and `waitTimeout` whenever it sends this. */
   message: LockRequest;
-  /** At least the size of a call for this lock, without a note. */
+  /** At least the size of a call for this lock, without a note and `enclosing`. */
   bytes: number;
   /** The time at which the wait ends: `Infinity` without a limit, and `-Infinity` if the request must not wait at all. */
   waitEnd: number;
@@ -78,6 +78,8 @@ export class Ticket {
   /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
   owedSince: number | undefined;
   token = 0;
+  lowestValid = 0;
+  previousOutcome: Outcome | undefined;
   slot: number | undefined;
   members: readonly string[] = [];
   /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */

@@ -278,6 +278,7 @@ var lockRequest = message({
   once: [21, text],
   sequence: [22, integer],
   recordRun: [23, flag],
+  enclosing: [24, message({ keys: [1, repeated(text)] })],
   reportsDetach: [25, flag]
 });
 var freeze = message({
@@ -402,7 +403,9 @@ var sessionEvent = message({
     4,
     message({
       fencingToken: [2, integer],
+      lowestValid: [3, integer],
       ttl: [4, duration],
+      previousOutcome: [7, outcome],
       slot: [9, integer],
       member: [10, text],
       members: [11, repeated(text)]
@@ -617,6 +620,9 @@ function fromStatus({
 function isTemporary(error) {
   return error instanceof Unavailable || error.retryAfterMs !== void 0;
 }
+function isSkip({ reason }) {
+  return reason === "ALREADY_DONE" || reason === "REPLACED";
+}
 function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
   const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
   const owner = winner?.owner ?? newer;
@@ -661,6 +667,8 @@ function noResponse(details = "") {
 
 // ../../clients/typescript/src/tasks.ts
 import { AsyncLocalStorage } from "node:async_hooks";
+var ENCLOSING_KEYS_MAX = 100;
+var ENCLOSING_BYTES_MAX = 6 * 1024;
 var Scope = class {
   constructor(client) {
     this.client = client;
@@ -693,6 +701,31 @@ function findHold(client, key) {
     }
   }
   return void 0;
+}
+function enclosingKeys(client, scope) {
+  const keys = [];
+  let bytes2 = 0;
+  for (const key of heldKeysOutwards(client, scope)) {
+    bytes2 += Buffer.byteLength(key);
+    if (keys.length === ENCLOSING_KEYS_MAX || bytes2 > ENCLOSING_BYTES_MAX) {
+      break;
+    }
+    keys.push(key);
+  }
+  return keys.reverse();
+}
+function* heldKeysOutwards(client, innermost) {
+  for (let scope = innermost; scope; scope = scope.outer) {
+    if (scope.client !== client) {
+      continue;
+    }
+    for (let index = scope.holds.length - 1; index >= 0; index--) {
+      const { lock } = scope.holds[index];
+      if (lock.isHeld) {
+        yield lock.key;
+      }
+    }
+  }
 }
 function enclosingSignals() {
   const signals = [];
@@ -880,6 +913,8 @@ var Ticket = class {
   /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
   owedSince;
   token = 0;
+  lowestValid = 0;
+  previousOutcome;
   slot;
   members = [];
   /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
@@ -1103,7 +1138,8 @@ function toRequest(key, options, now, waitMode) {
     reportsDetach: true,
     once: once3,
     sequence,
-    recordRun
+    recordRun,
+    enclosing: void 0
   };
   let bytes2 = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {
@@ -1402,6 +1438,14 @@ var Lock = class {
   get key() {
     return this.ticket.request.key;
   }
+  /** The smallest token that was valid for the key at the grant. For an exclusive lock, it is `fencingToken`. */
+  get lowestValid() {
+    return this.ticket.lowestValid;
+  }
+  /** How the previous holder has ended. The status is `UNSPECIFIED` unless this request was already waiting at that time. */
+  get previousOutcome() {
+    return { status: "UNSPECIFIED", note: "", ...this.ticket.previousOutcome };
+  }
   /** True if the lock is certainly held at this moment. */
   get isHeld() {
     return this.validForMs > 0;
@@ -1665,7 +1709,7 @@ var Lock = class {
         );
       case "releaseRequested":
         return this.callLater(
-          () => this.options.onReleaseRequested?.(notification.request)
+          () => this.onReleaseRequested(notification.request)
         );
       case "extended": {
         const result = this.extensions?.get(notification.renewal);
@@ -1690,6 +1734,10 @@ var Lock = class {
     } catch (error) {
       this.giveUp(error);
     }
+  }
+  onReleaseRequested(request2) {
+    this.guards?.forEach((guard) => guard.onReleaseRequested?.(request2));
+    this.options.onReleaseRequested?.(request2);
   }
   onGranted() {
     if (this.state !== "waiting") {
@@ -2337,6 +2385,276 @@ function checkRecord(name, value) {
   if (Symbol.iterator in value) {
     throw new TypeError(`${name}: expected a plain object`);
   }
+}
+
+// ../../clients/typescript/src/keys.ts
+function toSortedKeys(keys) {
+  const isList = typeof keys === "object" && keys !== null && Symbol.iterator in keys;
+  if (!isList) {
+    throw wrongType("keys", keys, "an array of keys");
+  }
+  const encoded = Array.from(keys, (key) => Buffer.from(toKey(key)));
+  if (encoded.length === 0) {
+    throw new TicketlockError(
+      "INVALID_KEY",
+      "keys: the list is empty; pass at least one key",
+      { metadata: { field: "keys" } }
+    );
+  }
+  encoded.sort(Buffer.compare);
+  return [...new Set(encoded.map((bytes2) => bytes2.toString()))];
+}
+
+// ../../clients/typescript/src/run.ts
+import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
+var UNLOCK_WAIT_MS = 250;
+var Run = class {
+  constructor(plan) {
+    this.plan = plan;
+    this.scope = new Scope(plan.client);
+    this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
+  }
+  plan;
+  /** The time that the work has taken. It has no value if the work has never begun. */
+  workMs;
+  /** The first loss that may have happened before the end of the work. */
+  loss;
+  /** Set if the call was stopped from outside before the work ended. */
+  stopReason;
+  isReentry = false;
+  /** Ends the wait, and later tells the work to stop. */
+  controller = new AbortController();
+  /** Unlike the scope, this includes the re-entries. */
+  holds = [];
+  scope;
+  isJob;
+  async execute() {
+    try {
+      await this.acquireAll();
+      this.checkLeases();
+      this.controller.signal.throwIfAborted();
+    } catch (error) {
+      await this.releaseAll((hold) => hold.leaveWithoutOutcome(), {
+        isUrgent: true
+      });
+      throw error;
+    }
+    const beganAt = clock();
+    const result = await this.runWork();
+    this.workMs = clock() - beganAt;
+    this.checkLeases();
+    const isSuccess = result.status === "fulfilled" && !this.loss;
+    const unlockErrors = await this.releaseAll(
+      (hold) => isSuccess ? hold.leaveWithSuccess(this.isJob) : hold.leaveWithFailure(this.isJob),
+      { isUrgent: this.plan.cancellation.isUrgent }
+    );
+    this.loss ??= unlockErrors.find(mayPrecedeUnlock);
+    return this.conclude(result, unlockErrors);
+  }
+  onLost(loss) {
+    this.loss ??= loss;
+    this.tell(loss);
+  }
+  tell(reason) {
+    outsideOfScopes(() => this.controller.abort(reason));
+  }
+  async acquireAll() {
+    const { client, requests, callbacks, isReentrant, cancellation } = this.plan;
+    const options = { ...callbacks, signal: this.controller.signal };
+    cancellation.onStop = ({ reason, error }) => {
+      this.stopReason = reason;
+      this.tell(error);
+    };
+    for (const request2 of requests) {
+      let hold = isReentrant ? findHold(client, request2.key) : void 0;
+      this.isReentry ||= hold !== void 0;
+      hold?.checkReentry(request2);
+      cancellation.throwIfStopped();
+      if (hold) {
+        hold.reenter(request2);
+      } else {
+        const lock = await this.plan.acquire(request2, options, this.scope);
+        hold = new Hold(lock, request2);
+        this.scope.add(hold);
+      }
+      this.holds.push(hold);
+      hold.lock.addGuard(this);
+    }
+  }
+  checkLeases() {
+    for (const { lock } of this.holds) {
+      lock.checkLease();
+    }
+  }
+  async runWork() {
+    const { signal: signal2 } = this.controller;
+    const locks = this.holds.map(({ lock }) => lock);
+    this.scope.signal = signal2;
+    try {
+      const value = await inScope(
+        this.scope,
+        () => this.plan.work(locks, signal2)
+      );
+      return { status: "fulfilled", value };
+    } catch (reason) {
+      return { status: "rejected", reason };
+    } finally {
+      this.scope.signal = void 0;
+    }
+  }
+  /** Releases all locks at the same time, and returns the errors. */
+  async releaseAll(leave, { isUrgent }) {
+    const { cancellation } = this.plan;
+    let timer;
+    const limitWait = () => {
+      if (isUrgent || cancellation.isUrgent) {
+        timer ??= setTimeout3(() => this.stopAwaitingReleases(), UNLOCK_WAIT_MS);
+      }
+    };
+    cancellation.onStop = limitWait;
+    limitWait();
+    const releases = [];
+    for (const hold of this.holds) {
+      releases.push(leave(hold));
+      hold.lock.removeGuard(this);
+    }
+    const results = await Promise.allSettled(releases);
+    clearTimeout3(timer);
+    cancellation.onStop = void 0;
+    return results.filter((result) => result.status === "rejected").map(({ reason }) => reason);
+  }
+  stopAwaitingReleases() {
+    for (const { lock } of this.holds) {
+      lock.stopAwaitingRelease();
+    }
+  }
+  /** Returns or throws the result of a call whose work has begun. */
+  conclude(result, unlockErrors) {
+    const { loss, stopReason } = this;
+    if (loss) {
+      const cause = result.status === "rejected" ? result.reason : loss;
+      throw new WorkInterrupted(
+        loss.reason,
+        `the work was interrupted: ${messageOf(loss)}`,
+        { cause }
+      );
+    }
+    if (result.status === "rejected") {
+      const cause = result.reason;
+      if (stopReason) {
+        const text2 = `the work was told to stop, and has failed: ${messageOf(cause)}`;
+        throw new WorkInterrupted(stopReason, text2, { cause });
+      }
+      if (cause instanceof TicketlockError) {
+        const text2 = `the work has begun, but has failed: ${messageOf(cause)}`;
+        throw new WorkInterrupted(cause.reason, text2, { cause });
+      }
+      throw cause;
+    }
+    if (this.isJob && unlockErrors.length > 0) {
+      const [cause] = unlockErrors;
+      const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
+      throw new WorkUnconfirmed("UNCONFIRMED", text2, {
+        cause,
+        value: result.value
+      });
+    }
+    return result.value;
+  }
+};
+function mayPrecedeUnlock(error) {
+  return error instanceof LockLost && error.reason !== "EXPIRED" && error.reason !== "MAX_HOLD";
+}
+
+// ../../clients/typescript/src/leader.ts
+var PAUSE_MIN_MS = 100;
+var PAUSE_MAX_MS = 5e3;
+var STABLE_TERM_MS = 1e4;
+var FULL_LIMITS = [
+  "OUTBOX_FULL",
+  "OVERLOADED",
+  "QUEUE_FULL",
+  "TOO_MANY_CLAIMS",
+  "TOO_MANY_LOCKS",
+  "TOO_MANY_STREAMS",
+  "TOO_MANY_WAITERS"
+];
+var Term = class extends Run {
+  isRevoked = false;
+  onReleaseRequested({ by, message: message2 }) {
+    this.isRevoked = true;
+    this.tell(
+      new TicketlockError("REVOKED", `${by} asks for the lock: ${message2}`)
+    );
+  }
+  /** Returns true if the leader queues again after this term, which has thrown `error` or has returned. */
+  shouldRepeat(error) {
+    if (this.stopReason || this.isReentry) {
+      return false;
+    }
+    if (this.workMs === void 0) {
+      return canSucceedLater(error);
+    }
+    return this.isRevoked || this.loss !== void 0;
+  }
+};
+async function lead(key, plan) {
+  let pauseMs2 = PAUSE_MIN_MS;
+  let hasRequestFailed = false;
+  for (; ; ) {
+    const term = new Term(plan);
+    let retryAfterMs = 0;
+    try {
+      const value = await term.execute();
+      if (!term.shouldRepeat()) {
+        return value;
+      }
+    } catch (error) {
+      if (!term.shouldRepeat(error)) {
+        throw error;
+      }
+      if (term.workMs !== void 0 || !hasRequestFailed) {
+        warn(key, error);
+      }
+      if (error instanceof TicketlockError) {
+        retryAfterMs = error.retryAfterMs ?? 0;
+      }
+    }
+    hasRequestFailed = term.workMs === void 0;
+    if ((term.workMs ?? 0) >= STABLE_TERM_MS) {
+      pauseMs2 = PAUSE_MIN_MS;
+    }
+    await pause(
+      retryAfterMs + pauseMs2 * (1 - Math.random() / 4),
+      plan.cancellation
+    );
+    pauseMs2 = Math.min(2 * pauseMs2, PAUSE_MAX_MS);
+  }
+}
+function canSucceedLater(error) {
+  if (error instanceof NotAcquired) {
+    return !isSkip(error);
+  }
+  if (error instanceof TicketlockError) {
+    return error instanceof LockLost || isTemporary(error) || FULL_LIMITS.includes(error.reason);
+  }
+  return false;
+}
+async function pause(milliseconds, cancellation) {
+  cancellation.throwIfStopped();
+  const controller = new AbortController();
+  cancellation.onStop = () => controller.abort();
+  await sleep(milliseconds, controller.signal);
+  cancellation.throwIfStopped();
+}
+function warn(key, error) {
+  let text2 = messageOf(error);
+  if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
+    text2 += `; the work has thrown: ${messageOf(error.cause)}`;
+  }
+  process.emitWarning(`the candidate for ${key} queues again: ${text2}`, {
+    code: "TICKETLOCK_LEADER"
+  });
 }
 
 // ../../clients/typescript/src/leases.ts
@@ -3544,7 +3862,7 @@ var Calls = class {
 };
 
 // ../../clients/typescript/src/connection.ts
-import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
+import { clearTimeout as clearTimeout4, setImmediate as setImmediate3, setTimeout as setTimeout4 } from "node:timers";
 
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
@@ -3686,10 +4004,10 @@ var Connection = class {
   /** Makes `onTimer` run by this time at the latest. */
   setTimer(at, now) {
     if (at < this.timerAt) {
-      clearTimeout3(this.timer);
+      clearTimeout4(this.timer);
       this.timerAt = at;
       const delayMs = Math.min(Math.max(1, at - now), PING_MS);
-      this.timer = setTimeout3(this.onTimer, Math.ceil(delayMs)).unref();
+      this.timer = setTimeout4(this.onTimer, Math.ceil(delayMs)).unref();
       this.stalls.expectTimer(now + delayMs, now);
     }
   }
@@ -3897,6 +4215,7 @@ function isResult({ notification }) {
 // ../../clients/typescript/src/outbox.ts
 var IN_FLIGHT_MAX = 1e3;
 var MESSAGE_BYTES = 16 * 1024;
+var ENCLOSING_ITEM_BYTES = 8;
 var PAUSE_MS = 200;
 var ATTACH_ONLY = { mode: "ONLY" };
 var Outbox = class {
@@ -3928,6 +4247,8 @@ var Outbox = class {
   };
   lastId = 0;
   messageBytes = MESSAGE_BYTES;
+  /** Lowered if the server refuses a call for its size. `enclosing` only explains waits, so it must not make a request fail. */
+  enclosingBytesMax = Infinity;
   /** The largest message on this stream, and the id of its call if it had only one. */
   largest = { bytes: 0, id: 0 };
   /** The calls that `take` has chosen so far, and their size. */
@@ -4019,8 +4340,13 @@ var Outbox = class {
     }
     return this.batch;
   }
-  /** Makes further messages smaller after the server has refused one. If it had a single call, returns its id instead. */
+  /** Makes further messages smaller after the server has refused one. If it had a single call that cannot shrink, returns its id instead. */
   onMessageTooLarge() {
+    const message2 = this.attached.get(this.largest.id)?.request.message;
+    if (message2?.enclosing) {
+      this.enclosingBytesMax = enclosingBytes(message2) / 2;
+      return 0;
+    }
     if (!this.largest.id) {
       this.messageBytes = this.largest.bytes / 2;
     }
@@ -4123,12 +4449,16 @@ var Outbox = class {
         this.onFull(ticket);
         continue;
       }
+      const { message: message2, waitEnd } = ticket.request;
+      if (enclosingBytes(message2) > this.enclosingBytesMax) {
+        message2.enclosing = void 0;
+      }
+      const bytes2 = ticket.request.bytes + enclosingBytes(message2);
       const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
-      if (mustWait || !this.reserve(ticket.request.bytes, inFlightMax)) {
+      if (mustWait || !this.reserve(bytes2, inFlightMax)) {
         return false;
       }
       tickets.delete(ticket);
-      const { message: message2, waitEnd } = ticket.request;
       message2.requestId = ticket.requestId;
       const mustExist = ticket.phase === "held" || ticket.wasInQueue && dependsOnArrival(ticket.request);
       message2.attach = mustExist ? ATTACH_ONLY : void 0;
@@ -4145,6 +4475,16 @@ var Outbox = class {
     return true;
   }
 };
+function enclosingBytes({ enclosing }) {
+  if (!enclosing?.keys) {
+    return 0;
+  }
+  let bytes2 = 0;
+  for (const key of enclosing.keys) {
+    bytes2 += ENCLOSING_ITEM_BYTES + Buffer.byteLength(key);
+  }
+  return bytes2;
+}
 function toSessionCall(id, { ticket, outcome: outcome2, isAbandoned, isDetach }) {
   const { token: fencingToken, requestId } = ticket;
   const { key } = ticket.request;
@@ -4708,6 +5048,8 @@ var Session = class {
   /** Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call. */
   onGranted(ticket, {
     fencingToken = 0,
+    lowestValid = 0,
+    previousOutcome,
     ttl = 0,
     slot,
     member,
@@ -4717,6 +5059,8 @@ var Session = class {
     if (ticket.phase !== "held") {
       ticket.phase = "granted";
       ticket.token = fencingToken;
+      ticket.lowestValid = lowestValid;
+      ticket.previousOutcome = previousOutcome;
       ticket.slot = slot;
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
@@ -4999,161 +5343,6 @@ var Partitions = class {
   }
 };
 
-// ../../clients/typescript/src/run.ts
-import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
-var UNLOCK_WAIT_MS = 250;
-var Run = class {
-  constructor(plan) {
-    this.plan = plan;
-    this.scope = new Scope(plan.client);
-    this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
-  }
-  plan;
-  /** The first loss that may have happened before the end of the work. */
-  loss;
-  /** Set if the call was stopped from outside before the work ended. */
-  stopReason;
-  /** Ends the wait, and later tells the work to stop. */
-  controller = new AbortController();
-  /** Unlike the scope, this includes the re-entries. */
-  holds = [];
-  scope;
-  isJob;
-  async execute() {
-    try {
-      await this.acquireAll();
-      this.checkLeases();
-      this.controller.signal.throwIfAborted();
-    } catch (error) {
-      await this.releaseAll((hold) => hold.leaveWithoutOutcome(), {
-        isUrgent: true
-      });
-      throw error;
-    }
-    const result = await this.runWork();
-    this.checkLeases();
-    const isSuccess = result.status === "fulfilled" && !this.loss;
-    const unlockErrors = await this.releaseAll(
-      (hold) => isSuccess ? hold.leaveWithSuccess(this.isJob) : hold.leaveWithFailure(this.isJob),
-      { isUrgent: this.plan.cancellation.isUrgent }
-    );
-    this.loss ??= unlockErrors.find(mayPrecedeUnlock);
-    return this.conclude(result, unlockErrors);
-  }
-  onLost(loss) {
-    this.loss ??= loss;
-    this.tell(loss);
-  }
-  tell(reason) {
-    outsideOfScopes(() => this.controller.abort(reason));
-  }
-  async acquireAll() {
-    const { client, requests, callbacks, isReentrant, cancellation } = this.plan;
-    const options = { ...callbacks, signal: this.controller.signal };
-    cancellation.onStop = ({ reason, error }) => {
-      this.stopReason = reason;
-      this.tell(error);
-    };
-    for (const request2 of requests) {
-      let hold = isReentrant ? findHold(client, request2.key) : void 0;
-      hold?.checkReentry(request2);
-      cancellation.throwIfStopped();
-      if (hold) {
-        hold.reenter(request2);
-      } else {
-        const lock = await this.plan.acquire(request2, options, this.scope);
-        hold = new Hold(lock, request2);
-        this.scope.add(hold);
-      }
-      this.holds.push(hold);
-      hold.lock.addGuard(this);
-    }
-  }
-  checkLeases() {
-    for (const { lock } of this.holds) {
-      lock.checkLease();
-    }
-  }
-  async runWork() {
-    const { signal: signal2 } = this.controller;
-    const locks = this.holds.map(({ lock }) => lock);
-    this.scope.signal = signal2;
-    try {
-      const value = await inScope(
-        this.scope,
-        () => this.plan.work(locks, signal2)
-      );
-      return { status: "fulfilled", value };
-    } catch (reason) {
-      return { status: "rejected", reason };
-    } finally {
-      this.scope.signal = void 0;
-    }
-  }
-  /** Releases all locks at the same time, and returns the errors. */
-  async releaseAll(leave, { isUrgent }) {
-    const { cancellation } = this.plan;
-    let timer;
-    const limitWait = () => {
-      if (isUrgent || cancellation.isUrgent) {
-        timer ??= setTimeout4(() => this.stopAwaitingReleases(), UNLOCK_WAIT_MS);
-      }
-    };
-    cancellation.onStop = limitWait;
-    limitWait();
-    const releases = [];
-    for (const hold of this.holds) {
-      releases.push(leave(hold));
-      hold.lock.removeGuard(this);
-    }
-    const results = await Promise.allSettled(releases);
-    clearTimeout4(timer);
-    cancellation.onStop = void 0;
-    return results.filter((result) => result.status === "rejected").map(({ reason }) => reason);
-  }
-  stopAwaitingReleases() {
-    for (const { lock } of this.holds) {
-      lock.stopAwaitingRelease();
-    }
-  }
-  /** Returns or throws the result of a call whose work has begun. */
-  conclude(result, unlockErrors) {
-    const { loss, stopReason } = this;
-    if (loss) {
-      const cause = result.status === "rejected" ? result.reason : loss;
-      throw new WorkInterrupted(
-        loss.reason,
-        `the work was interrupted: ${messageOf(loss)}`,
-        { cause }
-      );
-    }
-    if (result.status === "rejected") {
-      const cause = result.reason;
-      if (stopReason) {
-        const text2 = `the work was told to stop, and has failed: ${messageOf(cause)}`;
-        throw new WorkInterrupted(stopReason, text2, { cause });
-      }
-      if (cause instanceof TicketlockError) {
-        const text2 = `the work has begun, and a call within it has failed: ${messageOf(cause)}`;
-        throw new WorkInterrupted(cause.reason, text2, { cause });
-      }
-      throw cause;
-    }
-    if (this.isJob && unlockErrors.length > 0) {
-      const [cause] = unlockErrors;
-      const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
-      throw new WorkUnconfirmed("UNCONFIRMED", text2, {
-        cause,
-        value: result.value
-      });
-    }
-    return result.value;
-  }
-};
-function mayPrecedeUnlock(error) {
-  return error instanceof LockLost && error.reason !== "EXPIRED" && error.reason !== "MAX_HOLD";
-}
-
 // ../../clients/typescript/src/client.ts
 var HOPS_MAX = 8;
 var Client = class {
@@ -5202,6 +5391,32 @@ var Client = class {
     );
     return this.track(plan, new Run(plan).execute());
   }
+  async runMany(keys, second, third) {
+    const { options, work } = toArguments(second, third);
+    const plan = this.plan(toSortedKeys(keys), options, (locks, signal2) => {
+      const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
+      return work(locksByKey, signal2);
+    });
+    return this.track(plan, new Run(plan).execute());
+  }
+  async lead(key, second, third) {
+    const { options, work } = toArguments(
+      second,
+      third
+    );
+    if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
+      throw new TypeError(
+        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`"
+      );
+    }
+    key = toKey(key);
+    const plan = this.plan(
+      [key],
+      options,
+      ([lock], signal2) => work(lock, signal2)
+    );
+    return this.track(plan, lead(key, plan));
+  }
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key, options) {
     try {
@@ -5220,7 +5435,7 @@ var Client = class {
       const request2 = this.checkRequest(key, options, "try");
       return await this.acquire(request2, options ?? {});
     } catch (error) {
-      if (error instanceof NotAcquired && error.reason !== "ALREADY_DONE" && error.reason !== "REPLACED") {
+      if (error instanceof NotAcquired && !isSkip(error)) {
         return null;
       }
       throw error;
@@ -5359,7 +5574,7 @@ var Client = class {
     }
   }
   /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  async acquire(request2, options) {
+  async acquire(request2, options, scope = currentScope()) {
     const { key } = request2;
     findHold(this, key)?.warnOfWait(request2);
     let hops = 0;
@@ -5368,6 +5583,10 @@ var Client = class {
         throw closed();
       }
       options.signal?.throwIfAborted();
+      if (scope && request2.waitEnd > -Infinity) {
+        const keys = enclosingKeys(this, scope);
+        request2.message.enclosing = keys.length > 0 ? { keys } : void 0;
+      }
       const partition = this.partitions.find(key);
       try {
         const requested = new Lock(

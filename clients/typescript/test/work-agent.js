@@ -1,0 +1,128 @@
+// The agent for `run`, `runMany` and `lead`, which the scenarios in tests/client_scenarios of the repository control.
+
+import { EventEmitter, on } from "node:events";
+import { createInterface } from "node:readline";
+
+import { Client, WorkInterrupted, WorkUnconfirmed } from "../dist/index.js";
+
+const DURATIONS = {
+  ttl: "ttlMs",
+  wait: "waitTimeoutMs",
+  max_hold: "maxHoldMs",
+};
+
+const client = new Client(undefined, {
+  timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
+});
+const callers = new Map();
+/** The commands for running work. Each event has the name of a call. */
+const orders = new EventEmitter();
+
+class ApplicationError extends Error {}
+
+function describeGrant({ key, fencingToken, lowestValid, previousOutcome }) {
+  return `${key}=${fencingToken}/${lowestValid}/${previousOutcome.status.toLowerCase()}`;
+}
+
+function describeError(error) {
+  if (error instanceof ApplicationError) {
+    return "finished error";
+  }
+  if (error instanceof WorkUnconfirmed) {
+    return "finished unconfirmed";
+  }
+  if (error instanceof WorkInterrupted) {
+    return `interrupted ${error.reason} ${error.message}`;
+  }
+  const reason = error.name === "AbortError" ? "CANCELLED" : error.reason;
+  return `not_begun ${reason ?? "INVALID"} ${error.message}`;
+}
+
+async function work(name, locks, signal) {
+  signal.addEventListener("abort", () => console.log(`${name} told`));
+  console.log(`${name} began ${locks.map(describeGrant).join(" ")}`);
+  try {
+    for await (const [command] of on(orders, name)) {
+      if (command.action === "return") {
+        return;
+      }
+      if (command.action === "fail") {
+        throw new ApplicationError("the work has failed");
+      }
+      const error = await callAndReport(command);
+      if (error && command.settings.has("escalate")) {
+        throw error;
+      }
+    }
+  } finally {
+    console.log(`${name} leaving`);
+  }
+}
+
+function toOptions(name, settings) {
+  const caller = new AbortController();
+  callers.set(name, caller);
+  if (settings.has("deadline")) {
+    setTimeout(() => caller.abort(), Number(settings.get("deadline")));
+  }
+
+  const options = {
+    signal: caller.signal,
+    onQueued: (ahead) => console.log(`${name} queued ${ahead}`),
+    once: settings.get("once"),
+    shared: settings.has("shared"),
+    reentrant: settings.has("reentrant"),
+  };
+  for (const [setting, option] of Object.entries(DURATIONS)) {
+    if (settings.has(setting)) {
+      options[option] = Number(settings.get(setting));
+    }
+  }
+  return options;
+}
+
+function call({ action, name, key, settings }) {
+  const options = toOptions(name, settings);
+  if (action === "many") {
+    const keys = key === "-" ? [] : key.split(",");
+    return client.runMany(keys, options, (locks, signal) =>
+      work(name, [...locks.values()], signal),
+    );
+  }
+  return client[action](key, options, (lock, signal) =>
+    work(name, [lock], signal),
+  );
+}
+
+/** Prints the result of the call, and returns its error if it has one. */
+async function callAndReport(command) {
+  try {
+    await call(command);
+    console.log(`${command.name} finished ok`);
+  } catch (error) {
+    console.log(`${command.name} ${describeError(error)}`);
+    return error;
+  }
+}
+
+async function onLine(line) {
+  const [action, name, key, ...words] = line.split(" ");
+  const settings = new Map(words.map((word) => word.split("=")));
+  const command = { action, name, key, settings };
+  if (action === "close") {
+    await client.close();
+    console.log("closed");
+  } else if (action === "cancel") {
+    callers.get(name).abort();
+  } else if (action === "return" || action === "fail") {
+    orders.emit(name, command);
+  } else if (settings.has("inside")) {
+    orders.emit(settings.get("inside"), command);
+  } else {
+    await callAndReport(command);
+  }
+}
+
+createInterface(process.stdin)
+  .on("line", onLine)
+  .on("close", () => process.exit());
