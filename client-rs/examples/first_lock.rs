@@ -1,4 +1,4 @@
-//! The program of the README: it waits for a lock on a server at the default address, and releases it.
+//! The program of the README: it waits for a lock, and releases it.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
@@ -7,11 +7,10 @@ use ticketlock_client::Client;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let client = Client::connect("http://127.0.0.1:8476").await?;
-    let lock = client.lock("reports/daily");
-    let work = client.with_lock(lock, async |guard| {
-        println!("token {}", guard.fencing_token()); // Your work, which may fail with `?`.
-        Ok(())
+    let client = Client::builder().use_environment().connect().await?;
+    let run = client.lock("reports/daily").run(async |lock, _stop| {
+        println!("token {}", lock.fencing_token()); // Your work, which may fail with `?`.
+        std::io::Result::Ok(())
     });
-    work.await? // Releases the lock. If it was lost, this stops the work, and fails.
+    Ok(run.await?) // Releases the lock after the work, and fails if it was lost before.
 }

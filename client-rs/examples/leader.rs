@@ -1,36 +1,31 @@
 //! A worker of which only one runs at a time.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_client::Client;
+use ticketlock_client::{Client, Guard, RunError, Stop};
 use tokio::signal::unix::{SignalKind, signal};
 
-type AnyError = Box<dyn std::error::Error>;
-
-async fn lead(client: &Client) -> Result<(), AnyError> {
-    let guard = client.lock("leader/mailer").ttl(Duration::from_secs(10)).await?;
-    let mut steps = tokio::time::interval(Duration::from_secs(1));
+async fn work(lock: Arc<Guard>, stop: Stop) -> io::Result<()> {
     loop {
+        writeln!(io::stdout(), "working with token {}", lock.fencing_token())?;
         tokio::select! {
             biased;
-            reason = guard.lost() => return Err(format!("the lock was lost: {reason}").into()),
-            _ = steps.tick() => if guard.is_held() {
-                writeln!(std::io::stdout(), "working with token {}", guard.fencing_token())?;
-            },
+            () = stop.requested() => return Ok(()),
+            () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
     }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), AnyError> {
-    let client = Client::connect(std::env::var("TICKETLOCK_ENDPOINT")?).await?;
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let client = Client::builder().use_environment().connect_lazy()?;
     let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        biased;
-        _ = terminate.recv() => {}
-        result = lead(&client) => result?,
+    let leader = client.lock("leader/mailer").ttl(Duration::from_secs(10)).lead(work);
+    match leader.until(terminate.recv()).await {
+        Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // SIGTERM has ended the wait.
+        result => result?,
     }
-    // Waits until the server has released the lock of the dropped guard.
     Ok(client.close(Duration::from_secs(5)).await?)
 }

@@ -6,26 +6,28 @@
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use ticketlock_client::{Client, Error, Outcome, Unlocked};
+//! use ticketlock_client::Client;
 //!
-//! # async fn work(_token: u64) {}
-//! async fn nightly() -> Result<(), Error> {
-//!     let client = Client::connect("http://127.0.0.1:8476").await?;
-//!     let guard = client.lock("jobs/nightly").ttl(Duration::from_secs(15)).wait(Duration::from_secs(600)).await?;
-//!     tokio::select! {
-//!         biased;
-//!         reason = guard.lost() => eprintln!("stop: {reason}"),
-//!         () = work(guard.fencing_token()) => {}
-//!     }
-//!     match guard.unlock(Outcome::success()).await? {
-//!         Unlocked::Unlocked => {}
-//!         Unlocked::AlreadyLost(reason) => eprintln!("was lost: {reason}"),
-//!     }
-//!     Ok(())
+//! # async fn write_page(_page: u32, _token: u64) -> std::io::Result<()> { Ok(()) }
+//! async fn report() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::builder().use_environment().connect().await?;
+//!     let run = client.lock("reports/daily").wait(Duration::from_secs(600)).run(async |lock, stop| {
+//!         for page in 0..100 {
+//!             if stop.is_requested() {
+//!                 return Err(std::io::Error::other("the report is incomplete"));
+//!             }
+//!             write_page(page, lock.fencing_token()).await?;
+//!         }
+//!         Ok(())
+//!     });
+//!     Ok(run.await?) // Fails if the lock was lost before the end of the work.
 //! }
 //! ```
 //!
 //! Guarantees:
+//! - [`LockBuilder::run`] keeps the lock until the work has ended, even if its caller is dropped. A [`RunError`] tells
+//!   whether the work never began, was interrupted, or has finished. The same holds for [`LockBuilder::lead`] and
+//!   [`Client::run_many`].
 //! - [`Guard::is_held`] returns true only while the server guarantees the lock. The client measures this with a clock
 //!   that includes suspend.
 //! - The client renews on its own thread, so locks are kept while the application blocks its runtime.
@@ -54,6 +56,7 @@ pub mod platform;
 mod released;
 mod session;
 mod types;
+mod work;
 
 pub use calls::history::{History, HistoryGaps, HistoryQuery};
 pub use calls::operator::{ManualHold, PendingRevoke};
@@ -74,3 +77,6 @@ pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, 
 pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use types::watch_events::*;
 pub use types::*;
+pub use work::error::{Interruption, RunError};
+pub use work::run::Run;
+pub use work::stop::Stop;

@@ -12,3 +12,4 @@ mod released;
 mod runtimes;
 mod short_leases;
 mod transports;
+mod work;

@@ -156,7 +156,8 @@ const ANYWHERE: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        except: &["tests/support/src/wait.rs"],
+        // In the handler, it stands for work that blocks.
+        except: &["tests/support/src/wait.rs", "client-rs/examples/handler.rs"],
         words: &[concat!("thread::", "sleep")],
         why: "threads must not sleep, but wait for an event",
     },

@@ -357,6 +357,28 @@ impl ClientBuilder {
     /// [`Error::Connect`] if no server responds, [`Error::Argument`] if an endpoint, the owner or a certificate is
     /// invalid, or if two settings exclude each other.
     pub async fn connect(mut self) -> Result<Client, Error> {
+        let owner = self.complete_settings()?;
+        let background = Background::choose(self.handle.take())?;
+        let urls = self.endpoints.clone();
+        let connecting = connect_with_retries(urls, self.transport.clone(), self.dial.clone(), self.retry_for);
+        let connections = background.run(connecting).await?;
+        Ok(self.into_client(owner, background, connections))
+    }
+
+    /// Returns a client that connects with its first call, so that a service can start while no server responds. Until
+    /// one does, calls behave as during any outage.
+    ///
+    /// # Errors
+    /// [`Error::Argument`], as for [`connect`](Self::connect).
+    pub fn connect_lazy(mut self) -> Result<Client, Error> {
+        let owner = self.complete_settings()?;
+        let background = Background::choose(self.handle.take())?;
+        let connections = Connections::new(&self.endpoints, &self.transport, self.dial.clone())?;
+        Ok(self.into_client(owner, background, connections))
+    }
+
+    /// Adds the environment and the defaults to the settings, and checks them. Returns the owner.
+    fn complete_settings(&mut self) -> Result<String, Error> {
         if self.uses_environment && self.endpoints.is_empty() {
             self.endpoints = environment::endpoints();
         }
@@ -367,21 +389,21 @@ impl ClientBuilder {
             self.transport.user_agent.push_str(own.to_str().unwrap_or_default());
         }
 
-        let background = Background::choose(self.handle)?;
-        let mut urls = self.endpoints;
-        if urls.is_empty() {
-            urls.push("http://127.0.0.1:8476".to_owned());
+        if self.endpoints.is_empty() {
+            self.endpoints.push("http://127.0.0.1:8476".to_owned());
         }
-        let owner = self.owner.unwrap_or_else(|| default_owner(self.random.as_ref()));
+        let owner = self.owner.take().unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;
+        Ok(owner)
+    }
 
-        let connecting = connect_with_retries(urls, self.transport.clone(), self.dial.clone(), self.retry_for);
-        let connections = Arc::new(background.run(connecting).await?);
+    fn into_client(self, owner: String, background: Arc<Background>, connections: Connections) -> Client {
+        let connections = Arc::new(connections);
         if !self.transport.accepts_standby {
             background.spawn(Connections::watch_server(Arc::downgrade(&connections)));
         }
 
-        Ok(Client {
+        Client {
             inner: Arc::new(ClientState {
                 connections,
                 unused_request_ids: Mutex::new(Vec::new()),
@@ -397,9 +419,10 @@ impl ClientBuilder {
                 dial: self.dial,
                 call_timeout: self.call_timeout,
                 unfinished_unlocks: watch::Sender::new(0),
+                is_closing: watch::Sender::new(false),
                 last_attach_number: AtomicU64::new(0),
             }),
-        })
+        }
     }
 
     fn choose_token(&mut self) -> Result<(), Error> {

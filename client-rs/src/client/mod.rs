@@ -8,6 +8,7 @@ mod routes;
 pub(crate) mod runtime;
 pub(crate) mod state;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -19,9 +20,11 @@ use tokio::runtime::Handle;
 use crate::Error;
 use crate::client::builder::ClientBuilder;
 use crate::client::state::ClientState;
+use crate::lock::enclosing::Enclosing;
+use crate::lock::group::LockGroup;
 use crate::lock::guard::Guard;
 use crate::lock::{LockBuilder, TryLockBuilder};
-use crate::types::{Outcome, Unlocked};
+use crate::types::{LostReason, Outcome, Unlocked};
 
 /// A connection to a lock server. It is cheap to clone, and all clones share the connection.
 #[derive(Clone)]
@@ -157,24 +160,26 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The error of the first key that could not be locked.
+    /// The error of the first key that could not be locked, or [`Error::Lost`] if an earlier one was lost meanwhile.
     pub async fn lock_many<K: Into<String>>(
         &self,
         keys: impl IntoIterator<Item = K>,
         options: impl Fn(LockBuilder) -> LockBuilder,
     ) -> Result<Vec<Guard>, Error> {
-        let mut keys: Vec<String> = keys.into_iter().map(Into::into).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let mut guards = Vec::with_capacity(keys.len());
+        let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
+        let mut group = LockGroup::new();
         for key in keys {
-            guards.push(options(self.lock(key)).await?);
+            group.add(options(self.lock(key))).await?;
         }
-        Ok(guards)
+        group.confirm().await?;
+        Ok(group.guards)
     }
 
     /// Runs `work` while it holds `lock`, and then unlocks, even if `work` panics. If the lock is lost, `work` is
     /// cancelled at its next await point that has to wait. Between steps that block, check [`Guard::is_held`].
+    ///
+    /// Dropping the future drops the work and unlocks, even if a step in `spawn_blocking` still runs. So use
+    /// [`LockBuilder::run`] in a request handler.
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
@@ -187,24 +192,31 @@ impl Client {
     /// the client only learns this afterwards. [`Error::Argument`] for a lock with `once` or `sequence`, because this
     /// method cannot know whether the work has succeeded.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
-        if lock.depends_on_runs() {
+        if lock.options.depends_on_runs() {
             let problem = "once and sequence need the outcome of the work: \
-                           await the lock, and call `guard.unlock(Outcome::success())`";
+                           use `run`, or await the lock and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }
+        let client = Arc::clone(&lock.inner);
         let guard = lock.await?;
+        let mut enclosing = Enclosing::current();
+        enclosing.push(client, &guard);
         let done = tokio::select! {
             biased;
             reason = guard.lost() => return Err(Error::Lost(reason)),
-            done = AssertUnwindSafe(work(&guard)).catch_unwind() => done,
+            done = AssertUnwindSafe(enclosing.around(work(&guard))).catch_unwind() => done,
         };
 
+        let was_held = guard.is_held();
         // A panic can end the process before a dropped guard is unlocked in the background.
         let unlocked = guard.unlock(Outcome::default()).await;
         let done = done.unwrap_or_else(|panic| resume_unwind(panic));
-        match unlocked? {
-            Unlocked::Unlocked => Ok(done),
-            Unlocked::AlreadyLost(reason) => Err(Error::Lost(reason)),
+        match unlocked {
+            Ok(Unlocked::Unlocked) => Ok(done),
+            Ok(Unlocked::AlreadyLost(reason)) => Err(Error::Lost(reason)),
+            // The error of the unlock would look like that of work that never began, and invite a retry.
+            Err(_) if was_held => Ok(done),
+            Err(_) => Err(Error::Lost(LostReason::Unconfirmed)),
         }
     }
 
@@ -212,19 +224,24 @@ impl Client {
     /// responded to all unlocks, or after `timeout`. Guards that still exist are then in the state
     /// [`LockState::Closed`](crate::LockState::Closed).
     ///
+    /// The work of each [`Run`](crate::Run) is told to stop, and awaited. It keeps its locks until it ends.
+    ///
     /// # Errors
-    /// [`Error::Closed`] if the server did not respond in time. The remaining locks end with their grace period or
-    /// lease.
+    /// [`Error::Closed`] if the server did not respond in time, or such work still runs. If the program exits then, the
+    /// remaining locks end with their grace period or lease.
     pub async fn close(&self, timeout: Duration) -> Result<(), Error> {
+        self.inner.is_closing.send_replace(true);
         self.inner.unlock_all();
         let client = Self {
             inner: Arc::clone(&self.inner),
         };
         // The caller's runtime may not have timers.
         let flushing = async move {
-            tokio::time::timeout(timeout, client.flush())
-                .await
-                .map_err(|_| Error::Closed)
+            let ended = async {
+                client.inner.is_closing.closed().await;
+                client.flush().await;
+            };
+            tokio::time::timeout(timeout, ended).await.map_err(|_| Error::Closed)
         };
         self.inner.background.run(flushing).await
     }

@@ -29,6 +29,8 @@ pub(crate) struct ClientState {
     pub call_timeout: Duration,
     /// The number of unlocks that are not finished yet. [`Client::flush`] waits until it is zero.
     pub unfinished_unlocks: watch::Sender<usize>,
+    /// Tells the runs to stop. Each has a receiver, and [`Client::close`] waits until none is left.
+    pub is_closing: watch::Sender<bool>,
     /// Random request ids that are not used yet.
     pub unused_request_ids: Mutex<Vec<[u8; 16]>>,
     /// Each lock has its own stream, instead of one session for all locks.
@@ -57,6 +59,7 @@ impl ClientState {
             dial: self.dial.clone(),
             call_timeout: self.call_timeout,
             unfinished_unlocks: watch::Sender::new(0),
+            is_closing: watch::Sender::new(false),
             unused_request_ids: Mutex::new(Vec::new()),
             plain_streams,
             session: Session::new(Arc::clone(&self.clock), Arc::clone(&self.random), plain_streams),
@@ -99,6 +102,7 @@ impl ClientState {
         Q: Clone + Send,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
+        self.connections.find_first_server().await?;
         let mut retries = 0;
         loop {
             let (channel, generation) = self.connections.unary_channel()?;
@@ -127,6 +131,7 @@ impl ClientState {
         limit: Duration,
         call: impl Fn(Channel) -> F,
     ) -> Result<(A, CountedChannel), Error> {
+        self.connections.find_first_server().await?;
         let mut retries = 0;
         loop {
             let (reserved, generation) = self.connections.reserve_channel()?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Error;
+use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus, StatusReader};
 use crate::session::handle::LockHandle;
 use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, Unlocked};
@@ -33,6 +34,14 @@ impl fmt::Debug for Guard {
 impl Guard {
     pub(crate) fn new(handle: LockHandle, grant: Grant) -> Self {
         Self { handle, grant }
+    }
+
+    pub(crate) fn options(&self) -> &Arc<LockOptions> {
+        &self.handle.options
+    }
+
+    pub(crate) fn status(&self) -> &StatusReader {
+        &self.handle.status
     }
 
     /// The key of the lock.
@@ -156,6 +165,15 @@ impl Guard {
         }
     }
 
+    /// If the lease has ended while this program stood still, for example on a suspended machine: about how long that
+    /// has lasted. The server is then not the cause of the loss.
+    #[must_use]
+    pub fn stalled_for(&self) -> Option<Duration> {
+        // The caller may have woken before the task of the session.
+        self.handle.session.notice_stall();
+        self.handle.status.read().stalled_for
+    }
+
     /// The state of the lock, as known by the client.
     #[must_use]
     pub fn state(&self) -> LockState {
@@ -227,10 +245,15 @@ impl Guard {
     /// dropped. At the latest, the lock ends with its lease. For the success of a job with `once` or `sequence`, also
     /// an error if the lock has ended, but the response that would confirm the success was lost.
     pub async fn unlock(mut self, outcome: Outcome) -> Result<Unlocked, Error> {
+        self.handle.is_ended = true;
+        self.unlock_shared(outcome).await
+    }
+
+    /// As [`unlock`](Self::unlock), for a guard that others may still read.
+    pub(crate) async fn unlock_shared(&self, outcome: Outcome) -> Result<Unlocked, Error> {
         if let Some(reason) = self.lost_reason() {
             return Ok(Unlocked::AlreadyLost(reason));
         }
-        self.handle.is_ended = true;
         if self.handle.unlock(outcome)
             && let Some(answer) = self.handle.status.unlock_result().await
         {
@@ -269,7 +292,7 @@ impl Guard {
         self.handle.set_stopped_by_revoke(is_stopped);
     }
 
-    fn lost_reason(&self) -> Option<LostReason> {
+    pub(crate) fn lost_reason(&self) -> Option<LostReason> {
         self.handle.status.read().lost_reason.clone()
     }
 

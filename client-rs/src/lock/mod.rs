@@ -2,6 +2,8 @@
 //!
 //! A request passes its [`options`] to the session. The session writes a [`status`], which the [`guard`] reads.
 
+pub(crate) mod enclosing;
+pub(crate) mod group;
 pub(crate) mod guard;
 pub(crate) mod options;
 pub(crate) mod status;
@@ -16,6 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::Error;
 use crate::client::state::ClientState;
+use crate::lock::enclosing::Enclosing;
 use crate::lock::guard::Guard;
 use crate::lock::options::LockOptions;
 use crate::lock::status::Grant;
@@ -53,8 +56,8 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
 /// A request for a lock that waits in the queue. Await it to get the guard. Dropping the future leaves the queue.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct LockBuilder {
-    inner: Arc<ClientState>,
-    options: Arc<LockOptions>,
+    pub(crate) inner: Arc<ClientState>,
+    pub(crate) options: Arc<LockOptions>,
 }
 
 /// A request for a lock that never waits in the queue. Await it to get the guard.
@@ -76,7 +79,7 @@ macro_rules! shared_options {
         }
 
         impl $builder {
-            fn options(&mut self) -> &mut LockOptions {
+            pub(crate) fn options(&mut self) -> &mut LockOptions {
                 Arc::make_mut(&mut self.options)
             }
 
@@ -176,8 +179,14 @@ impl LockBuilder {
         Self { inner, options }
     }
 
-    pub(crate) fn depends_on_runs(&self) -> bool {
-        self.options.depends_on_runs()
+    /// Returns another request with the same options.
+    pub(crate) fn with_new_id(&self) -> Self {
+        let mut options = LockOptions::clone(&self.options);
+        options.request_id = self.inner.request_id();
+        Self {
+            inner: Arc::clone(&self.inner),
+            options: Arc::new(options),
+        }
     }
 
     /// Limits the whole call: the wait in the queue, and the wait for a server that does not respond or is overloaded.
@@ -222,6 +231,9 @@ impl LockBuilder {
     /// Names the locks that cannot be released until this request has ended, the innermost last. An empty list is a
     /// statement, too. If all requests within this lock use this option, [`explain_wait`](crate::Client::explain_wait)
     /// need not guess by their owners. Only the last 100 keys are sent, with at most 6 KiB.
+    ///
+    /// Default: within the work of [`run`](Self::run) or [`with_lock`](crate::Client::with_lock), the locks of that
+    /// work.
     pub fn enclosing<K: Into<String>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
         self.options().set_enclosing(keys.into_iter().map(Into::into).collect());
         self
@@ -297,7 +309,8 @@ impl IntoFuture for LockBuilder {
     type Output = Result<Guard, Error>;
     type IntoFuture = LockFuture;
 
-    fn into_future(self) -> LockFuture {
+    fn into_future(mut self) -> LockFuture {
+        Enclosing::current().name_in(&mut self.options, &self.inner);
         start(self.inner, self.options, |inner, mut options| async move {
             check_options(&inner, &options)?;
             if let Some(wait) = options.wait {
@@ -344,12 +357,7 @@ where
         let began = inner.clock.now();
         let attempt = |client: Arc<ClientState>| {
             let mut options = LockOptions::clone(&options);
-            if let Some(wait) = options.wait
-                && !wait.is_zero()
-            {
-                options.deadline = Some(began.saturating_add(wait));
-                options.set_wait_from(client.clock.now());
-            }
+            options.count_wait_from(began, client.clock.now());
             acquire(client, Arc::new(options))
         };
         inner.in_partition(&options.key, attempt).await

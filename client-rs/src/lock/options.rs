@@ -14,7 +14,7 @@ use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 const TEXT_BYTES_MAX: usize = 2_800;
 /// Bound: the number of enclosing locks that the server accepts, and the bytes of their keys that fit into a message
 /// beside that text.
-const ENCLOSING_KEYS_MAX: usize = 100;
+pub(crate) const ENCLOSING_KEYS_MAX: usize = 100;
 const ENCLOSING_BYTES_MAX: usize = 6 * 1024;
 
 /// Called with each update of the queue position.
@@ -33,6 +33,8 @@ pub(crate) struct LockOptions {
     pub request_id: [u8; 16],
     /// Other processes may repeat the request with this id, so the client must not replace it.
     pub has_chosen_id: bool,
+    /// A run releases the lock when its work has ended, so closing the client must not.
+    pub is_released_by_work: bool,
     pub mode: Mode,
     pub ttl: Option<Duration>,
     pub wait: Option<Duration>,
@@ -66,6 +68,7 @@ impl LockOptions {
             key: _,
             request_id: _,
             has_chosen_id: _,
+            is_released_by_work: _,
             mode: _,
             ttl: _,
             wait: _,
@@ -80,7 +83,7 @@ impl LockOptions {
             newest,
             once: _,
             sequence: _,
-            record_run,
+            record_run: _,
             detect_deadlock,
             enclosing,
             metadata,
@@ -90,9 +93,8 @@ impl LockOptions {
 
         let has_times = !lock_delay.is_zero() || max_hold.is_some() || !min_hold.is_zero();
         let has_events = on_queued.is_some() || *report_contention;
-        let is_job = *record_run || self.depends_on_runs();
         let is_about_deadlocks = *detect_deadlock || enclosing.is_some();
-        has_times || has_events || is_job || *newest || is_about_deadlocks || !metadata.is_empty()
+        has_times || has_events || self.is_job() || *newest || is_about_deadlocks || !metadata.is_empty()
     }
 
     /// Sets `enclosing` to the last of `keys`, as many as the server accepts and a message has room for.
@@ -108,6 +110,11 @@ impl LockOptions {
         }
         innermost.reverse();
         self.enclosing = Some(innermost);
+    }
+
+    /// Returns true if the server records the outcome of the lock.
+    pub(crate) fn is_job(&self) -> bool {
+        self.record_run || self.depends_on_runs()
     }
 
     /// Returns true if the server's record of earlier runs of the job decides whether the request is granted.
@@ -131,6 +138,16 @@ impl LockOptions {
             return Err(Error::Argument(problem));
         }
         Ok(())
+    }
+
+    /// Shortens a limited wait by the time since `began`, which earlier requests of the same call have used.
+    pub(crate) fn count_wait_from(&mut self, began: Duration, now: Duration) {
+        if let Some(wait) = self.wait
+            && !wait.is_zero()
+        {
+            self.deadline = Some(began.saturating_add(wait));
+            self.set_wait_from(now);
+        }
     }
 
     /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would

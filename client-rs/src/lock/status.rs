@@ -72,6 +72,8 @@ pub(crate) struct LockStatus {
     pub is_unlocked: bool,
     /// The reason that the lock is lost, which is final.
     pub lost_reason: Option<LostReason>,
+    /// The length of a stall of this program during which the lease has ended.
+    pub stalled_for: Option<Duration>,
     /// The request or the run because of which the server has skipped this request.
     pub winner: Option<Arc<JobSummary>>,
 }

@@ -195,18 +195,31 @@ impl Connections {
         transport: &TransportOptions,
         dial: Option<Dial>,
     ) -> Result<Self, Error> {
+        let connections = Self::new(urls, transport, dial)?;
+        connections.find_server(0).await?;
+        Ok(connections)
+    }
+
+    /// Checks the endpoints. There is no channel until a search has found a server.
+    pub(crate) fn new(urls: &[String], transport: &TransportOptions, dial: Option<Dial>) -> Result<Self, Error> {
         let state = ConnectionsState {
             servers: servers(urls, transport, dial.as_ref())?,
             ..ConnectionsState::default()
         };
-        let connections = Self {
+        Ok(Self {
             dial,
             transport: transport.clone(),
             state: Mutex::new(state),
             search_lock: tokio::sync::Mutex::default(),
-        };
-        connections.find_server(0).await?;
-        Ok(connections)
+        })
+    }
+
+    /// Searches for a server if the client has started without one.
+    pub(crate) async fn find_first_server(self: &Arc<Self>) -> Result<(), Error> {
+        while self.state().channels.is_empty() {
+            self.fail_over(self.generation()).await?;
+        }
+        Ok(())
     }
 
     /// Returns the channel for short calls, and its generation.
@@ -315,7 +328,7 @@ impl Connections {
             if has_just_searched && let Some(error) = &state.last_error {
                 return Err(error.clone());
             }
-            state.index + 1
+            if state.channels.is_empty() { 0 } else { state.index + 1 }
         };
         self.find_server(next).await
     }

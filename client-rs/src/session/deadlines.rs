@@ -15,6 +15,8 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The maximum time between two checks.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The task of the session runs at least twice in this time, unless the program stalls.
+const STALL_MIN: Duration = Duration::from_secs(1);
 
 impl<C: LockObserver> SessionState<C> {
     /// Returns the fields of the next `SessionRequest`, if there is something to send.
@@ -53,6 +55,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Does all work that is due at `now`, and returns the time of the next work.
     pub(super) fn tick(&mut self, now: Duration) -> Duration {
+        self.notice_stall(now);
         self.send_due_renewals(now);
         self.send_due_retries(now);
         let has_expired = self.next_expiry.is_some_and(|at| at <= now);
@@ -72,6 +75,21 @@ impl<C: LockObserver> SessionState<C> {
             next = next.min(at);
         }
         next.max(now + Duration::from_millis(1))
+    }
+
+    /// Marks the locks whose leases have ended while this program stood still.
+    pub(super) fn notice_stall(&mut self, now: Duration) {
+        let pause = now.saturating_sub(self.last_awake.unwrap_or(now));
+        self.last_awake = Some(now);
+        if pause < STALL_MIN {
+            return;
+        }
+        for entry in self.locks.values_mut() {
+            let has_ended = entry.status.promised_until.is_some_and(|until| until <= now);
+            if has_ended && !entry.is_unanswered && !entry.is_unlocking && !entry.is_last_lease {
+                entry.update_status(|status| status.stalled_for = Some(pause));
+            }
+        }
     }
 
     /// Sends the `renew` calls that are due. While there is no stream, it postpones them.

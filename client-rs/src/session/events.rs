@@ -36,6 +36,7 @@ impl<C: LockObserver> SessionState<C> {
     #[must_use]
     pub(super) fn on_message(&mut self, mut message: v1::SessionResponse, now: Duration) -> Vec<QueuedCallback> {
         let mut callbacks = Vec::new();
+        self.notice_stall(now);
         self.last_received = message.number;
         self.unanswered_since = None;
         if let Some(welcome) = message.welcome {
@@ -89,7 +90,18 @@ impl<C: LockObserver> SessionState<C> {
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
 
-        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
+        // Order: as the application has made the calls. Otherwise, a request would meet a lock that it has released.
+        let mut ids = ids_in_order(&self.locks, |entry| !entry.is_unlocking);
+        ids.extend(self.pending_calls.keys());
+        ids.sort_unstable();
+
+        for id in ids {
+            if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
+                self.send_unlock(id, &unlock);
+                self.pending_calls.insert(id, PendingCall::Unlock(unlock));
+                continue;
+            }
+
             let Some(entry) = self.locks.get_mut(&id) else { continue };
             if is_new_store && entry.was_sent {
                 self.report_loss(id, LostReason::StoreChanged);
@@ -100,13 +112,6 @@ impl<C: LockObserver> SessionState<C> {
                 *is_queued = false;
             }
             self.send_lock_request(id);
-        }
-
-        for id in ids_in_order(&self.pending_calls, |_| true) {
-            if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
-                self.send_unlock(id, &unlock);
-                self.pending_calls.insert(id, PendingCall::Unlock(unlock));
-            }
         }
     }
 

@@ -172,6 +172,11 @@ impl Session {
         self.update(|state| state.unlock_all(|| UnfinishedUnlock::new(inner), now));
     }
 
+    pub(crate) fn notice_stall(&self) {
+        let now = self.clock.now();
+        self.update(|state| state.notice_stall(now));
+    }
+
     /// True after the client was closed.
     pub(crate) fn rejects_locks(&self) -> bool {
         self.shared().state.rejects_locks

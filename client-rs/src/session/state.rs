@@ -17,7 +17,7 @@ use super::unlocks::PendingUnlock;
 use crate::Error;
 use crate::lock::options::{LockOptions, OnSuspended};
 use crate::lock::status::{Grant, LockStatus};
-use crate::platform::Random;
+use crate::platform::{Random, random_fraction};
 use crate::types::refusal::RefusedReason;
 use crate::types::{LostReason, OnDisconnect, Outcome, Unlocked};
 
@@ -87,6 +87,8 @@ pub(super) struct SessionState<C: LockObserver> {
     /// The earliest `give_up_at` of all locks at the last check. The client reports a loss at this time, and does not
     /// wait for the next heartbeat.
     pub next_expiry: Option<Duration>,
+    /// The latest time at which this program is known to have run.
+    pub last_awake: Option<Duration>,
     /// The number of the current stream. Earlier streams must not send messages any more.
     pub stream_number: u64,
     /// The server has sent `Welcome` on this stream.
@@ -209,6 +211,7 @@ impl<C: LockObserver> SessionState<C> {
             renewals: BTreeSet::new(),
             next_heartbeat: None,
             next_expiry: None,
+            last_awake: None,
             stream_number: 0,
             is_welcomed: false,
             store_id: Vec::new(),
@@ -260,10 +263,12 @@ impl<C: LockObserver> SessionState<C> {
         true
     }
 
-    /// Unlocks all locks, and rejects new requests.
+    /// Unlocks all locks that no run releases, and rejects new requests.
     pub(super) fn unlock_all(&mut self, unfinished: impl Fn() -> C::Unlock, now: Duration) {
         self.rejects_locks = true;
-        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking) {
+        for id in ids_in_order(&self.locks, |entry| {
+            !entry.is_unlocking && !entry.options.is_released_by_work
+        }) {
             if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
                 entry.report_error(Error::Closed);
@@ -285,9 +290,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Returns a random number from 0 to 1.
     pub(super) fn random_fraction(&self) -> f64 {
-        let mut bytes = [0; 4];
-        self.random.fill(&mut bytes);
-        f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX)
+        random_fraction(&*self.random)
     }
 
     /// Schedules the next `renew` call of a lock, and cancels the one that was scheduled before.
@@ -555,7 +558,14 @@ impl<C: LockObserver> LockEntry<C> {
             && *reason != LostReason::Closed
         {
             let reason = reason.to_string();
-            tracing::warn!(key = self.options.key, fencing_token = token, reason, "lock lost");
+            let stalled_for = self.status.stalled_for.map(tracing::field::debug);
+            tracing::warn!(
+                key = self.options.key,
+                fencing_token = token,
+                reason,
+                stalled_for,
+                "lock lost"
+            );
         }
     }
 

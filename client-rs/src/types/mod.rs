@@ -170,7 +170,7 @@ impl fmt::Display for LostReason {
             Self::MaxHold => f.write_str("its maximum hold time was reached"),
             Self::NotAcked => f.write_str("its grant was not acknowledged in time"),
             Self::StoreChanged => f.write_str("the server uses a different store than before"),
-            Self::Unconfirmed => f.write_str("the server did not confirm a renewal in time"),
+            Self::Unconfirmed => f.write_str("its lease could not be renewed in time"),
             Self::Superseded => f.write_str("another process has resumed the same request"),
             Self::Unlocked => f.write_str("another program has released it"),
             Self::Closed => f.write_str("the client was closed, or its runtime has ended"),

@@ -1,0 +1,39 @@
+//! The request handler of the README: each order is shipped by one replica at a time, even if callers hang up.
+
+#![expect(clippy::print_stdout, reason = "an example")]
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::{Router, http::StatusCode, routing::post};
+use ticketlock_client::{Client, RunError};
+use tokio::time::sleep;
+
+async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
+    let request = client.lock(format!("orders/{id}")).max_hold(Duration::from_secs(30));
+    let run = request.run(async |lock, _stop| {
+        let step = tokio::task::spawn_blocking(move || {
+            println!("begin {}", lock.fencing_token());
+            std::thread::sleep(Duration::from_secs(1)); // Your work.
+            println!("end {}", lock.fencing_token());
+        });
+        step.await
+    });
+    match run.until(sleep(Duration::from_secs(5))).await {
+        Ok(()) => StatusCode::OK,
+        Err(RunError::NotBegun(_)) => StatusCode::SERVICE_UNAVAILABLE, // Nothing has happened, so a retry is safe.
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let client = Client::builder().use_environment().connect_lazy()?;
+    let routes = Router::new().route("/orders/{id}", post(ship));
+    let port = std::env::var("PORT").unwrap_or("8080".to_owned());
+    let listener = tokio::net::TcpListener::bind(format!("127.0.0.1:{port}")).await?;
+    let server = axum::serve(listener, routes.with_state(client.clone()));
+    let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
+    server.with_graceful_shutdown(ctrl_c).await?;
+    Ok(client.close(Duration::from_secs(30)).await?) // Awaits the work whose callers have hung up.
+}

@@ -1,0 +1,65 @@
+//! The locks within which a task works. Its requests name them, so that the server can recognise a deadlock.
+
+use std::sync::Arc;
+
+use crate::client::state::ClientState;
+use crate::lock::guard::Guard;
+use crate::lock::options::{ENCLOSING_KEYS_MAX, LockOptions};
+use crate::lock::status::StatusReader;
+
+tokio::task_local! {
+    static CURRENT: Enclosing;
+}
+
+/// Locks that are not released until the code within them has ended, the innermost last.
+#[derive(Clone, Default)]
+pub(crate) struct Enclosing(Vec<EnclosingLock>);
+
+#[derive(Clone)]
+struct EnclosingLock {
+    client: Arc<ClientState>,
+    options: Arc<LockOptions>,
+    status: StatusReader,
+}
+
+impl Enclosing {
+    /// Returns the locks of the current task.
+    pub(crate) fn current() -> Self {
+        CURRENT.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Adds a lock that was requested through `client`.
+    pub(crate) fn push(&mut self, client: Arc<ClientState>, guard: &Guard) {
+        self.0.push(EnclosingLock {
+            client,
+            options: Arc::clone(guard.options()),
+            status: guard.status().clone(),
+        });
+    }
+
+    /// Makes these the current locks while `work` runs.
+    pub(crate) fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
+    }
+
+    /// Names those that are still held in a request of `client`, unless the application has named others.
+    pub(crate) fn name_in(&self, options: &mut Arc<LockOptions>, client: &ClientState) {
+        if self.0.is_empty() || options.enclosing.is_some() {
+            return;
+        }
+
+        let mut keys = Vec::new();
+        for lock in self.0.iter().rev().take(ENCLOSING_KEYS_MAX).rev() {
+            let status = lock.status.read();
+            let has_ended = status.is_unlocked || status.lost_reason.is_some();
+            // Another client may use another server, on which the same key means something else.
+            if !has_ended && Arc::ptr_eq(&lock.client.connections, &client.connections) {
+                keys.push(lock.options.key.clone());
+            }
+        }
+        // An empty list would promise that the task holds nothing, although it may have a guard.
+        if !keys.is_empty() {
+            Arc::make_mut(options).set_enclosing(keys);
+        }
+    }
+}

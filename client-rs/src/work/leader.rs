@@ -1,0 +1,154 @@
+//! A leader: work that queues again whenever it has lost its lock.
+
+use std::fmt::Display;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::attempt::attempt_one;
+use super::error::{Interruption, RunError};
+use super::run::Run;
+use super::stop::{Caller, Stop};
+use crate::Error;
+use crate::lock::LockBuilder;
+use crate::lock::guard::{Guard, GuardEvent, GuardEvents};
+use crate::platform::random_fraction;
+use crate::types::refusal::RefusedReason;
+
+/// The pause before the next request doubles from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After a term of this length, the pauses are short again.
+const STABLE_TERM: Duration = Duration::from_secs(10);
+
+impl LockBuilder {
+    /// As [`run`](Self::run), for a worker of which only one may be active. It waits through outages of any length; to
+    /// start during one, use [`connect_lazy`](crate::ClientBuilder::connect_lazy).
+    ///
+    /// After a loss or `ticketlock revoke`, it tells the work to stop, awaits it, logs its error, and queues again. The
+    /// call ends if the work ends for another reason, or with an error that a retry cannot cure, such as an invalid key.
+    /// It refuses the options `wait` and `request_id`.
+    ///
+    /// ```no_run
+    /// # async fn send_mail(_token: u64) -> std::io::Result<()> { Ok(()) }
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let leader = client.lock("leader/mailer").lead(|lock, stop| async move {
+    ///     while !stop.is_requested() {
+    ///         send_mail(lock.fencing_token()).await?;
+    ///     }
+    ///     std::io::Result::Ok(())
+    /// });
+    /// leader.until(tokio::signal::ctrl_c()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn lead<T, E, F>(self, work: impl FnMut(Arc<Guard>, Stop) -> F + Send + 'static) -> Run<T, E>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+        T: Send + 'static,
+        E: Display + Send + 'static,
+    {
+        Run::new(Arc::clone(&self.inner), |caller| lead(caller, self, work))
+    }
+}
+
+async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
+    caller: Caller,
+    request: LockBuilder,
+    mut work: impl FnMut(Arc<Guard>, Stop) -> F,
+) -> Result<T, RunError<E, T>> {
+    check_options(&request).map_err(RunError::NotBegun)?;
+    let mut pause = PAUSE_MIN;
+    let mut is_failing = false;
+    loop {
+        let mut term = Term::default();
+        let attempt = attempt_one(&caller, request.with_new_id(), |guard, stop| {
+            term.serve(&caller, guard.events(), stop.clone(), work(guard, stop))
+        });
+        let result = attempt.await;
+        if caller.interruption().is_some() || !(term.is_revoked || is_temporary(&result)) {
+            return result;
+        }
+
+        let was_failing = is_failing;
+        is_failing = matches!(result, Err(RunError::NotBegun(_)));
+        if let Err(error) = &result
+            && !(was_failing && is_failing)
+        {
+            tracing::warn!(key = request.options.key, %error, "leader queues again");
+        }
+
+        if term.length >= STABLE_TERM {
+            pause = PAUSE_MIN;
+        }
+        // Candidates must not all come back at the same moment.
+        let mut delay = pause.mul_f64(1.0 - random_fraction(&*caller.client.random) / 4.0);
+        if let Err(RunError::NotBegun(error)) = result {
+            delay = delay.max(error.retry_after().unwrap_or_default());
+        }
+        tokio::select! {
+            biased;
+            cause = caller.gives_up() => return Err(cause.before_work()),
+            () = caller.timer(delay) => pause = PAUSE_MAX.min(pause * 2),
+        }
+    }
+}
+
+fn check_options(request: &LockBuilder) -> Result<(), Error> {
+    let problem = if request.options.wait.is_some() {
+        "wait: a leader waits without a limit; remove this option, and end the call with `until`"
+    } else if request.options.has_chosen_id {
+        "request_id: a leader needs a new id for each of its requests; remove this option"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Argument(problem.to_owned()))
+}
+
+/// Returns true if a candidate queues again after this result.
+fn is_temporary<T, E>(result: &Result<T, RunError<E, T>>) -> bool {
+    match result {
+        Err(RunError::NotBegun(Error::NotAcquired { reason, .. })) => {
+            !matches!(reason, RefusedReason::AlreadyDone | RefusedReason::Replaced)
+        }
+        Err(RunError::NotBegun(Error::Lost(_))) => true,
+        Err(RunError::NotBegun(error)) => error.is_retryable(),
+        Err(RunError::Interrupted { cause, .. }) => matches!(cause, Interruption::Lost { .. }),
+        Ok(_) | Err(RunError::Failed(_) | RunError::Unconfirmed(_)) => false,
+    }
+}
+
+/// One run of a leader's work.
+#[derive(Default)]
+struct Term {
+    length: Duration,
+    /// An operator has asked for the lock before the work ended.
+    is_revoked: bool,
+}
+
+impl Term {
+    /// Awaits the work, and tells it to stop if an operator asks for the lock.
+    async fn serve<T>(
+        &mut self,
+        caller: &Caller,
+        mut events: GuardEvents,
+        stop: Stop,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let began = caller.client.clock.now();
+        let mut work = pin!(work);
+        let result = loop {
+            tokio::select! {
+                biased;
+                Some(event) = events.next() => {
+                    if let GuardEvent::ReleaseRequested(_) = event {
+                        self.is_revoked = true;
+                        stop.request();
+                    }
+                }
+                result = &mut work => break result,
+            }
+        };
+        self.length = caller.client.clock.now().saturating_sub(began);
+        result
+    }
+}

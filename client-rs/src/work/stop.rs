@@ -1,0 +1,89 @@
+//! The signal that tells work to stop, and the causes that come from its caller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::error::Interruption;
+use crate::client::state::ClientState;
+
+tokio::task_local! {
+    /// The signal of the work that the current task runs.
+    static CURRENT: Stop;
+}
+
+/// Tells work to stop, because its lock is lost, its caller has given up, or the client is being closed. Work that stops
+/// early has to return an error, because `Ok` counts as a success.
+#[derive(Clone, Debug)]
+pub struct Stop(CancellationToken);
+
+impl Stop {
+    /// Returns true if the work should stop. Check this between steps.
+    #[must_use]
+    pub fn is_requested(&self) -> bool {
+        self.0.is_cancelled()
+    }
+
+    /// Waits until the work should stop. Cancel-safe.
+    pub async fn requested(&self) {
+        self.0.cancelled().await;
+    }
+
+    pub(super) fn request(&self) {
+        self.0.cancel();
+    }
+
+    /// Runs `work` so that this signal also reaches the runs that it starts.
+    pub(super) async fn apply_to<T>(&self, work: impl Future<Output = T>) -> T {
+        CURRENT.scope(self.clone(), work).await
+    }
+}
+
+/// Connects a run to the code that has started it. [`Client::close`](crate::Client::close) waits until it is dropped.
+pub(super) struct Caller {
+    pub client: Arc<ClientState>,
+    pub cancellation: CancellationToken,
+    is_closing: watch::Receiver<bool>,
+}
+
+impl Caller {
+    /// Stands for the current task. If that runs work itself, it counts as cancelled when its work is told to stop.
+    pub(super) fn current(client: Arc<ClientState>) -> Self {
+        Self {
+            cancellation: CURRENT.try_with(|Stop(outer)| outer.child_token()).unwrap_or_default(),
+            is_closing: client.is_closing.subscribe(),
+            client,
+        }
+    }
+
+    pub(super) fn new_stop(&self) -> Stop {
+        Stop(self.cancellation.child_token())
+    }
+
+    /// Returns why the caller has given up, if it has.
+    pub(super) fn interruption(&self) -> Option<Interruption> {
+        if *self.is_closing.borrow() {
+            return Some(Interruption::Closed);
+        }
+        self.cancellation.is_cancelled().then_some(Interruption::Cancelled)
+    }
+
+    /// Waits until the caller gives up.
+    pub(super) async fn gives_up(&self) -> Interruption {
+        let mut is_closing = self.is_closing.clone();
+        tokio::select! {
+            biased;
+            _ = is_closing.wait_for(|is_closing| *is_closing) => Interruption::Closed,
+            () = self.cancellation.cancelled() => Interruption::Cancelled,
+        }
+    }
+
+    /// Returns a timer of the client's runtime, because the application's may have none.
+    pub(super) fn timer(&self, duration: Duration) -> Sleep {
+        let _entered = self.client.background.handle().enter();
+        sleep(duration)
+    }
+}

@@ -1,0 +1,141 @@
+//! Goal: work and its lock end together in the cases that only Rust has. `tests/client_scenarios/services` has the others.
+
+use std::future::pending;
+use std::panic::resume_unwind;
+use std::time::Duration;
+
+use test_support::PATIENCE;
+use test_support::blocked_runtime::runtime_with;
+use test_support::proxy::{Link, start_proxy};
+use test_support::server::{connect, serve, wait_for_lock};
+use ticketlock_client::{Client, Error, Outcome, OutcomeStatus, RunError};
+use tokio::sync::oneshot;
+
+/// The unlock of a client is sent before its later requests, so the first grant here comes after a wrong unlock.
+async fn expect_held(client: &Client, key: &str) {
+    drop(client.lock("later").await.expect("free"));
+    client.flush().await;
+    assert_eq!(client.try_lock(key).await.expect_err("held").reason(), "WOULD_WAIT");
+}
+
+#[tokio::test]
+async fn a_dropped_caller_leaves_the_queue_but_not_its_work() {
+    for plain_streams in [false, true] {
+        let builder = Client::builder().endpoint(serve().await.to_string());
+        let client = builder.plain_streams(plain_streams).connect_lazy().expect("valid");
+        let (begin, begun) = oneshot::channel();
+        let (end, ended) = oneshot::channel::<()>();
+        let run = client.lock("k").run(async |_, stop| {
+            begin.send(stop).expect("the test waits");
+            ended.await
+        });
+        let working = tokio::spawn(run.into_future());
+        let stop = begun.await.expect("the work begins");
+
+        let waiting = tokio::spawn(
+            client
+                .lock("k")
+                .run(|_, _| pending::<Result<(), Error>>())
+                .into_future(),
+        );
+        wait_for_lock(&client, "k", |lock| lock.waiters.len() == 1).await;
+        waiting.abort();
+        wait_for_lock(&client, "k", |lock| lock.waiters.is_empty()).await;
+
+        working.abort();
+        stop.requested().await;
+        expect_held(&client, "k").await;
+        end.send(()).expect("the work is not dropped");
+        client.close(PATIENCE).await.expect("the work ends");
+        assert!(client.get("k").await.expect("a response").holders.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_panic_reaches_the_caller_and_counts_as_a_failure() {
+    let client = connect(serve().await, "me").await;
+    let first = client.lock("k").await.expect("free");
+    let run = client
+        .lock("k")
+        .run::<(), Error, _>(async |_, _| resume_unwind(Box::new("a bug")));
+    let panicking = tokio::spawn(run.into_future());
+    wait_for_lock(&client, "k", |lock| lock.waiters.len() == 1).await;
+    let next = tokio::spawn(client.lock("k").into_future());
+    wait_for_lock(&client, "k", |lock| lock.waiters.len() == 2).await;
+
+    drop(first);
+    let panic = panicking.await.expect_err("passed on").into_panic();
+    assert_eq!(panic.downcast_ref(), Some(&"a bug"));
+    let next = next.await.expect("no panic").expect("granted");
+    assert_eq!(next.previous_outcome().status, OutcomeStatus::Failure);
+}
+
+#[test]
+fn the_end_of_the_runtime_does_not_release_the_lock_of_unfinished_work() {
+    let server = runtime_with(1);
+    let client = server.block_on(async { connect(serve().await, "me").await });
+    let (begin, begun) = oneshot::channel();
+    let run = client.lock("k").run(async |_, _| {
+        begin.send(())?;
+        pending::<Result<(), ()>>().await
+    });
+    let application = runtime_with(1);
+    application.spawn(run.into_future());
+    begun.blocking_recv().expect("the work begins");
+
+    drop(application);
+    server.block_on(expect_held(&client, "k"));
+}
+
+#[tokio::test]
+async fn work_does_not_begin_after_its_deadline() {
+    let client = connect(serve().await, "me").await;
+    let run = client.lock("k").run(async |_, _| Ok::<_, Error>(()));
+    assert!(matches!(run.until(async {}).await, Err(RunError::NotBegun(_))));
+}
+
+#[tokio::test]
+async fn with_lock_returns_the_result_of_work_that_has_finished_in_an_outage() {
+    let (proxy, link) = start_proxy(serve().await).await;
+    let client = connect(proxy, "me").await;
+    let result = client.with_lock(client.lock("k"), async |_| link.send_replace(Link::Reset));
+    assert_eq!(result.await.expect("held until the end"), Link::Open);
+}
+
+#[tokio::test]
+async fn lock_many_fails_if_an_earlier_key_is_lost() {
+    let client = connect(serve().await, "me").await;
+    let _other = client.lock("b").await.expect("free");
+    let locker = client.clone();
+    let locking = tokio::spawn(async move { locker.lock_many(["a", "b"], |lock| lock.wait(PATIENCE)).await });
+    wait_for_lock(&client, "b", |lock| lock.waiters.len() == 1).await;
+
+    let holder = client.get("a").await.expect("a response").holders.remove(0);
+    let unlocking = client.unlock_token("a", holder.fencing_token, Outcome::default());
+    unlocking.await.expect("a response");
+    let result = locking.await.expect("no panic");
+    assert!(matches!(result, Err(Error::Lost(_))), "{result:?}");
+}
+
+#[tokio::test]
+async fn each_kind_of_call_connects_a_lazy_client() {
+    let address = serve().await;
+    let endpoints = ["127.0.0.1:1".to_owned(), address.to_string()];
+    let lazy = || {
+        Client::builder()
+            .endpoints(endpoints.clone())
+            .connect_lazy()
+            .expect("valid")
+    };
+    let guard = lazy().try_lock("k").await.expect("free");
+    assert_eq!(lazy().get("k").await.expect("a response").holders.len(), 1);
+    lazy().watch("k").await.expect("a watch");
+    lazy()
+        .revoke("k", guard.fencing_token(), "test", "ops", Duration::ZERO)
+        .await
+        .expect("a response");
+    guard.lost().await;
+
+    let invalid = Client::builder().endpoint("ftp://a").connect_lazy();
+    assert!(matches!(invalid, Err(Error::Argument(_))), "{invalid:?}");
+}
