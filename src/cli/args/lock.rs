@@ -49,6 +49,8 @@ Environment variables of the command:
   TICKETLOCK_GRANTED_BY       URL of the server that granted the lock
   TICKETLOCK_OWNER            owner of the lock
   TICKETLOCK_FENCING_TOKEN    number that increases with each grant of the key
+  TICKETLOCK_LOWEST_VALID     smallest token of all holders at the time of the
+                              grant, for fencing shared locks and permits
   TICKETLOCK_SLOT             number from 0 to CAPACITY - 1 that no other
                               holder has, for instance to choose a port
                               (only with --permits or --capacity)

@@ -13,6 +13,7 @@ struct DetachedLock {
     key: String,
     owner: String,
     ttl: Duration,
+    lowest_valid: u64,
     /// The members that the lock has got, if the key has a pool.
     members: Vec<String>,
     token: u64,
@@ -24,6 +25,7 @@ pub async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Re
         key: guard.key().to_owned(),
         owner: guard.owner().to_owned(),
         ttl: guard.ttl(),
+        lowest_valid: guard.lowest_valid(),
         members: guard.members().to_vec(),
         token: guard.detach().await?,
     };
@@ -41,6 +43,7 @@ fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::
         key,
         owner,
         ttl,
+        lowest_valid,
         members,
         token,
     } = lock;
@@ -62,6 +65,7 @@ fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::
             let ttl_ms = u64::try_from(ttl.as_millis())?;
             let line = serde_json::json!({
                 "key": key, "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms, "server": client.server_url(),
+                "lowest_valid": lowest_valid,
             });
             let line = with_field(line, "member", members.first().cloned());
             let members = (!members.is_empty()).then(|| members.clone());

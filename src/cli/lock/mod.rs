@@ -154,6 +154,7 @@ fn variables(client: &Client, guard: &Guard) -> Vec<(String, String)> {
         ("TICKETLOCK_KEYS", held_keys.join("\t")),
         ("TICKETLOCK_GRANTED_BY", client.server_url()),
         ("TICKETLOCK_FENCING_TOKEN", guard.fencing_token().to_string()),
+        ("TICKETLOCK_LOWEST_VALID", guard.lowest_valid().to_string()),
         ("TICKETLOCK_OWNER", guard.owner().to_owned()),
         ("TICKETLOCK_PREVIOUS_STATUS", previous.status.as_str().to_owned()),
         // Another client has written this text. With a NUL in it, the command could not be started.
@@ -314,7 +315,7 @@ async fn wait_for_command(
                 CommandEvent::Expiring => {
                     if lost_reason.is_none() {
                         let reason = reason_of_expiry(args, guard, started);
-                        report_loss(args, &reason);
+                        report_loss(args, guard, &reason);
                         lost_reason = Some(reason);
                     }
                 }
@@ -337,14 +338,14 @@ async fn wait_for_command(
                 let held = BootClock.now() - started;
                 let has_reached_max = args.max_hold.is_some_and(|max| held >= max - max / 10);
                 let reason = if has_reached_max { LostReason::MaxHold } else { reason };
-                report_loss(args, &reason);
+                report_loss(args, guard, &reason);
                 lost_reason = Some(reason);
                 if needs_lock {
                     command.end_after_loss();
                 }
             }
             () = &mut time_is_up, if lost_reason.is_none() => {
-                report_loss(args, &LostReason::MaxHold);
+                report_loss(args, guard, &LostReason::MaxHold);
                 lost_reason = Some(LostReason::MaxHold);
                 command.end_after_loss();
             }
@@ -367,14 +368,18 @@ fn reason_of_expiry(args: &LockArgs, guard: &Guard, started: Duration) -> LostRe
 }
 
 /// Prints why the lock was lost. Called at the time when the command is asked to end.
-fn report_loss(args: &LockArgs, reason: &LostReason) {
+fn report_loss(args: &LockArgs, guard: &Guard, reason: &LostReason) {
+    let stall = match guard.stalled_for() {
+        Some(stall) => format!(" (this program has stalled for {})", short_duration(stall)),
+        None => String::new(),
+    };
     let consequence = match args.on_lost {
         OnLost::Term => ", so its command is ended",
         OnLost::Kill => ", so its command is killed",
         OnLost::Ignore => "",
     };
     print_message(&printable(&format!(
-        "{}: the lock was lost: {reason}{consequence}",
+        "{}: the lock was lost: {reason}{stall}{consequence}",
         args.key
     )));
 }
