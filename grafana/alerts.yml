@@ -215,12 +215,14 @@ groups:
           summary: "{{ $labels.instance }} forgets which jobs have succeeded"
           description: "These jobs can run again. Raise job-keys-max, or use fewer keys."
       - alert: TicketlockDeadlocks
-        expr: sum by (job, instance) (increase(ticketlock_acquisitions_total{outcome="deadlock"}[10m])) > 0
+        expr: >-
+          max by (job, instance) (ticketlock_oldest_deadlock_seconds) >= 300
+          or sum by (job, instance) (increase(ticketlock_acquisitions_total{outcome="deadlock"}[10m])) > 0
         labels:
           severity: warning
         annotations:
           summary: "Clients of {{ $labels.instance }} have caused a deadlock"
-          description: "They acquire the same locks in different orders. The server has refused one of their requests."
+          description: "They acquire the same locks in different orders. The web page shows the keys, unless the server has refused one of the requests."
       - alert: TicketlockSlowHandoff
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le) (rate(ticketlock_handoff_seconds_bucket[5m]))) > 0.1

@@ -228,6 +228,20 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="TicketlockDeadlocks"}', value: 1}
+  - name: one cycle has to last for five minutes
+    interval: 1m
+    input_series:
+      - series: 'ticketlock_oldest_deadlock_seconds{job="ticketlock", instance="stuck"}'
+        values: "0+60x10"
+      - series: 'ticketlock_oldest_deadlock_seconds{job="ticketlock", instance="timeouts"}'
+        values: "20x10"
+    promql_expr_test:
+      - expr: ALERTS{alertname="TicketlockDeadlocks"}
+        eval_time: 4m
+      - expr: count by (instance) (ALERTS{alertname="TicketlockDeadlocks", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{instance="stuck"}', value: 1}
   - name: a job has failed, and a key was forgotten
     interval: 15s
     input_series:

@@ -374,6 +374,11 @@ impl Service {
         shard::deadlocks(&self.shards).await
     }
 
+    /// Returns for how long the oldest cycle has lasted whose requests name their enclosing locks, or zero.
+    pub(crate) fn oldest_deadlock(&self) -> Duration {
+        shard::oldest_deadlock(&self.shards, self.clock().now())
+    }
+
     /// Watches keys that begin with `prefix`: first a snapshot of each shard, then its changes.
     pub(crate) fn open_watch(&self, prefix: Arc<str>) -> Result<WatchStream, ApiError> {
         self.require_active()?;

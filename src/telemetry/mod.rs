@@ -417,6 +417,9 @@ impl Telemetry {
         let census = self.prefixes.update_gauges(service);
         self.recorder.gauge(&names::OLDEST_HOLD, &[]).set(census.oldest_hold);
         self.recorder.gauge(&names::OLDEST_WAIT, &[]).set(census.oldest_wait);
+        self.recorder
+            .gauge(&names::OLDEST_DEADLOCK, &[])
+            .set(service.oldest_deadlock());
         let last_failure = gauge_value(service.last_job_failure());
         self.recorder.gauge(&names::LAST_FAILED_RUN, &[]).set(last_failure);
         let last_stop = gauge_value(service.last_job_stop());

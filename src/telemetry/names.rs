@@ -125,6 +125,9 @@ metrics! {
     JOB_OVERDUE = Gauge, "ticketlock_job_overdue", ["job_key"],
         "1 if a monitored job has had no success for longer than its time, otherwise 0. Missing on a standby, \
          and for keys of other partitions.";
+    OLDEST_DEADLOCK = Gauge, "ticketlock_oldest_deadlock_seconds", [],
+        "Age of the oldest cycle of nested requests that have waited for each other for at least 5 s, or 0. \
+         Cycles that are only guessed from owners do not count.";
     FREEZES = Gauge, "ticketlock_freezes", [],
         "Freezes that apply now.";
     FROZEN_WAITERS = Gauge, "ticketlock_frozen_waiters", [],

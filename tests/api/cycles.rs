@@ -38,7 +38,7 @@ async fn only_enclosing_locks_make_a_cycle_certain() {
     let site = Site::start("");
     let _cron = cross(&site, "cron", |_, key, owner| within(&[], key, owner)).await;
     let _library = cross(&site, "library", |_, key, owner| request(key, owner)).await;
-    let _nested = cross(&site, "nested", within).await;
+    let nested = cross(&site, "nested", within).await;
 
     let separate = explain(&site, "cron/a").await;
     assert!(separate.cycle.is_empty() && separate.steps.len() == 1, "{separate:?}");
@@ -60,6 +60,12 @@ async fn only_enclosing_locks_make_a_cycle_certain() {
         let prefix = if cycle.is_guessed { "library/" } else { "nested/" };
         assert!(cycle.keys.iter().all(|key| key.starts_with(prefix)), "{cycle:?}");
     }
+
+    // The gauge leaves out the guess, which remains.
+    let age = async || site.metric("ticketlock_oldest_deadlock_seconds").await;
+    assert!(age().await >= 5.0);
+    drop(nested);
+    wait_until_async("the gauge is 0", async || age().await == 0.0).await;
 }
 
 #[tokio::test]

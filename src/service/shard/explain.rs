@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_core::types::TicketId;
+use ticketlock_core::Shard as Rules;
+use ticketlock_core::types::{TicketId, Time};
 
 use super::Shards;
 use super::reads::Reads;
@@ -118,26 +119,40 @@ async fn contended_keys(
 /// Returns the cycles of keys whose holders have waited for each other for some time. It also sees requests that have
 /// not asked for a check.
 pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>, ApiError> {
-    let keys_max = DEADLOCK_KEYS_MAX / shards.iter().len();
     let mut reads = Reads::default();
     let mut keys = Vec::new();
     for shard in shards.iter() {
-        let read = reads.read(shard, |rules, now| {
-            for key in rules.scan_contended().take(keys_max) {
-                let tickets = KeyTickets::read(rules, key, DEADLOCK_TICKETS_MAX, |waiter| {
-                    now.since(waiter.requested_at()) >= DEADLOCK_WAIT_MIN
-                });
-                // In a busy pool, such cycles are normal.
-                if !tickets.has_other_room {
-                    keys.push(tickets);
-                }
-            }
-        });
-        read.await?;
+        keys.extend(reads.read(shard, |rules, now| blocked_keys(shards, rules, now)).await?);
         // Other clients need not wait until all shards are read.
         tokio::task::yield_now().await;
     }
     reads.confirm().await?;
     shards.context.pace_reads(keys.len() / 4).await;
     Ok(WaitGraph::new(&keys).cycles())
+}
+
+/// Returns the age of the oldest cycle that is no guess, or zero. Unlike [`deadlocks`], it never waits for the store.
+pub(in crate::service) fn oldest_deadlock(shards: &Shards, now: Time) -> Duration {
+    let mut keys = Vec::new();
+    for shard in shards.iter() {
+        keys.extend(shard.peek(|rules| blocked_keys(shards, rules, now)).unwrap_or_default());
+    }
+    let cycles = WaitGraph::new(&keys).cycles();
+    let stated = cycles.iter().filter(|cycle| !cycle.is_guess);
+    stated.map(|cycle| now.since(cycle.since)).max().unwrap_or_default()
+}
+
+/// Returns the keys of one shard that can be part of a deadlock.
+fn blocked_keys(shards: &Shards, rules: &Rules, now: Time) -> Vec<KeyTickets> {
+    let mut keys = Vec::new();
+    for key in rules.scan_contended().take(DEADLOCK_KEYS_MAX / shards.iter().len()) {
+        let tickets = KeyTickets::read(rules, key, DEADLOCK_TICKETS_MAX, |waiter| {
+            now.since(waiter.requested_at()) >= DEADLOCK_WAIT_MIN
+        });
+        // In a busy pool, such cycles are normal.
+        if !tickets.has_other_room {
+            keys.push(tickets);
+        }
+    }
+    keys
 }

@@ -58,7 +58,7 @@ pub use event_queue::HeartbeatResult;
 pub(super) use event_queue::{EventQueue, PendingHeartbeat, Reservation};
 pub(crate) use event_queue::{StreamItem, TicketEvent};
 pub(crate) use explain::WaitChain;
-pub(in crate::service) use explain::{deadlocks, explain};
+pub(in crate::service) use explain::{deadlocks, explain, oldest_deadlock};
 pub(super) use list::{ListQuery, ScanStep, count_of, list, most_contended, scan};
 pub(super) use state::Shard;
 pub(super) use subscriber::is_last;

@@ -17,6 +17,8 @@ use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
 const DEPTH_MAX: usize = 100;
 /// Bound: waits that are followed from one owner, or from one enclosing lock.
 const WAITS_MAX: usize = 100;
+/// Bound: waiters of a key that are searched for nested requests.
+const QUEUE_SEARCH_MAX: usize = 1_000;
 
 /// A key with some of its holders and waiters.
 pub(super) struct KeyTickets {
@@ -45,7 +47,8 @@ struct Waiter {
 }
 
 impl KeyTickets {
-    /// Copies at most `tickets_max` holders of a key, and those of as many waiters that `counts` selects.
+    /// Copies at most `tickets_max` holders of a key, and those of as many waiters that `counts` selects. It also
+    /// copies nested requests from further back, because a deadlock on a busy key begins at the end of its queue.
     pub(super) fn read(
         rules: &Rules,
         key: KeyRef<'_>,
@@ -57,7 +60,10 @@ impl KeyTickets {
             is_named_by_inner_requests: holder.enclosing().is_some()
                 && holder.spec().on_disconnect != OnDisconnect::Lease,
         });
-        let waiters = key.waiting_tickets().take(tickets_max).filter(counts);
+        let is_nested = |waiter: &TicketRef<'_>| waiter.enclosing().is_some_and(|locks| !locks.keys.is_empty());
+        let further_back = key.waiting_tickets().take(QUEUE_SEARCH_MAX).skip(tickets_max);
+        let nested = further_back.filter(is_nested).take(WAITS_MAX);
+        let waiters = key.waiting_tickets().take(tickets_max).chain(nested).filter(counts);
         let waiters = waiters.map(|waiter| Waiter {
             owner: Arc::clone(&waiter.spec().owner),
             ticket: waiter.id(),
