@@ -17,7 +17,7 @@ from manual.examples import ManualTest, blocks
 
 PAGE = "docs/guides/leader.md"
 (COMMAND,) = blocks(PAGE, "sh")
-(PROGRAM,) = blocks(PAGE, "python")
+PROGRAM, OBSERVER = blocks(PAGE, "python")
 
 
 def check(command: list) -> None:
@@ -43,9 +43,11 @@ def check(command: list) -> None:
         tokens = [token(first)]
         second = start()
         wait_for("a candidate", lambda: "waiting 1" in ask("show"))
+        observed = run(sys.executable, "-c", OBSERVER, env=variables).stdout
+        assert observed.split()[0] in ask("show").splitlines()[1], observed
         first.stop()
         # Only `ticketlock lock` tells the server that its work was stopped.
-        endings = ["stopped"] if command[0] == "sh" else ["failed", "released"]
+        endings = ["stopped"] if command[0] == "sh" else ["failed", "succeeded"]
         assert ask("history").splitlines()[1].split()[0] in endings, command
         tokens.append(token(second))
 
@@ -53,10 +55,16 @@ def check(command: list) -> None:
         second.process.send_signal(signal.SIGSTOP)
         tokens.append(token(third))
         second.process.send_signal(signal.SIGCONT)
-        server.process.send_signal(signal.SIGSTOP)
-        for worker in (second, third):
-            assert worker.process.wait(2 * BOUND_SECONDS) != 0, command
-            worker.expect("the lock was lost")
+        if command[0] == "sh":
+            server.process.send_signal(signal.SIGSTOP)
+            for worker in (second, third):
+                assert worker.process.wait(2 * BOUND_SECONDS) != 0, command
+            second.expect("the lock was lost.*this program has stalled for")
+            third.expect("the lock was lost")
+        else:
+            wait_for("the former leader", lambda: "waiting 1" in ask("show"))
+            third.stop()
+            wait_for("its next term", lambda: token(second) > tokens[-1])
         assert tokens == sorted(set(tokens))
 
 

@@ -205,24 +205,31 @@ class RefusalTest(ManualTest):
             ("reports/daily", f"{TARGET}/debug/examples/first_lock"),
             ("reports/daily", f"{TARGET}/clients/go/example"),
             ("reports/daily", f"java @{TARGET}/clients/java/options Example.java"),
-            (
-                "leader/mailer",
-                f"TICKETLOCK_ENDPOINT=http://127.0.0.1:8476 {TARGET}/debug/examples/leader",
-            ),
         ]:
             with self.subTest(command):
                 self.check_refusal(key, command)
-        for key, (program,) in [
-            ("reports/daily", blocks("clients/python/README.md", "python")[:1]),
-            ("leader/mailer", blocks("docs/guides/leader.md", "python")),
-        ]:
-            with self.subTest(key):
-                self.check_refusal(
-                    key,
-                    'python3 -c "$PROGRAM"',
-                    PROGRAM=program,
-                    PYTHONPATH=PYTHON_CLIENT,
+        self.check_refusal(
+            "reports/daily",
+            'python3 -c "$PROGRAM"',
+            PROGRAM=blocks("clients/python/README.md", "python")[0],
+            PYTHONPATH=PYTHON_CLIENT,
+        )
+
+    def test_a_refused_leader_queues_again_without_working(self) -> None:
+        key = "leader/mailer"
+        program = blocks("docs/guides/leader.md", "python")[0]
+        self.take(key)
+        for command in [f"{TARGET}/debug/examples/leader", 'python3 -c "$PROGRAM"']:
+            with self.subTest(command):
+                leader = self.start(command, PROGRAM=program, PYTHONPATH=PYTHON_CLIENT)
+                ticket = self.wait_for_ticket(key, leader)
+                self.output_of(
+                    f"ticketlock cancel {key} --ticket {ticket} --reason test"
                 )
+                self.assertNotIn(self.wait_for_ticket(key, leader), [None, ticket])
+                leader.stop()
+                _, output = leader.finish()
+                self.assertNotIn("working", output)
 
     def test_scripts_with_two_steps_release_their_lock_and_stop_after_a_loss(
         self,

@@ -1,11 +1,17 @@
 """The examples for programs, grpcurl, fencing and other locks do what their pages say."""
 
-import contextlib
-import sqlite3
+import os
+import signal
+import subprocess
+import sys
+import unittest
 
+from processes import Child, Server
+from support.commands import run
 from support.paths import ROOT
+from support.postgres import empty_postgres, psql
 
-from manual.examples import ManualTest, blocks
+from manual.examples import ManualTest, blocks, shown_commands
 
 PROGRAM_GUIDE = "docs/guides/program.md"
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
@@ -58,16 +64,7 @@ class GuidesTest(ManualTest):
         )
         status, output = program.finish()
         self.assertEqual(status, 1, output)
-        self.assertIn("LockLost", output)
-
-    def test_the_database_refuses_a_former_holder(self) -> None:
-        page = "docs/guides/fencing.md"
-        (self.folder / "deposit.py").write_text(blocks(page, "python")[0])
-        self.check_console("".join(blocks(page, "console")))
-
-        with contextlib.closing(sqlite3.connect(self.folder / "bank.db")) as database:
-            balances = database.execute("SELECT balance FROM accounts").fetchall()
-        self.assertEqual(balances, [(1,)])
+        self.assertIn("WorkInterrupted", output)
 
     def test_a_job_holds_both_locks_during_a_switch(self) -> None:
         page = "docs/guides/other-locks.md"
@@ -77,3 +74,36 @@ class GuidesTest(ManualTest):
 
         self.output_of(blocks(page, "sh")[0].replace("/var/lock/", ""))
         self.check_console(blocks(page, "console")[0])
+
+
+class FencingTest(unittest.TestCase):
+    def test_the_database_refuses_a_former_holder(self) -> None:
+        page = "docs/guides/fencing.md"
+        server = self.enterContext(Server())
+        url = self.enterContext(empty_postgres())
+        psql(url, blocks(page, "sql")[0])
+        variables = os.environ | {
+            "TICKETLOCK_ENDPOINT": f"http://{server.grpc}",
+            "DATABASE_URL": url,
+            "PYTHONPATH": PYTHON_CLIENT,
+        }
+        (program,) = blocks(page, "python")
+        (shown,) = shown_commands(blocks(page, "console")[0])
+        arguments = shown.command.split()[2:]
+
+        def transfer() -> str:
+            return run(sys.executable, "-c", program, *arguments, env=variables).stdout
+
+        stalling = program.replace("    with db.", "    input('read\\n')\n    with db.")
+        stalling = stalling.replace("transfer))", "transfer, ttl=3))")
+        command = [sys.executable, "-c", stalling, *arguments]
+        late = self.enterContext(Child(*command, env=variables, stdin=subprocess.PIPE))
+        late.expect("read")
+        late.process.send_signal(signal.SIGSTOP)
+        self.assertEqual(transfer(), shown.output)
+        transfer()
+
+        late.process.send_signal(signal.SIGCONT)
+        print(file=late.process.stdin, flush=True)
+        late.expect("refused: a later holder has used accounts/ann")
+        self.assertEqual(transfer(), shown.output.replace("30", "90"))
