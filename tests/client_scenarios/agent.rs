@@ -113,6 +113,11 @@ impl Agent {
         assert!(self.child.wait().expect("it has ended").success());
     }
 
+    /// Returns the next line of any request, without waiting.
+    pub fn arrived_event(&mut self) -> Option<String> {
+        self.unread.pop_front().or_else(|| self.events.try_recv().ok())
+    }
+
     /// Waits for the next event of a request. Returns its kind and its value.
     pub fn next_event(&mut self, name: &str) -> (String, String) {
         let is_own = |line: &String| line.split(' ').next() == Some(name);

@@ -16,6 +16,7 @@ mod missed_grants;
 mod nginx;
 mod operators;
 mod overload;
+mod services;
 
 use std::time::{Duration, Instant};
 

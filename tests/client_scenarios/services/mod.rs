@@ -1,0 +1,74 @@
+//! Goal: in each client, work and its locks end together, also for a leader and with several keys.
+//!
+//! These tests control `run` and its relatives through a *work agent*. NAME is the name of a call.
+//!
+//! ```text
+//! run NAME KEY OPTION…        starts the call in the background
+//! many NAME KEY,KEY… OPTION…  the same for several keys; `-` is the empty list
+//! lead NAME KEY OPTION…       the same for a leader
+//!                             Options: ttl=MS, wait=MS, deadline=MS (for the whole call), max_hold=MS, once=ID, shared,
+//!                             reentrant (except in Rust), inside=OTHER (the work of OTHER makes this call, and awaits it),
+//!                             escalate (that work then ends with the error of this call)
+//! cancel NAME                 lets the caller cancel
+//! return NAME, fail NAME      end the work, which goes on until then, also after it was told to stop
+//! close                       closes the client, and then prints `closed`
+//!
+//! NAME queued AHEAD
+//! NAME began GRANT…           KEY=TOKEN/LOWEST_VALID/PREVIOUS_STATUS for each key
+//! NAME told                   the work has seen its signal to stop
+//! NAME leaving                the last action of the work
+//! NAME not_begun REASON TEXT  this and the following events only depend on the result of the call
+//! NAME interrupted REASON TEXT
+//! NAME finished ok|error|unconfirmed
+//! NAME cancelled              asyncio's `CancelledError`
+//! ```
+
+mod handlers;
+mod leaders;
+mod nesting;
+mod scene;
+mod several_keys;
+mod table;
+mod transfers;
+
+macro_rules! test_form {
+    ($module:ident, $form:ident, [$($subject:ident::{$($scenario:ident),* $(,)?}),* $(,)?]) => {
+        mod $module {
+            use crate::services;
+            $($(#[test] fn $scenario() { services::$subject::$scenario(services::scene::Form::$form); })*)*
+        }
+    };
+}
+
+macro_rules! test_forms {
+    ($($module:ident: $form:ident),*; $scenarios:tt) => {
+        $(test_form!($module, $form, $scenarios);)*
+    };
+}
+
+test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript, java: Java, go: Go; [
+    table::{
+        loss_before,         loss_during,         loss_after,
+        cancellation_before, cancellation_during, cancellation_after,
+        deadline_before,     deadline_during,     deadline_after,
+        error_before,        error_during,        error_after,
+        shutdown_before,     shutdown_during,     shutdown_after,
+        outage_before,       outage_during,       outage_after,
+    },
+    table::{a_stall_is_named, a_job_reports_its_result, a_lock_shows_the_facts_of_its_grant, a_request_follows_its_own_unlock},
+    nesting::{a_deadlock_by_hand_is_named},
+    several_keys::{
+        keys_are_locked_in_the_order_of_their_bytes,
+        a_failure_releases_all_keys,
+        one_limit_covers_the_wait_for_all_keys,
+        the_loss_of_any_key_ends_the_wait_or_the_work,
+    },
+    leaders::{a_leader_queues_again, a_stopped_leader_hands_over, a_leader_ends_with_its_work_or_a_lasting_error},
+]);
+
+/// The Rust client has no option for re-entry.
+mod except_rust {
+    test_forms!(python: Python, asyncio: Asyncio, typescript: TypeScript, java: Java, go: Go; [
+        nesting::{a_lost_lock_is_not_entered_again, a_writer_can_read},
+    ]);
+}

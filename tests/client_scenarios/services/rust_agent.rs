@@ -1,0 +1,178 @@
+//! The work agent of the Rust client: see `mod.rs`.
+
+#![expect(
+    clippy::print_stdout,
+    clippy::expect_used,
+    reason = "a test program that reports events"
+)]
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use ticketlock_client::{Client, Guard, LockBuilder, RunError, Stop};
+use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
+use tokio::sync::{Mutex, Notify, mpsc};
+
+/// What the work does next.
+enum Step {
+    End(Result<(), String>),
+    Call(Arc<Call>),
+}
+
+struct Call {
+    client: Client,
+    kind: String,
+    name: String,
+    keys: String,
+    options: HashMap<String, String>,
+    cancellation: Notify,
+    next_step: mpsc::UnboundedSender<Step>,
+    steps: Mutex<mpsc::UnboundedReceiver<Step>>,
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let client = Client::builder().use_environment().connect_lazy()?;
+    let mut calls: HashMap<String, Arc<Call>> = HashMap::new();
+    let mut commands = BufReader::new(stdin()).lines();
+    while let Some(command) = commands.next_line().await? {
+        let find = |name: &str| calls.get(name).ok_or("unknown name");
+        match *Vec::from_iter(command.split(' ')) {
+            [kind, name, keys, ref options @ ..] => {
+                let call = Call::new(&client, kind, name, keys, options);
+                match call.options.get("inside") {
+                    Some(outer) => find(outer)?.next_step.send(Step::Call(Arc::clone(&call)))?,
+                    None => drop(tokio::spawn(Arc::clone(&call).make())),
+                }
+                calls.insert(name.to_owned(), call);
+            }
+            ["cancel", name] => find(name)?.cancellation.notify_one(),
+            ["return", name] => find(name)?.next_step.send(Step::End(Ok(())))?,
+            ["fail", name] => find(name)?.next_step.send(Step::End(Err("as requested".to_owned())))?,
+            ["close"] => {
+                let client = client.clone();
+                tokio::spawn(async move { println!("closed {:?}", client.close(Duration::from_secs(5)).await) });
+            }
+            _ => return Err(format!("unknown command: {command}").into()),
+        }
+    }
+    Ok(())
+}
+
+impl Call {
+    fn new(client: &Client, kind: &str, name: &str, keys: &str, options: &[&str]) -> Arc<Self> {
+        let options = options
+            .iter()
+            .map(|option| option.split_once('=').unwrap_or((option, "")));
+        let (next_step, steps) = mpsc::unbounded_channel();
+        Arc::new(Self {
+            client: client.clone(),
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            keys: keys.to_owned(),
+            options: options
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            cancellation: Notify::new(),
+            next_step,
+            steps: Mutex::new(steps),
+        })
+    }
+
+    fn configure(&self, mut request: LockBuilder) -> LockBuilder {
+        for (option, value) in &self.options {
+            request = match option.as_str() {
+                "ttl" => request.ttl(milliseconds(value)),
+                "wait" => request.wait(milliseconds(value)),
+                "max_hold" => request.max_hold(milliseconds(value)),
+                "once" => request.once(value),
+                "shared" => request.shared(),
+                _ => request,
+            };
+        }
+        let name = self.name.clone();
+        request.on_queued(move |queued| println!("{name} queued {}", queued.position))
+    }
+
+    /// Makes the call, and prints its result.
+    fn make(self: Arc<Self>) -> BoxFuture<'static, Result<(), String>> {
+        let call = Arc::clone(&self);
+        let work = move |guards, stop| Arc::clone(&call).work(guards, stop);
+        let request = self.configure(self.client.lock(&self.keys));
+        let run = match self.kind.as_str() {
+            "run" => request.run(move |guard, stop| work(vec![guard], stop)),
+            "lead" => request.lead(move |guard, stop| work(vec![guard], stop)),
+            _ => self.client.run_many(
+                self.keys.split(',').filter(|key| *key != "-"),
+                |request| self.configure(request),
+                move |guards, stop| work(guards.into_values().collect(), stop),
+            ),
+        };
+
+        Box::pin(async move {
+            let deadline = self
+                .options
+                .get("deadline")
+                .map_or(Duration::MAX, |time| milliseconds(time));
+            let result = run
+                .until(tokio::time::timeout(deadline, self.cancellation.notified()))
+                .await;
+            let event = match &result {
+                Ok(()) => "finished ok".to_owned(),
+                Err(RunError::NotBegun(error)) => format!("not_begun {} {error}", error.reason()),
+                Err(RunError::Interrupted { cause, .. }) => format!("interrupted {} {cause}", cause.reason()),
+                Err(RunError::Unconfirmed(())) => "finished unconfirmed".to_owned(),
+                Err(_) => "finished error".to_owned(),
+            };
+            println!("{} {event}", self.name);
+            result.map_err(|error| error.to_string())
+        })
+    }
+
+    async fn work(self: Arc<Self>, guards: Vec<Arc<Guard>>, stop: Stop) -> Result<(), String> {
+        let name = &self.name;
+        println!(
+            "{name} began {}",
+            Vec::from_iter(guards.iter().map(|guard| describe(guard))).join(" ")
+        );
+
+        let mut steps = self.steps.lock().await;
+        let mut is_told = false;
+        let result = loop {
+            tokio::select! {
+                biased;
+                () = stop.requested(), if !is_told => {
+                    is_told = true;
+                    println!("{name} told");
+                }
+                Some(step) = steps.recv() => match step {
+                    Step::End(result) => break result,
+                    Step::Call(inner) => {
+                        let result = Arc::clone(&inner).make().await;
+                        if result.is_err() && inner.options.contains_key("escalate") {
+                            break result;
+                        }
+                    }
+                },
+            }
+        };
+        println!("{name} leaving");
+        result
+    }
+}
+
+fn describe(guard: &Guard) -> String {
+    let previous = format!("{:?}", guard.previous_outcome().status).to_lowercase();
+    format!(
+        "{}={}/{}/{previous}",
+        guard.key(),
+        guard.fencing_token(),
+        guard.lowest_valid()
+    )
+}
+
+fn milliseconds(text: &str) -> Duration {
+    Duration::from_millis(text.parse().expect("a number"))
+}

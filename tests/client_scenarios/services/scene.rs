@@ -1,0 +1,250 @@
+//! A server, a work agent whose connection can break, and an operator who watches them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use test_support::PATIENCE;
+use test_support::agent_programs::{clients, java, node, prepared, python};
+use test_support::built::example_path;
+use test_support::cli_server::ServerProcess;
+use test_support::proxy::{Link, Proxy};
+use test_support::wait::wait_until;
+use ticketlock_client::{Client, Guard, LockInfo};
+use tokio::runtime::Runtime;
+
+use crate::agent::{Agent, Language};
+
+/// A client, or one of the two APIs of Python's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Rust,
+    Python,
+    Asyncio,
+    TypeScript,
+    Java,
+    Go,
+}
+
+impl Form {
+    pub const ALL: [Self; 6] = [
+        Self::Rust,
+        Self::Python,
+        Self::Asyncio,
+        Self::TypeScript,
+        Self::Java,
+        Self::Go,
+    ];
+
+    pub fn start(self, endpoint: &str, variables: &[(&str, &str)]) -> Agent {
+        let python_with = |api| {
+            let mut command = python(&clients().join("python/tests/work_agent.py"));
+            command.arg(api);
+            (Language::Python, command)
+        };
+        let (language, mut command) = match self {
+            Self::Rust => (Language::Rust, Command::new(example_path("rust_work_agent"))),
+            Self::Python => python_with("blocking"),
+            Self::Asyncio => python_with("asyncio"),
+            Self::TypeScript => (
+                Language::TypeScript,
+                node(&clients().join("typescript/test/work-agent.js")),
+            ),
+            Self::Java => (Language::Java, java(Path::new("WorkAgent"))),
+            Self::Go => (Language::Go, Command::new(prepared("clients/go/work-agent"))),
+        };
+        command
+            .env("TICKETLOCK_ENDPOINT", endpoint)
+            .envs(variables.iter().copied());
+        Agent::spawn(language, &mut command)
+    }
+}
+
+/// What the work has learnt about one of its locks.
+#[derive(Debug)]
+pub struct Grant {
+    pub token: u64,
+    pub lowest_valid: u64,
+    pub previous: String,
+}
+
+/// Reads the value of the event `began`.
+pub fn grants(event: &str) -> BTreeMap<String, Grant> {
+    let mut grants = BTreeMap::new();
+    for word in event.split(' ') {
+        let (key, facts) = word.split_once('=').expect("KEY=FACTS");
+        let mut facts = facts.split('/');
+        let mut next = || facts.next().expect("three facts").to_owned();
+        let grant = Grant {
+            token: next().parse().expect("a token"),
+            lowest_valid: next().parse().expect("a token"),
+            previous: next(),
+        };
+        grants.insert(key.to_owned(), grant);
+    }
+    grants
+}
+
+/// Lets a time run out.
+pub fn outlast(time: Duration) {
+    let began = Instant::now();
+    wait_until("the time has passed", || began.elapsed() >= time);
+}
+
+pub struct Scene {
+    pub agent: Agent,
+    pub server: ServerProcess,
+    form: Form,
+    operator: Client,
+    proxy: Proxy,
+    runtime: Runtime,
+}
+
+impl Scene {
+    /// Returns when the agent is connected, so that its start counts for no deadline.
+    pub fn new(form: Form) -> Self {
+        Self::with_variables(form, &[])
+    }
+
+    pub fn with_variables(form: Form, variables: &[(&str, &str)]) -> Self {
+        let mut scene = Self::start(form, Link::Open, variables);
+        scene.begin("run first first");
+        scene.end("return first", "finished ok");
+        scene
+    }
+
+    /// The agent starts while no server can be reached.
+    pub fn in_outage(form: Form) -> Self {
+        Self::start(form, Link::Reset, &[])
+    }
+
+    fn start(form: Form, link: Link, variables: &[(&str, &str)]) -> Self {
+        let server = ServerProcess::start();
+        let runtime = Runtime::new().expect("a runtime");
+        let address = server.endpoint.trim_start_matches("http://").parse();
+        let proxy = runtime.block_on(Proxy::start(address.expect("an address")));
+        proxy.link.send_replace(link);
+        let operator = Client::builder().endpoint(&server.endpoint).connect_timeout(PATIENCE);
+        Self {
+            agent: form.start(&format!("http://{}", proxy.address), variables),
+            operator: operator.connect_lazy().expect("valid"),
+            server,
+            form,
+            proxy,
+            runtime,
+        }
+    }
+
+    pub fn set_link(&self, link: Link) {
+        self.proxy.link.send_replace(link);
+    }
+
+    /// Starts a call, and waits until its work has begun. Returns the grant of its first key.
+    #[track_caller]
+    pub fn begin(&mut self, command: &str) -> Grant {
+        self.agent.send(command);
+        self.expect_work(name_in(command))
+    }
+
+    #[track_caller]
+    pub fn expect_work(&mut self, name: &str) -> Grant {
+        grants(&self.agent.expect(name, "began"))
+            .into_values()
+            .next()
+            .expect("a grant")
+    }
+
+    /// Sends a command after which a call ends with this result.
+    #[track_caller]
+    pub fn end(&mut self, command: &str, expected: &str) -> String {
+        self.agent.send(command);
+        self.expect_result(name_in(command), expected)
+    }
+
+    /// Waits for the result of a call, which has to begin with `expected`.
+    #[track_caller]
+    pub fn expect_result(&mut self, name: &str, expected: &str) -> String {
+        let result = result_of(&mut self.agent, name);
+        assert!(
+            result.starts_with(expected),
+            "{name}: {result:?}, but {expected:?} was expected"
+        );
+        result
+    }
+
+    /// The same after `cancel`. A cancelled task of asyncio has to end with `CancelledError`, however far it has got.
+    #[track_caller]
+    pub fn expect_cancelled(&mut self, name: &str, expected: &str) {
+        self.expect_result(
+            name,
+            if self.form == Form::Asyncio {
+                "cancelled"
+            } else {
+                expected
+            },
+        );
+    }
+
+    /// Ends the work, and holds back its unlock.
+    #[track_caller]
+    pub fn end_without_unlock(&mut self, command: &str) {
+        self.set_link(Link::NoRequests);
+        self.agent.ask(command, "leaving");
+    }
+
+    /// Waits for a lock as another program.
+    pub fn take(&self, key: &str) -> Guard {
+        let request = self.operator.lock(key).wait(PATIENCE);
+        self.runtime
+            .block_on(request.into_future())
+            .expect("the key becomes free")
+    }
+
+    pub fn state(&self, key: &str) -> LockInfo {
+        self.runtime.block_on(self.operator.get(key)).expect("a response")
+    }
+
+    pub fn until_waiters(&self, key: &str, count: usize) {
+        wait_until(&format!("{key} has {count} waiters"), || {
+            self.state(key).waiters.len() == count
+        });
+    }
+
+    /// Checks that nobody else gets the key, for long enough that a wrong unlock would have arrived.
+    #[track_caller]
+    pub fn expect_held(&self, key: &str) {
+        self.server.expect_locked_for(key, "500ms");
+    }
+
+    /// Checks that the key is released, long before a lease of the default length would end.
+    #[track_caller]
+    pub fn expect_released(&self, key: &str) {
+        let next = self.take(key);
+        assert!(next.waited() < Duration::from_secs(15), "{key}: {:?}", next.waited());
+    }
+
+    pub fn force_unlock(&self, key: &str) {
+        self.revoke(key, Duration::ZERO);
+    }
+
+    pub fn revoke(&self, key: &str, within: Duration) {
+        let token = self.state(key).holders.first().expect("a holder").fencing_token;
+        let revoking = self.operator.revoke(key, token, "test", "operator", within);
+        self.runtime.block_on(revoking).expect("a response");
+    }
+}
+
+/// Returns the next event of a call that is not about its progress.
+pub fn result_of(agent: &mut Agent, name: &str) -> String {
+    loop {
+        let (kind, value) = agent.next_event(name);
+        if !["queued", "told", "leaving"].contains(&kind.as_str()) {
+            return format!("{kind} {value}");
+        }
+    }
+}
+
+fn name_in(command: &str) -> &str {
+    command.split(' ').nth(1).expect("a name")
+}
