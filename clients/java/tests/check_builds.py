@@ -33,6 +33,7 @@ PROJECT = """<project>
 </project>"""
 SNIPPETS = """import io.ticketlock.*;
 import java.time.Duration;
+import java.util.List;
 class Snippets {{
     public static void main(String[] arguments) throws Exception {{
         try (var client = new Client()) {{
@@ -152,7 +153,11 @@ class NewProjectTest(ManualTest):
             *blocks(README, "xml"),
             dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"]),
         ]
-        statements = blocks(README, "java")[2:-1]
+        # The leader never ends, so it is only compiled.
+        statements = [
+            f"if (false) {it}" if it.startswith("client.lead(") else it
+            for it in blocks(README, "java")[3:-1]
+        ]
         path = self.build(
             dependencies,
             managed,

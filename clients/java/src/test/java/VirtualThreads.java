@@ -55,7 +55,10 @@ final class VirtualThreads {
 
   private static Object work(Client client, int number, LockOptions options)
       throws InterruptedException {
-    if (number % 2 == 0) {
+    if (number % 3 == 0) {
+      return client.run("virtual", options, lock -> client.get("other"));
+    }
+    if (number % 3 == 1) {
       return client.withLock("virtual", options, lock -> client.get("other"));
     }
     java.util.concurrent.locks.Lock lock = client.reentrantLock("virtual", options);

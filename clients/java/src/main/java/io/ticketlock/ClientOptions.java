@@ -70,8 +70,14 @@ public final class ClientOptions {
    * Supplies the token, instead of {@link #token}, {@link #tokenFile} and their variables. The
    * client calls the function in a separate thread, before each connection and up to once a second,
    * and reconnects if the result has changed. So return the same token until you have renewed it.
-   * If the function throws, the client keeps the previous token, and asks again. It interrupts a
-   * call after the {@link #timeout}, but no earlier than after 5 s, and ignores its result.
+   *
+   * <p>If the function throws or needs more than a second, the client uses the previous token, and
+   * asks again. If the server refuses that token, the client keeps trying as in an outage. Errors
+   * and logs only name the class of the exception, because its message could contain a secret.
+   *
+   * <p>The client interrupts a call after the {@link #timeout}, but no earlier than after 5 s,
+   * ignores its result, and calls the function again. While 16 interrupted calls still hang, it
+   * starts no further one.
    */
   public ClientOptions tokenFunction(Callable<String> function) {
     tokenFunction = required("tokenFunction", function);
@@ -102,7 +108,7 @@ public final class ClientOptions {
   /**
    * Your own TLS settings, instead of {@link #ca}, {@link #certificate} and their variables. The
    * client adds ALPN and checks the server's name. With these settings, Java refuses a name that
-   * has an underscore.
+   * has an underscore. Use {@link #ca} for such a host.
    */
   public ClientOptions sslContext(SSLContext context) {
     sslContext = required("sslContext", context);
@@ -112,7 +118,11 @@ public final class ClientOptions {
   /**
    * Adds a header to all calls, for example for a gateway, or replaces its value. The constructor
    * of the client refuses an invalid header, and those that gRPC or HTTP/2 reserve. It removes
-   * spaces around the value, and appends a {@code user-agent} to its own.
+   * spaces around the value, and appends a {@code user-agent} to its own. Names ignore case, and
+   * must not end in {@code -bin}.
+   *
+   * <p>Headers can be secret, so a client with headers does not follow a standby from https to
+   * http, except to a loopback address.
    */
   public ClientOptions header(String name, String value) {
     String lowerCase = required("header", name).toLowerCase(Locale.ROOT);
