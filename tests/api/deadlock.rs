@@ -1,5 +1,5 @@
 //! Goal: a request that would close a cycle of waiting owners is refused at once, also if several clients close cycles at the same time
-//! (I3). `ticketlock-core` tests which cycles are deadlocks.
+//! (C3). `ticketlock-core` tests which cycles are deadlocks.
 
 #![expect(clippy::expect_used, clippy::panic, reason = "tests")]
 

@@ -14,7 +14,7 @@ use crate::types::{
 /// A request to a shard. The caller has already validated the lengths, ranges and encodings of all fields.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Creates a ticket, or re-attaches to an existing one (I1). Answered by [`Reply::Lock`]; everything else is sent
+    /// Creates a ticket, or re-attaches to an existing one (C1). Answered by [`Reply::Lock`]; everything else is sent
     /// to the stream as events.
     Lock(Box<LockRequest>),
     /// Grants the lock immediately or refuses it (Q5). The `stream` of the request is `None`. Answered by
@@ -54,7 +54,7 @@ pub enum Command {
         /// the caller repeats the command afterwards.
         within: Duration,
     },
-    /// Removes a waiting ticket from the queue, on behalf of an operator or because of a deadlock (I3). Answered by
+    /// Removes a waiting ticket from the queue, on behalf of an operator or because of a deadlock (C3). Answered by
     /// [`Reply::CancelTicket`].
     CancelTicket {
         key: Arc<str>,
@@ -85,7 +85,7 @@ pub struct LockRequest {
     pub attach_number: u64,
     /// If true, the request only attaches to an existing ticket and never creates one.
     pub attach_only: bool,
-    /// If the request has to wait, the caller checks whether this causes a deadlock (I3).
+    /// If the request has to wait, the caller checks whether this causes a deadlock (C3).
     pub detect_deadlock: bool,
     /// Each ticket keeps a reference to this as long as it exists, so that the caller can count the tickets of a
     /// client.
@@ -178,7 +178,7 @@ pub enum TryReply {
 pub enum UnlockReply {
     /// This command has removed a claim from the hold. The hold has ended if no claims are left.
     Released {
-        /// The number of remaining claims, which is not zero only after a re-entry (I2).
+        /// The number of remaining claims, which is not zero only after a re-entry (C2).
         claims: u32,
     },
     /// The request was waiting and has left the queue.
@@ -230,9 +230,9 @@ pub enum Refusal {
     },
     /// A re-entry must use the mode of the existing hold.
     ModeMismatch,
-    /// The same request id was used for a request with a different mode or `same_owner` policy (I1).
+    /// The same request id was used for a request with a different mode or `same_owner` policy (C1).
     RequestIdReused,
-    /// The hold has several claims, so the unlock must contain a request id (I2).
+    /// The hold has several claims, so the unlock must contain a request id (C2).
     RequestIdRequired,
     /// The queue of the key is full.
     QueueFull {
@@ -244,6 +244,6 @@ pub enum Refusal {
         /// The maximum number of claims per hold.
         limit: u32,
     },
-    /// A request with a higher attach number has replaced this one (I1).
+    /// A request with a higher attach number has replaced this one (C1).
     Superseded,
 }

@@ -12,13 +12,13 @@ pub struct Config {
     pub away_wait: Duration,
     /// The time after a recovery in which clients can resume requests that depend on a stream (T4).
     pub recovery_grace: Duration,
-    /// The time for which the shard remembers requests that ended without an unlock, to answer retries (I1).
+    /// The time for which the shard remembers requests that ended without an unlock, to answer retries (C1).
     pub request_memory: Duration,
     /// Bound: the number of remembered ends per shard. At the limit, the oldest one is forgotten.
     pub ends_max: usize,
     /// Bound: the number of waiters per key.
     pub waiters_max: u32,
-    /// Bound: the number of claims per hold (I2).
+    /// Bound: the number of claims per hold (C2).
     pub claims_max: u32,
     /// Bound: the number of expired timers and of grants per step. The next step continues with the rest.
     pub batch_max: usize,

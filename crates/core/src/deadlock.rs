@@ -1,4 +1,4 @@
-//! Deadlocks between owners that wait for each other's locks (rule I3).
+//! Deadlocks between owners that wait for each other's locks (rule C3).
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;

@@ -41,7 +41,7 @@ pub struct RequestOptions {
     pub detaches: bool,
     /// For an unlock: its outcome is replaced by a failure if the holder is at work (G7).
     pub outcome_if_detached: bool,
-    /// For an unlock without a request id: the id by which a repetition is recognised (I4).
+    /// For an unlock without a request id: the id by which a repetition is recognised (C4).
     pub unlock_id: Option<RequestId>,
 }
 

@@ -52,9 +52,9 @@ pub struct Step {
 pub struct UnlockDetails {
     /// The outcome is a failure because the holder was at work (G7).
     pub was_at_work: bool,
-    /// An earlier attempt of this unlock has released the lock, and the reply is that of that attempt (I4).
+    /// An earlier attempt of this unlock has released the lock, and the reply is that of that attempt (C4).
     pub is_repetition: bool,
-    /// Whether somebody else is known to have released the lock before (I4). Only set for `AlreadyReleased` without a
+    /// Whether somebody else is known to have released the lock before (C4). Only set for `AlreadyReleased` without a
     /// loss, and if the unlock has an id that tells it apart from others.
     pub is_released_by_other: Option<bool>,
 }
@@ -338,7 +338,7 @@ pub enum Event {
     },
     /// The hold was unlocked. This is the last event of the stream.
     Unlocked,
-    /// A newer stream has attached to the same request (I1). This is the last event of the stream.
+    /// A newer stream has attached to the same request (C1). This is the last event of the stream.
     Superseded,
 }
 
@@ -375,7 +375,7 @@ pub struct Granted {
     pub lowest_valid: Token,
     /// The length of the lease, which never exceeds `max_hold_left`.
     pub ttl: Duration,
-    /// The number of claims on the hold (I2).
+    /// The number of claims on the hold (C2).
     pub claims: u32,
     /// The time that the ticket spent in the queue.
     pub waited: Duration,
@@ -407,7 +407,7 @@ pub enum Obstacle {
         /// The reason for the removal.
         message: Arc<str>,
     },
-    /// The owners that would wait for each other, beginning with that of the refused request (I3).
+    /// The owners that would wait for each other, beginning with that of the refused request (C3).
     Deadlock(Arc<[DeadlockStep]>),
 }
 
@@ -444,7 +444,7 @@ pub struct HolderView {
     pub spec: Arc<LockSpec>,
     pub ticket: TicketId,
     pub token: Token,
-    /// The number of claims on the hold (I2).
+    /// The number of claims on the hold (C2).
     pub claims: u32,
     /// The time since the grant. After a recovery, see [`Shard::set_age`](crate::Shard::set_age).
     pub held: Duration,

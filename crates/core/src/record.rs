@@ -47,7 +47,7 @@ pub struct TicketRecord {
     pub spec: Arc<LockSpec>,
     /// The length of the lease: the longest TTL of all claims.
     pub ttl: Duration,
-    /// The requests that share this ticket. A waiter has exactly one; each re-entry adds one (I2).
+    /// The requests that share this ticket. A waiter has exactly one; each re-entry adds one (C2).
     pub claims: SmallVec<[ClaimRecord; 1]>,
     /// Only set for holders. It is boxed because most tickets of a long queue are waiters.
     pub hold: Option<Box<HoldRecord>>,
@@ -175,7 +175,7 @@ pub enum HolderState {
     Detached,
 }
 
-/// The record of an unlock that has named the token of a hold, but not its request id (I4).
+/// The record of an unlock that has named the token of a hold, but not its request id (C4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TokenUnlock {
@@ -236,7 +236,7 @@ pub struct HoldRecord {
 }
 
 /// The record of a request that ended without an unlock. Retries of the request receive the same answer for
-/// `request_memory` (I1).
+/// `request_memory` (C1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndRecord {
     /// Identifies this record within the shard.

@@ -62,7 +62,7 @@ impl core::fmt::Display for Token {
     }
 }
 
-/// A 128-bit id that a client generates for each logical request and reuses for its retries (I1). Anyone who knows the
+/// A 128-bit id that a client generates for each logical request and reuses for its retries (C1). Anyone who knows the
 /// id can act for the request, so events and views never contain it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub [u8; 16]);
@@ -139,7 +139,7 @@ pub enum OnDisconnect {
     Lease,
 }
 
-/// The policy for a request whose owner already holds the key with another request (I2).
+/// The policy for a request whose owner already holds the key with another request (C2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SameOwner {
     /// The request joins the queue like any other.
@@ -181,7 +181,7 @@ pub struct Outcome {
 
 /// The part of a lock request that never changes. The ticket, its record and all events share one copy.
 ///
-/// If several requests share a ticket (I2), the ticket has the `LockSpec` of the first one.
+/// If several requests share a ticket (C2), the ticket has the `LockSpec` of the first one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockSpec {
     pub key: Arc<str>,
@@ -275,7 +275,7 @@ pub enum RefusedReason {
     /// Another request for the key has taken the place of this one: a newer one (Q6, R3), or one that has done its job
     /// (R2).
     Replaced,
-    /// The wait would cause a deadlock (I3).
+    /// The wait would cause a deadlock (C3).
     Deadlock,
     /// The request may only attach to an existing ticket, but there is none.
     NotHeld,

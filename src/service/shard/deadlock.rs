@@ -1,4 +1,4 @@
-//! Refuses requests whose wait would cause a deadlock (rule I3 of `ticketlock-core`).
+//! Refuses requests whose wait would cause a deadlock (rule C3 of `ticketlock-core`).
 
 use std::sync::Arc;
 

@@ -60,15 +60,15 @@
 //! - **T10** If no other server can take over, a renewal does not wait for earlier steps, provided that it changes no
 //!   record, and that a recovery from the committed record would give the hold the same lease or a longer one.
 //!
-//! Identity
-//! - **I1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its
+//! Claims, and the identity of requests
+//! - **C1** The key, the owner and the request id identify a request. A retry attaches to the existing ticket, and its
 //!   stream replaces the earlier one. If the request has already lost the lock or left the queue, retries receive the
 //!   same answer for `request_memory`.
-//! - **I2** If the owner already holds the key, `same_owner` determines whether another request waits, is refused, or
+//! - **C2** If the owner already holds the key, `same_owner` determines whether another request waits, is refused, or
 //!   joins the hold as a further *claim*.
-//! - **I3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other.
+//! - **C3** A request with `detect_deadlock` is refused if it would close a cycle of owners that wait for each other.
 //!   The cycle can contain keys of several shards ([`deadlock`](crate::deadlock)).
-//! - **I4** An unlock without the request id is remembered. A repetition with the same `unlock_id` gets the same reply
+//! - **C4** An unlock without the request id is remembered. A repetition with the same `unlock_id` gets the same reply
 //!   for `request_memory`. A holder that was at work (G7) is told of the unlock for its lease and `request_memory`.
 //!
 //! Jobs
@@ -112,15 +112,15 @@
 //! |---|---|---|
 //! | `state/mod.rs` | keys, tickets, claims, holds and waits | |
 //! | `state/queue.rs`, `ticket_list.rs` | the lists of waiters and holders | |
-//! | `state/lookup.rs`, `hash_index.rs` | the search for keys and requests | I1 |
+//! | `state/lookup.rs`, `hash_index.rs` | the search for keys and requests | C1 |
 //! | `state/timer_heap.rs` | the order of the timers | |
 //! | `state/freeze_index.rs` | the search for the freezes of a key | F1 |
 //! | `state/pool_state.rs` | the free members of a pool | M3 |
 //! | `state/run_memory.rs`, `fair_budget.rs` | the remembered runs of each key, and which ones exceed the limits | R1 |
 //! | `state/skip_memory.rs` | the latest skips or misses of each key | R4, R6 |
-//! | `state/unlock_memory.rs` | the remembered unlocks by token | I4 |
+//! | `state/unlock_memory.rs` | the remembered unlocks by token | C4 |
 //! | `rules/misses.rs` | the records of jobs that end without a run | R6 |
-//! | `rules/lock.rs` | new requests and retries | Q1, Q5, I1, I2 |
+//! | `rules/lock.rs` | new requests and retries | Q1, Q5, C1, C2 |
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
 //! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
@@ -130,8 +130,8 @@
 //! | `rules/end.rs` | the end of a hold or a wait | Q2, Q4, G4, G5, T7 |
 //! | `rules/disconnect.rs` | the end of a stream | T3 |
 //! | `rules/lock_delay.rs` | ended holds that keep a key locked | T5 |
-//! | `rules/ended_requests.rs` | the memory of ended requests | I1 |
-//! | `rules/token_unlocks.rs` | detached locks, and unlocks by others than the holder | G7, I4 |
+//! | `rules/ended_requests.rs` | the memory of ended requests | C1 |
+//! | `rules/token_unlocks.rs` | detached locks, and unlocks by others than the holder | G7, C4 |
 //! | `rules/runs.rs` | the record of runs | R1 |
 //! | `rules/jobs.rs` | the requests that are skipped | Q6, R2 to R4 |
 //! | `rules/recover.rs` | the creation of a shard from its records | T4 |
@@ -224,9 +224,9 @@ pub struct Shard {
     /// All tickets by ticket number, and holders also by token. Both numbers come from the same counter, so they never
     /// collide.
     tickets_by_number: HashMap<u64, TicketIndex, FixedState>,
-    /// The waiting or holding requests that can be retried (I1).
+    /// The waiting or holding requests that can be retried (C1).
     live_requests: HashIndex<TicketIndex>,
-    /// The ends that are remembered to answer retries (I1), by record number. They are forgotten in this order.
+    /// The ends that are remembered to answer retries (C1), by record number. They are forgotten in this order.
     ends: BTreeMap<u64, RememberedEnd>,
     /// The numbers in `ends`, by the identity of the request and by the token.
     ended_requests: HashIndex<u64>,

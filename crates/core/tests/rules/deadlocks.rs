@@ -1,4 +1,4 @@
-//! Goal: deadlocks are reported as soon as they exist, and nothing else is (I3). The result is compared with what
+//! Goal: deadlocks are reported as soon as they exist, and nothing else is (C3). The result is compared with what
 //! happens when all owners that do not wait release their locks.
 
 use std::collections::BTreeMap;

@@ -79,8 +79,8 @@ fn every_rule_has_a_script() {
         .map(|path| path.file_stem().unwrap().to_string_lossy().into_owned())
         .collect();
     for rule in [
-        "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "i1",
-        "i2", "r1", "r2", "r3", "r4", "r5", "q7", "f1", "f2", "m1", "m2", "m3",
+        "q1", "q2", "q3", "q4", "q5", "g1", "g2", "g3", "g4", "g5", "t1", "t2", "t3", "t4", "t5", "t6", "t7", "c1",
+        "c2", "r1", "r2", "r3", "r4", "r5", "q7", "f1", "f2", "m1", "m2", "m3",
     ] {
         assert!(names.iter().any(|name| name.starts_with(rule)), "no script for {rule}");
     }

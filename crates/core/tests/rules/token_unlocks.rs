@@ -1,4 +1,4 @@
-//! Goal: a shard knows whether a lock is detached (G7), and whose unlock has ended it (I4), also after a restart.
+//! Goal: a shard knows whether a lock is detached (G7), and whose unlock has ended it (C4), also after a restart.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::types::{
 
 impl Shard {
     /// Handles the end of a stream (T3). If another stream has replaced it, it no longer belongs to a claim, and
-    /// nothing changes (I1).
+    /// nothing changes (C1).
     pub(crate) fn detach(&mut self, key: &str, id: TicketId, stream: StreamId, cause: DetachCause, step: &mut Step) {
         let now = step.now;
         let Some(index) = self.find_ticket(key, id) else {

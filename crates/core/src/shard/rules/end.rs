@@ -1,4 +1,4 @@
-//! The end of a hold or a wait by an unlock, a cancellation, an operator, or time (rules Q2, G4, G5, T7, I1).
+//! The end of a hold or a wait by an unlock, a cancellation, an operator, or time (rules Q2, G4, G5, T7, C1).
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -252,7 +252,7 @@ impl Shard {
     }
 
     /// Ends a hold without an unlock: informs its streams (G4), starts its lock delay (T5), and remembers the end for
-    /// retries (I1).
+    /// retries (C1).
     pub(crate) fn end_lost(&mut self, index: TicketIndex, reason: LostReason, step: &mut Step) {
         self.end_as_loss(index, reason, None, step);
     }

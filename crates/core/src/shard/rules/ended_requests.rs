@@ -1,4 +1,4 @@
-//! The memory of requests that ended without an unlock. Retries receive the same answer for `request_memory` (rule I1).
+//! The memory of requests that ended without an unlock. Retries receive the same answer for `request_memory` (rule C1).
 //!
 //! The exception is a request that left the queue because its client disconnected: a retry gets a new ticket at the
 //! tail.

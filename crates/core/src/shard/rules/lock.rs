@@ -1,4 +1,4 @@
-//! New requests for a lock, and retries that attach to an existing ticket (rules Q1, Q5, I1, I2).
+//! New requests for a lock, and retries that attach to an existing ticket (rules Q1, Q5, C1, C2).
 //!
 //! A re-entry and an attach with a plain stream acknowledge a grant (G3), because their responses contain the token.
 
@@ -268,7 +268,7 @@ impl Shard {
         }
     }
 
-    /// Attaches a retry to its existing ticket, and disconnects the earlier stream of the request (I1).
+    /// Attaches a retry to its existing ticket, and disconnects the earlier stream of the request (C1).
     fn attach(
         &mut self,
         index: TicketIndex,
@@ -368,14 +368,14 @@ impl Shard {
         self.push_to_claims(index, || Event::Queued(self.queued_event(index, position)), step);
     }
 
-    /// Returns true if the request would join a hold of its owner, and so needs no new ticket (I2).
+    /// Returns true if the request would join a hold of its owner, and so needs no new ticket (C2).
     #[must_use]
     pub fn is_reentry(&self, spec: &LockSpec) -> bool {
         let holder = self.find_holder(&spec.key, &spec.owner);
         spec.same_owner == SameOwner::Reenter && holder.is_some_and(|index| !self.tickets[index].is_manual)
     }
 
-    /// Applies the `same_owner` policy if the owner already holds the key (I2). Returns the ticket if the request has
+    /// Applies the `same_owner` policy if the owner already holds the key (C2). Returns the ticket if the request has
     /// joined the hold.
     fn reenter(&mut self, request: &Request, hash: u64, step: &mut Step) -> Result<Option<TicketIndex>, Refusal> {
         if request.spec.same_owner == SameOwner::Wait {
@@ -427,7 +427,7 @@ impl Shard {
     }
 
     /// Returns the ticket and the claim of an earlier attempt, or an error if the request id was used for a different
-    /// request (I1).
+    /// request (C1).
     #[inline]
     fn find_retried(
         &mut self,

@@ -1,4 +1,4 @@
-//! Detached locks, and unlocks by others than the holder (rules G7, I4).
+//! Detached locks, and unlocks by others than the holder (rules G7, C4).
 //!
 //! Everybody can know a token, but only the holder knows its request id. So an unlock without that id counts as that of
 //! somebody else. Only those unlocks are remembered, so that the usual one costs no record.
@@ -51,7 +51,7 @@ impl Shard {
         }
     }
 
-    /// Remembers an unlock without a request id, which is about to end the only claim of a hold (I4). Nothing is stored
+    /// Remembers an unlock without a request id, which is about to end the only claim of a hold (C4). Nothing is stored
     /// if neither its sender nor the holder would ask for it.
     pub(crate) fn remember_unlock(&mut self, index: TicketIndex, unlock: &WithOptions<Unlock>, step: &mut Step) {
         let ticket = &self.tickets[index];
@@ -104,7 +104,7 @@ impl Shard {
         }
     }
 
-    /// Returns the reply to an unlock whose claim has ended before, and tells it whose unlock that was (I4).
+    /// Returns the reply to an unlock whose claim has ended before, and tells it whose unlock that was (C4).
     pub(crate) fn late_unlock_reply(&self, token: Token, unlock: &WithOptions<Unlock>, step: &mut Step) -> UnlockReply {
         let unlock_id = unlock.options.unlock_id;
         let earlier = self.token_unlocks.get(&unlock.key, token);
@@ -129,7 +129,7 @@ impl Shard {
         reply
     }
 
-    /// Returns the last event for a client that resumes a hold which somebody else has released (I4).
+    /// Returns the last event for a client that resumes a hold which somebody else has released (C4).
     #[inline]
     pub(crate) fn missed_unlock(&self, request: &WithOptions<LockRequest>, hash: u64) -> Option<Event> {
         let is_asking = request.attach_only && request.options.reports_detach;

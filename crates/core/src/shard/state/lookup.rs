@@ -1,4 +1,4 @@
-//! Finds keys by their names, and requests by their identities (I1). Both keep their hashes, so a text is hashed only
+//! Finds keys by their names, and requests by their identities (C1). Both keep their hashes, so a text is hashed only
 //! once.
 
 use alloc::sync::Arc;

@@ -133,7 +133,7 @@ pub(crate) struct PendingOutcome {
     pub last_ticket: u64,
 }
 
-/// The end of a request, which is kept to answer its retries (I1).
+/// The end of a request, which is kept to answer its retries (C1).
 #[derive(Debug)]
 pub(crate) struct RememberedEnd {
     pub record: EndRecord,
@@ -260,7 +260,7 @@ impl<T> Spares<T> {
     }
 }
 
-/// The requests that share a ticket. There is more than one only if the owner has re-entered the lock (I2).
+/// The requests that share a ticket. There is more than one only if the owner has re-entered the lock (C2).
 pub(crate) type Claims = SmallVec<[Claim; 1]>;
 
 /// A request in the queue of a key (a waiter), or a request that was granted (a holder).
@@ -371,7 +371,7 @@ pub(crate) struct Claim {
     pub spec: Arc<LockSpec>,
     /// The hash of the identity of the request.
     pub hash: u64,
-    /// The highest attach number that was received (I1).
+    /// The highest attach number that was received (C1).
     pub attach_number: u64,
     /// The stream that receives the events, or `None` if the client is disconnected.
     pub stream: Option<Stream>,

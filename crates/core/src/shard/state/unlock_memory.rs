@@ -1,4 +1,4 @@
-//! The remembered unlocks by token, with their indexes (rule I4).
+//! The remembered unlocks by token, with their indexes (rule C4).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;

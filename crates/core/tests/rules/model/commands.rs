@@ -136,7 +136,7 @@ impl Model {
         ModelReply::Attached(false)
     }
 
-    /// Answers the request if it has a ticket, or if its end is remembered (I1).
+    /// Answers the request if it has a ticket, or if its end is remembered (C1).
     fn answer_retry(&mut self, request: &Request) -> Option<ModelReply> {
         if let Some(index) = self.find_ticket(&request.spec.key, &request.spec.owner, request.spec.request_id) {
             self.end_if_due(index);
@@ -233,7 +233,7 @@ impl Model {
         }
     }
 
-    /// Applies the `same_owner` policy (I2). Returns the ticket if the request has joined the hold.
+    /// Applies the `same_owner` policy (C2). Returns the ticket if the request has joined the hold.
     fn reenter(&mut self, request: &Request) -> Result<Option<usize>, &'static str> {
         if request.spec.same_owner == SameOwner::Wait {
             return Ok(None);
