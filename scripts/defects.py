@@ -1,22 +1,16 @@
 #!/usr/bin/env python3
 """Checks that the tests detect defects: changes the code so that it violates a guarantee, one defect after the other.
 
-Each defect replaces a text that occurs once in its file. The file is restored afterwards. If the tests run the agent of a changed
-client, it is built again after both steps. Names on the command line select defects. The exit status is 1 if the tests do not
-detect a defect.
+Each defect replaces a text that occurs once in its file. `defect_detection.py` says what counts as a detection, as does `--help`.
 """
 
-import os
-import signal
-import subprocess
 import sys
-import time
 from pathlib import Path
 
+sys.dont_write_bytecode = True
+from defect_detection import main
+
 ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-# All selected tests pass within this time, also on a busy machine.
-HANG_SECONDS = "300"
 CORE = ["-p", "ticketlock-core"]
 UNSYNCED = [*CORE, "unsynced::"]
 STORED_LEASES = [*CORE, "stored_leases::"]
@@ -36,19 +30,12 @@ COMMAND = ["--workspace", "--test", "cli"]
 JOURNEYS = ["--workspace", "--test", "journeys"]
 SCENARIOS = ["--workspace", "--test", "client_scenarios"]
 
-# The scenarios and journeys run an agent for each client, which `cargo test` does not build. Python needs no build.
-AGENT_BUILDS = {
-    "client-rs/": ["cargo", "build", "--locked", "--workspace", "--example", "rust_agent"],
-    "clients/typescript/": ["npm", "run", "build", "--prefix", "clients/typescript", "--silent"],
-    "clients/java/": ["clients/java/build.sh", TARGET / "clients/java"],
-    "clients/go/": ["clients/go/build.sh", TARGET / "clients/go"],
-}
-
 RULES = "crates/core/src/shard/"
 SHARD = "src/service/shard/"
 SESSION = "client-rs/src/session/"
+WORK = "client-rs/src/work/"
 
-# Name, guarantee, file, text, replacement, tests.
+# Name, guarantee, file, text, replacement, tests. If a test hangs instead of failing, its full name follows as a seventh value.
 DEFECTS = [
     ("token-reuse", "tokens grow over a restart", RULES + "rules/recover.rs",
      "counter: records.mark,", "counter: records.base,", CORE),
@@ -63,7 +50,7 @@ DEFECTS = [
     ("reload-hides-overdue", "a reload gives a listed job no new time", "src/service/context/monitored_jobs.rs",
      "earlier.get(key.as_str()).copied()", 'earlier.get("").copied()', [*COMMAND, "overdue::each_job"]),
     ("shared-runtime", "a blocked application keeps its locks", "client-rs/src/client/builder.rs",
-     "Background::choose(self.handle)", "Background::choose(self.handle.or(Handle::try_current().ok()))",
+     "self.handle.take())?;\n        let urls", "self.handle.take().or(Handle::try_current().ok()))?;\n        let urls",
      ["--workspace", "--test", "client", "runtimes::blocked"]),
     ("shortest-prefix", "a key counts for its longest monitored prefix", "src/telemetry/prefix_tree.rs",
      "node.position.or(longest)", "Option::or(longest, node.position)", [*COMMAND, "prefixes::a_key"]),
@@ -380,65 +367,24 @@ DEFECTS = [
     ("go-lease-late", "a lease in Go counts from its request", "clients/go/leases.go",
      "after(sent, certainPart(length))", "after(now, certainPart(length))",
      [*SCENARIOS, "go::a_lease_counts_from_its_request"]),
+    ("rust-work-not-told", "a loss reaches the work in Rust", WORK + "attempt.rs",
+     "stop.request();", "", [*SCENARIOS, "services::rust::loss_during"]),
+    ("rust-close-unlocks-work", "a closed client in Rust keeps the lock of work that still runs", WORK + "attempt.rs",
+     "options.is_released_by_work = true;", "", [*SCENARIOS, "services::rust::shutdown_during"]),
+    ("rust-failed-work-succeeds", "a job whose work has failed in Rust runs again", WORK + "attempt.rs",
+     "Ok(Ok(_)) if guards", "Ok(_) if guards", [*SCENARIOS, "services::rust::a_job_reports_its_result"]),
+    ("rust-keys-reversed", "Rust locks several keys in the same order as the other clients", WORK + "several_keys.rs",
+     "keys.iter().map(", "keys.iter().rev().map(", [*SCENARIOS, "services::rust::keys_are_locked_in_the_order"]),
+    ("rust-unlock-overtaken", "calls in Rust keep their order after a reconnect", SESSION + "events.rs",
+     "ids.sort_unstable();", "", [*SCENARIOS, "services::rust::a_request_follows_its_own_unlock"]),
+    ("python-loss-hidden", "`run` in Python reports a loss during the work", "clients/python/src/ticketlock/_runs.py",
+     "if loss := self.loss():", "if loss := None:", [*SCENARIOS, "services::python::loss_during"]),
+    ("python-close-unlocks-work", "a closed client in Python keeps the lock of work that still runs", "clients/python/src/ticketlock/_runs.py",
+     "claim.outlasts_close = True", "pass", [*SCENARIOS, "services::python::shutdown_during"]),
+    ("python-cancel-unlocks-work", "a cancelled task keeps its lock until the work has ended", "clients/python/src/ticketlock/_work.py",
+     "run.cancel()", "return run.cancel()", [*SCENARIOS, "services::asyncio::cancellation_during"]),
 ]
 
 
-def build(command):
-    built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
-    if built.returncode:
-        sys.exit(f"{command[0]} has failed to build the code:\n{built.stdout[-2000:]}{built.stderr[-2000:]}")
-
-
-def build_agent(file, tests):
-    """Builds the agent that contains the file, if the tests run agents."""
-    if "client_scenarios" not in tests and "journeys" not in tests:
-        return
-    for folder, command in AGENT_BUILDS.items():
-        if file.startswith(folder):
-            build(command)
-
-
-def run_tests(tests):
-    """Returns True if the tests detect the defect, and the name of the first failed test."""
-    command = ["cargo", "test", "--locked", *tests]
-    # Compiles first, because the time limit is only for tests that hang.
-    build([*command, "--no-run"])
-    # With many threads and without shrinking, a failure does not wait for the long random tests.
-    variables = os.environ | {"RUST_TEST_THREADS": "16", "PROPTEST_MAX_SHRINK_ITERS": "0", "TICKETLOCK_ALL_CASES": "1"}
-    options = {"cwd": ROOT, "env": variables, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
-    with subprocess.Popen(["timeout", HANG_SECONDS, *command], start_new_session=True, **options) as tests:
-        failed = next((line.split()[1] for line in tests.stdout if line.endswith(" ... FAILED\n")), None)
-        if failed:
-            os.killpg(tests.pid, signal.SIGKILL)
-    return tests.returncode != 0, failed or ("a test hangs" if tests.returncode == 124 else "")
-
-
-def main():
-    if subprocess.run(["git", "diff", "--quiet"], cwd=ROOT).returncode:
-        sys.exit("commit your changes first, so that nothing is lost if this is interrupted")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("interrupted"))
-    for name, _, file, old, _, _ in DEFECTS:
-        if (count := (ROOT / file).read_text().count(old)) != 1:
-            sys.exit(f"{name}: the text occurs {count} times in {file}")
-    missed = []
-    for name, guarantee, file, old, new, tests in DEFECTS:
-        if sys.argv[1:] and name not in sys.argv[1:]:
-            continue
-        path = ROOT / file
-        text = path.read_text()
-        began = time.monotonic()
-        try:
-            path.write_text(text.replace(old, new))
-            build_agent(file, tests)
-            found, test = run_tests(tests)
-        finally:
-            path.write_text(text)
-            # Otherwise, later tests would still run the agent with the defect.
-            build_agent(file, tests)
-        missed += [] if found else [name]
-        print(f"{'noticed' if found else 'MISSED '} {name:<22} {time.monotonic() - began:5.0f} s  {guarantee}  [{test}]", flush=True)
-    sys.exit(f"missed: {', '.join(missed)}" if missed else 0)
-
-
 if __name__ == "__main__":
-    main()
+    sys.exit(main(ROOT, DEFECTS))
