@@ -19,6 +19,8 @@ const unlockPatience = 250 * time.Millisecond
 // renewed until work returns. Pass that context to nested requests. If ctx has ended, the call waits at most 250 ms for the unlock,
 // which then continues in the background.
 //
+// With a WaitTimeout of time.Nanosecond, the request does not join the queue, like that of [Client.TryLock].
+//
 // The result tells how far the work has got:
 //
 //   - It was interrupted: [ErrWorkInterrupted]. Check this first, because the error also matches its causes.
@@ -80,6 +82,8 @@ func (r *run) execute(keys []string, options LockOptions, work func(context.Cont
 func (r *run) acquire(keys []string, options LockOptions) (*hold, error) {
 	if options.WaitTimeout == 0 {
 		options.WaitTimeout = never
+	} else if options.WaitTimeout == time.Nanosecond {
+		options.WaitTimeout = 0
 	}
 	if err := options.complete(keys...); err != nil {
 		return nil, err
