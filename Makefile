@@ -1,6 +1,8 @@
 # For each change:
 #   run              starts a server (release build).
 #   test             runs `cargo test --workspace`, and then test-integration.
+#   test-python, test-typescript, test-java, test-go, test-rust
+#                    test one client, without root. ONLY=NAME selects tests, as in all suites of scripts/suites.py.
 #   lint             checks the formatting, and runs the linters and type checkers. It changes no source files.
 #   fix              formats the code, and applies automatic fixes.
 #   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
@@ -11,35 +13,41 @@
 #   check-format     checks only the formatting.
 #   check-dependencies
 #                    checks the licences and sources of the Rust dependencies with cargo-deny. Needs micromamba.
-#   check-advisories looks these dependencies up in the RustSec database. Needs micromamba, and access to GitHub.
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
-#   test-random      runs all random cases of the rules, the Rust client and deadlocks, of which `cargo test` runs a tenth.
+#   test-random      is the suite workspace:medium: all random cases, of which `cargo test` runs a tenth.
 #   test-chart       checks the Helm chart, and starts servers with its arguments and files. Needs helm or micromamba.
 #   test-pipelines   runs the GitHub Action and the template for GitLab in emulators and in models of the runners. Needs micromamba.
 #   test-crates      compares the public items of the crates with those of the latest release. Needs the whole history.
 #
 # Before a release:
-#   release-checks   runs all of the following, which takes several hours. Needs micromamba.
+#   release-checks   runs those of the following that have no result for this commit, and prints a table. Needs micromamba.
 #   verify           checks documentation, API style and dependencies.
-#   compatibility    builds the releases from the history, and tests their crates, clients and servers with this version.
-#                    ONLY=NAME selects tests.
-#   test-databases   runs the tests of databases on MySQL, Valkey, Redis, a newer PostgreSQL and etcd, and PgBouncer.
-#   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
-#   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine. ONLY=NAME selects tests.
-#   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
-#   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #   test-outside     builds and runs an application outside of the workspace.
-#   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
-#   models           checks the schedules of the server's threads, and 20,000 cases of the lock objects.
-#   sim              runs the simulation with SEEDS=A..B, or with a single seed.
-#   journeys         checks all interfaces and options together for an hour, in three setups at once.
-#   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
-#   torture          breaks a thousand connections, kills 500 servers under load, and disturbs the machines of an etcd cluster.
-#   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
-#   defects          adds defects to the code, one after the other, and checks that the tests detect each of them.
 #   package          runs `release`, uses each kind of its files, and follows docs/operate/standby.md with them.
 #   image            builds the container image without Docker, and tests it.
+#   compatibility    builds the releases from the history, and tests their crates, clients and servers with this version.
+#   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
+#
+# Each week:
+#   scheduled-checks does the same as release-checks with the following, which takes many hours.
+#   sim              runs the simulation with 3,000 fresh seeds, or with SEEDS=A..B, or with a single seed.
+#   journeys         checks all interfaces and options together for an hour, in three setups at once.
+#   models           is the suite workspace:full: a fresh seed, the schedules of the server's threads, and 20,000 cases of lock objects.
+#   torture          is the suite long:full: a fresh seed, 1,000 broken connections, 500 killed servers, and faults in an etcd cluster.
+#   fuzz             runs each fuzzer for two minutes, or for FUZZ_SECONDS.
+#   check-advisories looks the Rust dependencies up in the RustSec database. Needs access to GitHub.
+#   test-oldest-rust compiles the crates with Rust 1.88.
+#   test-oldest-python, test-newest-python, test-newest-node, test-newest-java
+#                    test a client with Python 3.10, or with the newest version of its language in conda-forge.
+#   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
+#   test-databases   runs the tests of databases on MySQL, Valkey, Redis, a newer PostgreSQL and etcd, and PgBouncer.
+#   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine.
+#   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
+#   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
+#   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
+#   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
+#   defects          adds defects to the code, and checks that the tests detect each of them. ARGUMENTS=--help lists the options.
 #
 # Others:
 #   release          builds all files of a release, with their checksums, into target/package. ARCHITECTURES=x86_64 leaves out arm64.
@@ -48,20 +56,26 @@
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
 #   bench-waiting    is the part of `bench` in which 16 clients wait for one lock. ARGUMENTS=--help lists the options.
 #   bench-clients    compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
+#
+# A target names the system packages that it lacks. As root, INSTALL_PACKAGES=1 lets it install them.
 
-SHELL := /bin/bash
+export SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
-TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+# This path can contain spaces.
+TARGET := $(if $(filter /%,$(firstword $(CARGO_TARGET_DIR))),,$(CURDIR)/)$(or $(CARGO_TARGET_DIR),target)
 # scripts/prepare.sh links Node.js and Go there if those of the system are too old.
 export PATH := $(TARGET)/toolchains:$(PATH)
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = cargo test --locked --workspace
-RELEASE_CHECKS = verify compatibility test-databases test-clients test-systems test-kubernetes test-outside test-repeated \
-  test-stubs models sim journeys soak torture abuse defects package image
+RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
+# Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
+ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
+SUITES = $(addprefix test-,integration long chart pipelines crates outside kubernetes stubs python typescript java go rust \
+  oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
-.PHONY: help run test lint fix generate action test-integration test-long test-chart test-pipelines test-crates test-programs \
-  test-random release release-checks $(RELEASE_CHECKS) samples bench bench-waiting bench-clients
-.PHONY: reference check-format check-dependencies check-advisories
+.PHONY: help run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
+  test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
+  image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -74,88 +88,61 @@ test: test-programs
 	scripts/run_tests.py
 	@echo "make test: passed"
 
-test-integration: test-programs
-	scripts/run_tests.py
-	@echo "make test-integration: passed"
+test-programs:
+	@scripts/prepare.sh check
+	command -v python3 >/dev/null || scripts/prepare.sh test
+	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
-test-long: test-programs
-	scripts/run_tests.py --long
-	@echo "make test-long: passed"
+test-integration test-long test-chart test-pipelines test-stubs: test-programs
+$(SUITES): test-%:
+	$(RUN_SUITE) $*
+	@echo "make $@: passed"
 
-test-random: export TICKETLOCK_ALL_CASES = 1
 test-random:
-	$(CARGO_TEST) --test rules
-	$(CARGO_TEST) --lib session::model::
-	$(CARGO_TEST) --test api deadlock::
-	@echo "make test-random: passed"
+	$(RUN_SUITE) workspace:medium
+
+models:
+	$(RUN_SUITE) workspace:full
+
+torture: test-programs
+	$(RUN_SUITE) long:full
+
+compatibility: test-programs
+	$(RUN_SUITE) compatibility
+
+release-checks scheduled-checks: %-checks:
+	scripts/checks.py $* $(ARGUMENTS)
 
 test-databases: test-programs
 	scripts/test-databases.sh
 	@echo "make test-databases: passed"
 
 test-clients: test-programs
-	clients/go/check.sh
-	clients/java/check.sh
+	$(ISOLATED) clients/go/check.sh
+	$(RUN_SUITE) libraries
 	@echo "make test-clients: passed"
-
-test-stubs: test-programs
-	scripts/prepare.sh stubs
-	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock $(TARGET)/venv/bin/python -B -m unittest --verbose \
-	  $(addprefix -k ,$(ONLY)) stub_examples.whole_table stub_examples.busy_machine
-	@echo "make test-stubs: passed"
-
-test-chart: test-programs
-	scripts/test-chart.sh
-	@echo "make test-chart: passed"
-
-test-pipelines: test-programs
-	scripts/test-pipelines.sh
-	@echo "make test-pipelines: passed"
 
 test-systems:
 	scripts/test-systems.sh
 	@echo "make test-systems: passed"
 
-test-kubernetes:
-	scripts/test-kubernetes.sh
-	@echo "make test-kubernetes: passed"
-
-test-programs:
-	@scripts/prepare.sh check
-	command -v python3 >/dev/null || scripts/prepare.sh test
-	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
-
-test-crates:
-	scripts/prepare.sh crates
-	cd tests/released && python3 -B -m unittest --verbose public_items.LatestReleaseTest
-	@echo "make test-crates: passed"
-
-release-checks:
-	$(MAKE) --keep-going $(RELEASE_CHECKS)
-	@echo "make release-checks: passed"
-
-test-outside:
-	$(CARGO_TEST) --test long outside::
-	@echo "make test-outside: passed"
+OLDEST_RUST = $(TARGET)/tools/oldest-rust/bin
+test-oldest-rust:
+	scripts/prepare.sh oldest-rust
+	RUSTC="$(OLDEST_RUST)/rustc" "$(OLDEST_RUST)/cargo" check --locked --workspace --target-dir "$(TARGET)"/oldest-rust
+	@echo "make test-oldest-rust: passed"
 
 test-repeated:
-	python3 -B scripts/repeat_tests.py $(ARGUMENTS)
+	scripts/repeat_tests.py $(ARGUMENTS)
 	@echo "make test-repeated: passed"
 
-models:
-	$(CARGO_TEST) --features ticketlock-fuzz/shuttle --test interleavings
-	PROPTEST_CASES=20000 $(CARGO_TEST) --lib leased::state_machine::
-	@echo "make models: passed"
-
-RELEASED = cd tests/released && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock PYTHONPATH=../python $(TARGET)/venv/bin/python -B
-compatibility: test-programs
-	scripts/prepare.sh crates
-	scripts/prepare.sh compatibility
-	$(RELEASED) -m unittest --verbose $(addprefix -k ,$(ONLY)) public_items.EarlierReleasesTest mixed_versions
-	@echo "make compatibility: passed"
+fuzz:
+	$(ISOLATED) scripts/fuzz.sh $(FUZZ_SECONDS)
+	@echo "make fuzz: passed"
 
 samples: test-programs
-	$(RELEASED) record.py $(VERSION)
+	cd tests/released && $(ISOLATED) TICKETLOCK_BIN="$(TARGET)"/debug/ticketlock PYTHONPATH=../python \
+	  "$(TARGET)"/venv/bin/python -B record.py $(VERSION)
 
 lint:
 	scripts/prepare.sh lint
@@ -168,7 +155,7 @@ check-format:
 	scripts/prepare.sh lint
 	scripts/format.sh --check
 
-CARGO_DENY = $(TARGET)/tools/cargo-deny/bin/cargo-deny --locked
+CARGO_DENY = "$(TARGET)"/tools/cargo-deny/bin/cargo-deny --locked
 check-dependencies:
 	scripts/prepare.sh dependencies
 	$(CARGO_DENY) check bans licenses sources
@@ -182,21 +169,15 @@ verify: check-dependencies
 	scripts/verify.sh
 	@echo "make verify: passed"
 
-SEEDS ?= 0..1000
 sim:
-	cargo run --release --locked -p ticketlock-sim -- $(SEEDS)
+	@first=$$(shuf -i 10000-2000000000 -n 1); seeds="$(or $(SEEDS),$$first..$$((first + 3000)))"; echo "SEEDS=$$seeds"; \
+	  cargo run --release --locked -p ticketlock-sim -- $$seeds
 
 soak:
 	cargo build --release --locked --features jemalloc -p ticketlock
-	scripts/soak.py --ticketlock $${CARGO_TARGET_DIR:-target}/release/ticketlock
+	$(ISOLATED) scripts/soak.py --ticketlock "$(TARGET)"/release/ticketlock
 	cargo test --release --locked --test long recovery::
 	TICKETLOCK_SOAK=400 cargo test --release --locked --test long kept_by_heartbeats -- --nocapture
-
-torture:
-	TICKETLOCK_CUTS=1000 $(CARGO_TEST) --test load cuts -- --nocapture
-	TICKETLOCK_KILLS=500 $(CARGO_TEST) --test long killed -- --nocapture
-	cd tests/python && TICKETLOCK_BIN=$(TARGET)/debug/ticketlock \
-	  $(TARGET)/venv/bin/python -m unittest etcd_failures
 
 JOURNEYS = $(CARGO_TEST) --test journeys
 JOURNEY_SECONDS ?= 3600
@@ -204,18 +185,20 @@ journeys: export TICKETLOCK_JOURNEY_SECONDS = $(JOURNEY_SECONDS)
 journeys: test-programs
 	$(JOURNEYS) --no-run
 	for setup in file background postgres; do \
-	  TICKETLOCK_JOURNEY_SETUPS=$$setup $(JOURNEYS) -- --nocapture >$(TARGET)/journeys-$$setup.log 2>&1 & runs="$${runs:-} $$!"; \
-	done; status=0; for run in $$runs; do wait $$run || status=$$?; done; cat $(TARGET)/journeys-*.log; exit $$status
+	  TICKETLOCK_JOURNEY_SETUPS=$$setup $(JOURNEYS) -- --nocapture >"$(TARGET)"/journeys-$$setup.log 2>&1 & runs="$${runs:-} $$!"; \
+	done; status=0; for run in $$runs; do wait $$run || status=$$?; done; cat "$(TARGET)"/journeys-*.log; exit $$status
 	@echo "make journeys: passed"
 
 abuse:
 	scripts/prepare.sh test
 	cargo build --release --locked --features jemalloc -p ticketlock
-	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py
-	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/abuse/main.py --with-tokens heartbeats holds resets lost_locks unread_requests
+	$(ISOLATED) "$(TARGET)"/venv/bin/python scripts/abuse/main.py
+	$(ISOLATED) "$(TARGET)"/venv/bin/python scripts/abuse/main.py --with-tokens heartbeats holds resets lost_locks unread_requests
 
-defects: test-programs
-	scripts/defects.py
+defects:
+	scripts/prepare.sh check
+	scripts/prepare.sh test
+	scripts/defects.py $(ARGUMENTS)
 
 action:
 	scripts/prepare.sh action
@@ -229,12 +212,12 @@ generate: action
 	cp proto/generated/descriptors.bin clients/python/src/ticketlock/
 	cp grafana/alerts.yml packaging/helm/ticketlock/files/
 	cp grafana/dashboards/ticketlock.json packaging/helm/ticketlock/files/dashboard.json
-	UPDATE_GENERATED=1 clients/go/build.sh $(TARGET)/clients/go
+	UPDATE_GENERATED=1 clients/go/generate.sh "$(TARGET)"/clients/go
 	$(MAKE) reference
 
 reference:
 	cargo build --locked
-	scripts/reference.py $(TARGET)/debug/ticketlock
+	$(ISOLATED) scripts/reference.py "$(TARGET)"/debug/ticketlock
 
 fix:
 	scripts/prepare.sh lint
@@ -243,35 +226,33 @@ fix:
 
 image:
 	scripts/prepare.sh image
-	$${CARGO_TARGET_DIR:-target}/venv/bin/python scripts/image.py
+	$(ISOLATED) "$(TARGET)"/venv/bin/python scripts/image.py
 	@echo "make image: passed"
 
 release:
-	scripts/release.sh $(ARCHITECTURES)
+	$(ISOLATED) scripts/release.sh $(ARCHITECTURES)
 
 package: release
-	scripts/prepare.sh package
-	cd tests/python && $(TARGET)/venv/bin/python -B -m unittest --verbose \
-	  installation.release_files installation.packages installation.production
+	$(RUN_SUITE) package
 	@echo "make package: passed"
 
 bench:
 	scripts/prepare.sh bench
 	scripts/bench.sh
-	scripts/compare.sh --plot docs/performance.svg
+	$(ISOLATED) scripts/compare.sh --plot docs/performance.svg
 	$(MAKE) bench-waiting ARGUMENTS='--plot docs/waiting.svg'
 
 bench-waiting:
 	scripts/prepare.sh bench
 	cargo build --profile dist --locked --features jemalloc -p ticketlock
-	cd tools/benches/clients/waiters && go vet . && go build -o $(TARGET)/benches/waiters .
-	python3 -B tools/benches/clients/waiting.py $(ARGUMENTS)
+	cd tools/benches/clients/waiters && go vet . && go build -o "$(TARGET)"/benches/waiters .
+	$(ISOLATED) python3 -B tools/benches/clients/waiting.py $(ARGUMENTS)
 
 bench-clients:
 	scripts/prepare.sh test
 	scripts/prepare.sh bench
 	cargo build --profile dist --locked --features jemalloc -p ticketlock
 	npm run build --prefix tools/benches/clients/typescript --silent
-	tools/benches/clients/go/build.sh $(TARGET)/benches/go
-	tools/benches/clients/java/build.sh $(TARGET)/benches/java
-	$(TARGET)/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)
+	tools/benches/clients/go/build.sh "$(TARGET)"/benches/go
+	tools/benches/clients/java/build.sh "$(TARGET)"/benches/java
+	$(ISOLATED) "$(TARGET)"/venv/bin/python -B tools/benches/clients/compare.py $(ARGUMENTS)

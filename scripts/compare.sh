@@ -10,7 +10,11 @@ export TICKETLOCK_BIN=$target/dist/ticketlock
 export TICKETLOCK_SERVERS=$target/tools/servers TICKETLOCK_NEWEST_SERVERS=$target/tools/conda
 if [ "${1:-}" = --slow-disk ]; then
   shift
-  cc -shared -fPIC -o "$target/dist/slow_disk.so" tools/benches/slow_disk.c
-  export LD_PRELOAD=$target/dist/slow_disk.so
+  # A path in LD_PRELOAD cannot contain a space, which that of the clone may.
+  library=$(mktemp --suffix=.so)
+  trap 'rm "$library"' EXIT
+  cc -shared -fPIC -o "$library" tools/benches/slow_disk.c
+  chmod a+rx "$library"
+  export LD_PRELOAD=$library
 fi
-exec "$target/dist/ticketlock-benches" "$@"
+"$target/dist/ticketlock-benches" "$@"

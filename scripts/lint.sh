@@ -16,6 +16,8 @@ check() {
 }
 
 scripts/format.sh --check
+scripts/stray_tests.py
+scripts/defects.py --check-patterns
 check "$all" '\.pyi?$' ruff check --quiet --no-cache --config tools/lint/ruff.toml
 check "$all" '\.[cm]?tsx?$' eslint --max-warnings 0 --config tools/lint/eslint.config.js
 check "$all" '^src\/.*\.js$' eslint --max-warnings 0 --config tools/lint/eslint.config.js

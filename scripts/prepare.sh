@@ -2,16 +2,17 @@
 # Installs the dependencies of a target of the Makefile, or only the database servers. If they are installed, it does nothing. The goal
 # `check` only says what `make test` needs and this script cannot install.
 #
-# Only packages that must be installed in the system are installed with apt, which needs root. The packages of Prometheus, the
-# databases and the proxies would start services, so they are only unpacked in target/. Python packages are installed in a
-# virtual environment in the same folder.
+# It only changes the system if it runs as root with INSTALL_PACKAGES=1, as in continuous integration and in the development container.
+# Otherwise, it names the missing packages. All else goes into target/, and needs no root: the packages of Prometheus, the databases and
+# the proxies are unpacked there, and Python packages get a virtual environment.
 #
 # If the Node.js or Go on the PATH is too old, as those of Debian 12 are, a newer one is linked into target/toolchains.
 # The Makefile and the scripts search that folder first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 goals="check test servers chart kubernetes pipelines action systems lint verify dependencies crates compatibility"
-goals+=" databases stubs image release arm64 package bench"
+goals+=" databases stubs image release arm64 package bench fuzz rust python typescript java go"
+goals+=" oldest-rust oldest-python newest-python newest-node newest-java"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
 target=${CARGO_TARGET_DIR:-target}
 tools=$target/tools
@@ -20,22 +21,48 @@ toolchains=$(realpath -m "$target/toolchains")
 PATH=$toolchains:$PATH:/usr/sbin:/sbin
 mkdir -p "$tools"
 
+may_install() {
+  [ "${INSTALL_PACKAGES:-}" = 1 ] && [ "$(id -u)" = 0 ]
+}
+
 apt_updated=
 apt_update() {
   if [ -n "$apt_updated" ]; then return; fi
-  if [ "$(id -u)" = 0 ]; then apt-get update -q; fi
+  if ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
+    echo "prepare: '$goal' needs packages of Debian 12. On another system, use the container in .devcontainer." >&2
+    exit 1
+  fi
+  if ! may_install; then
+    # With its own package lists, any user can download packages.
+    local state
+    state=$(realpath "$tools")/apt
+    mkdir -p "$state/lists/partial"
+    export APT_CONFIG=$state/apt.conf
+    printf 'Dir::State::Lists "%s/lists";\nDir::Cache "%s";\n' "$state" "$state" >"$APT_CONFIG"
+  fi
+  apt-get update -q
   apt_updated=yes
 }
 
-# need COMMAND PACKAGE: installs the package if the command does not exist.
+# need [COMMAND:]PACKAGE…: installs or names all missing packages. If a command exists, it does not have to come from its package.
 need() {
-  if command -v "$1" >/dev/null; then return; fi
-  if [ "$(id -u)" != 0 ]; then
-    echo "prepare: the command '$1' is missing. Install the package '$2', or run this script as root." >&2
+  local entry missing=()
+  for entry in "$@"; do
+    if [[ $entry = *:* ]]; then
+      command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}")
+    else
+      dpkg-query --show --showformat='${db:Status-Status}\n' "$entry" 2>/dev/null | grep -x installed >/dev/null || missing+=("$entry")
+    fi
+  done
+  if [ ${#missing[@]} = 0 ]; then return; fi
+
+  if ! may_install; then
+    echo "prepare: system packages are missing. Install them, or repeat your command as root with INSTALL_PACKAGES=1:" >&2
+    echo "  sudo apt-get install --no-install-recommends ${missing[*]}" >&2
     exit 1
   fi
   apt_update
-  DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$2"
+  DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${missing[@]}"
 }
 
 # Unpacks the distribution's package of Prometheus and promtool.
@@ -158,7 +185,7 @@ node_toolchain() {
   fi
 
   # `make test` also works without micromamba. Debian's npm only runs on Debian's Node.js, so this installs both.
-  need npm npm
+  need npm:npm
   npm install --prefix "$tools/node-from-npm" --ignore-scripts --no-audit --no-fund --loglevel=error \
     "node-linux-$(node --print process.arch)@$version" npm@10.8.2
   link_toolchain "$tools/node-from-npm"/node_modules/.bin/{node,npm,npx}
@@ -191,7 +218,7 @@ typescript() {
 
 # Installs Checkstyle and google-java-format.
 java_linters() {
-  need mvn maven
+  need mvn:maven
   local folder
   folder=$(realpath -m "$target/lint/java")
   if cmp -s tools/lint/java/pom.xml "$folder/installed.xml"; then return; fi
@@ -201,28 +228,35 @@ java_linters() {
   cp tools/lint/java/pom.xml "$folder/installed.xml"
 }
 
-# packages NAMES…: installs the packages, unless all of them are installed.
-packages() {
-  if dpkg-query --show "$@" >/dev/null 2>&1; then return; fi
-  if [ "$(id -u)" != 0 ]; then
-    echo "prepare: install these packages, or run this script as root: $*" >&2
-    exit 1
-  fi
-  apt_update
-  DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"
+# The tests of each client put it behind nginx, and fail over between servers on etcd.
+client_surroundings() {
+  need curl:curl ip:iproute2 openssl:openssl
+  servers
+  unpack proxies . nginx haproxy
 }
 
-# Builds the clients that cargo does not build. Debian's plugins and libraries are for the stubs in docs/reference/grpc.md.
+# Builds the clients that cargo does not build.
 clients() {
-  packages default-jdk-headless protobuf-compiler protobuf-compiler-grpc-java-plugin libprotobuf-dev libgrpc-java libprotobuf-java \
-    libguava-java libgeronimo-annotation-1.3-spec-java golang-go protoc-gen-go protoc-gen-go-grpc
   # The client and its tests also work with Debian's Go, so `make test` does not need micromamba.
   if command -v micromamba >/dev/null; then go_toolchain; fi
   typescript
   node_packages clients/typescript/test/tools
-  need mvn maven
   clients/java/build.sh "$target/clients/java"
+  clients/go/generate.sh "$target/clients/go"
   clients/go/build.sh "$target/clients/go"
+}
+
+# newest PACKAGES…: installs their newest versions in the folder of the goal. It replaces an earlier installation, which may be outdated.
+newest() {
+  rm -rf "${tools:?}/$goal"
+  conda "$goal" "$@"
+}
+
+# Adds the packages for the client's tests to the Python in the folder of the goal. The pinned versions do not support every Python.
+python_client_packages() {
+  "$tools/$goal/bin/python" --version
+  "$tools/$goal/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action=ignore \
+    anyio certifi gevent grpcio gunicorn h2 hpack protobuf starlette uvicorn uvloop
 }
 
 # Builds grpcurl for the examples of the manual. Debian has no package for it, and later versions need a newer Go than Debian's.
@@ -234,15 +268,8 @@ grpcurl() {
 
 # python REQUIREMENTS: installs the packages of a requirements file in the virtual environment.
 python() {
-  need python3 python3
-  if ! python3 -c 'import ensurepip' 2>/dev/null; then
-    if [ "$(id -u)" != 0 ]; then
-      echo "prepare: python3 cannot create virtual environments. Install the package 'python3-venv'." >&2
-      exit 1
-    fi
-    apt_update
-    DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends python3-venv
-  fi
+  need python3:python3
+  python3 -c 'import ensurepip' 2>/dev/null || need python3-venv
   local stamp
   stamp=$venv/installed.$(basename "$(dirname "$1")").txt
   if cmp -s "$1" "$stamp"; then return; fi
@@ -260,6 +287,14 @@ crate() {
   rm -rf "$tools/build"
 }
 
+test_packages() {
+  # The plugins and libraries for gRPC are for the stubs in docs/reference/grpc.md.
+  need ip:iproute2 iptables:iptables strace:strace faketime:faketime curl:curl jq:jq openssl:openssl pgrep:procps git:git \
+    chromium:chromium certutil:libnss3-tools python3:python3 mvn:maven default-jdk-headless golang-go \
+    protobuf-compiler grpc_cpp_plugin:protobuf-compiler-grpc protobuf-compiler-grpc-java-plugin protoc-gen-go protoc-gen-go-grpc \
+    libprotobuf-dev libgrpc-java libprotobuf-java libguava-java libgeronimo-annotation-1.3-spec-java
+}
+
 # Lists all requirements of `make test` that this machine does not meet.
 check() {
   local missing=()
@@ -268,42 +303,79 @@ check() {
   if ! command -v apt-get >/dev/null || ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
     missing+=("Debian 12, whose packages contain the databases, the proxies, Chromium, npm, Java and Go")
   fi
-  [ "$(id -u)" = 0 ] || missing+=("root, to install packages, mount file systems and change the network")
+  [ "$(id -u)" = 0 ] || missing+=("root, to mount file systems and change the network")
   unshare --user true 2>/dev/null || missing+=("user namespaces, in which PostgreSQL runs: 'unshare --user true' fails")
   if [ ${#missing[@]} = 0 ]; then return; fi
   echo "prepare: these tests need the following, which this machine or user does not have:" >&2
   printf '  - %s\n' "${missing[@]}" >&2
   echo "'cargo test --workspace' runs the tests that only need Rust and a C compiler." >&2
+  echo "'make test-python' tests one client without root, as do test-go, test-java, test-rust and test-typescript." >&2
   exit 1
 }
 
 case $goal in
   check)
     check
+    may_install || test_packages
     ;;
   test)
-    need ip iproute2
-    need iptables iptables
-    need strace strace
-    need faketime faketime
-    need curl curl
-    need jq jq
-    need openssl openssl
-    need pgrep procps
-    need chromium chromium
-    need certutil libnss3-tools
-    servers
-    unpack proxies . nginx haproxy
+    test_packages
+    client_surroundings
     azurite
     clients
     node_packages tests/python
     node_packages examples/stubs/node
     node_packages pipelines/github
-    need git git
-    need grpc_cpp_plugin protobuf-compiler-grpc
     grpcurl
     prometheus
     python tests/python/requirements.txt
+    ;;
+  rust)
+    client_surroundings
+    ;;
+  python)
+    client_surroundings
+    python tests/python/requirements.txt
+    ;;
+  typescript)
+    client_surroundings
+    typescript
+    node_packages clients/typescript/test/tools
+    ;;
+  java)
+    need javac:default-jdk-headless mvn:maven
+    client_surroundings
+    clients/java/build.sh "$target/clients/java"
+    ;;
+  go)
+    need go:golang-go
+    client_surroundings
+    clients/go/build.sh "$target/clients/go"
+    ;;
+  oldest-rust)
+    conda oldest-rust rust=1.88
+    ;;
+  oldest-python)
+    client_surroundings
+    conda oldest-python python=3.10 pip
+    python_client_packages
+    ;;
+  newest-python)
+    client_surroundings
+    newest python pip
+    python_client_packages
+    ;;
+  newest-node)
+    newest nodejs
+    "$tools/newest-node/bin/node" --version
+    ;;
+  newest-java)
+    newest openjdk
+    "$tools/newest-java/lib/jvm/bin/java" --version
+    ;;
+  fuzz)
+    need c++:g++
+    crate cargo-fuzz 0.13.1
     ;;
   servers)
     servers
@@ -313,11 +385,11 @@ case $goal in
     unpack pgbouncer 'pgbouncer|lib' pgbouncer
     ;;
   stubs)
-    packages g++ pkg-config libgrpc++-dev ruby ruby-grpc
+    need g++ pkg-config libgrpc++-dev ruby ruby-grpc
     ;;
   chart)
     command -v helm >/dev/null || conda helm kubernetes-helm
-    need openssl openssl
+    need openssl:openssl
     servers
     prometheus
     python scripts/requirements.txt
@@ -325,18 +397,14 @@ case $goal in
   kubernetes)
     conda kubernetes kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2
     conda helm3 kubernetes-helm=3.19
-    need git git
-    need openssl openssl
+    need git:git openssl:openssl
     servers
     python scripts/requirements.txt
     ;;
   pipelines)
     # GitHub runs the action with Node.js 24, and gitlab-ci-local does not start with Debian's version.
     conda pipelines act=0.2.87 actionlint=1.7.12 nodejs=24.16.0
-    need git git
-    need ip iproute2
-    need openssl openssl
-    need rsync rsync
+    need git:git ip:iproute2 openssl:openssl rsync:rsync
     node_toolchain
     node_packages tests/pipelines
     python tests/python/requirements.txt
@@ -365,36 +433,30 @@ case $goal in
     ;;
   compatibility)
     # The clients of the releases are built with these.
-    packages golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-java libperfmark-java
+    need golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-java libperfmark-java
     ;;
   crates)
     crate cargo-semver-checks 0.51.0
     ;;
   image)
-    need buildah buildah
-    need debootstrap debootstrap
-    need ip iproute2
+    need buildah:buildah debootstrap:debootstrap ip:iproute2
     prometheus
     python scripts/requirements.txt
     ;;
   release)
     command -v helm >/dev/null || conda helm kubernetes-helm
-    packages default-jdk-headless
-    need mvn maven
+    need default-jdk-headless mvn:maven
     node_toolchain
     node_packages clients/typescript
     python scripts/requirements.txt
     ;;
   arm64)
     conda rust-arm64 rust=1.94 rust-std-aarch64-unknown-linux-gnu=1.94
-    packages gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+    need gcc-aarch64-linux-gnu libc6-dev-arm64-cross
     unpack qemu . qemu-user-static
     ;;
   package)
-    need debootstrap debootstrap
-    need ip iproute2
-    need systemd-nspawn systemd-container
-    need apt-ftparchive apt-utils
+    need debootstrap:debootstrap ip:iproute2 systemd-nspawn:systemd-container apt-ftparchive:apt-utils
     python scripts/requirements.txt
     if [ ! -d "$tools/debian" ]; then
       rm -rf --one-file-system "$tools/debian.new"
@@ -404,8 +466,7 @@ case $goal in
     offline_packages postgresql prometheus prometheus-alertmanager curl openssh-server git
     ;;
   bench)
-    need valgrind valgrind
-    need python3 python3
+    need valgrind:valgrind python3:python3
     go_toolchain
     servers
     if command -v micromamba >/dev/null; then

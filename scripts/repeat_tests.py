@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Repeats the tests of `cargo test --workspace` that race threads or use real time, to find those that fail by chance.
 
 Each run is a process of its own. The tests take turns, first on idle cores, and then beside a busy process for each
@@ -9,6 +9,7 @@ Arguments select tests by a part of their name, for example `cli::jobs::` or `re
 
 import argparse
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -23,11 +24,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from run_tests import LOGS, Program, build, is_in
+from suites import ROOT
 
 FAILURES = LOGS / "repeated"
 CORES = len(os.sched_getaffinity(0))
 # Only a test that hangs takes this long, also on a busy machine.
 TIMEOUT_SECONDS = 300
+# A test that has not changed was also repeated by earlier runs.
+UNCHANGED_SECONDS = 30
+CHANGED_SECONDS = 300
+# After rustfmt, a function ends with the next brace that has the indentation of its first line.
+FUNCTION = re.compile(r"^( *)(?:pub\S* )?(?:async )?fn (\w+).*?^\1\}", re.M | re.S)
 
 # These tests have one thread, and a simulated clock or none. All others are repeated, so a new test needs no entry.
 DETERMINISTIC = [
@@ -63,6 +70,8 @@ class Test:
     name: str
     command: list[str]
     folder: Path
+    # The limit for all phases together.
+    seconds_max: float
     runs_by_phase: dict[str, list[Run]] = field(default_factory=dict)
 
     def runs(self) -> list[Run]:
@@ -101,9 +110,10 @@ class Test:
 @dataclass
 class Phase:
     name: str
-    # The limits of each test.
+    # The limit of each test.
     runs_max: float
-    seconds_max: float
+    # The part of each test's time that this phase gets.
+    share: float
     # The limit of all tests together.
     total_seconds_max: float
 
@@ -135,7 +145,7 @@ class Phase:
     def is_complete(self, test: Test) -> bool:
         runs = test.runs_by_phase.get(self.name, [])
         seconds = sum(run.seconds for run in runs)
-        return len(runs) >= self.runs_max or seconds >= self.seconds_max
+        return len(runs) >= self.runs_max or seconds >= test.seconds_max * self.share
 
 
 @contextmanager
@@ -155,7 +165,29 @@ def busy_processes(count: int) -> Iterator[None]:
             process.wait()
 
 
-def select(programs: list[Program], parts: list[str]) -> list[Test]:
+def git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True)
+
+
+def changed_functions(revision: str | None) -> set[str]:
+    """Returns the names of the Rust functions that are new or edited since this revision, by default within a week."""
+    week_ago = git("rev-list", "-1", "--before=1 week ago", "HEAD").strip()
+    base = revision or week_ago or "HEAD"
+    diff = ["diff", "--name-only", "--no-renames", base]
+    old_paths = git(*diff, "--diff-filter=MD", "--", "*.rs").splitlines()
+    new_paths = git(*diff, "--diff-filter=MA", "--", "*.rs").splitlines()
+    new_paths += git("ls-files", "--others", "--exclude-standard", "*.rs").splitlines()
+
+    old_text = "".join(git("show", f"{base}:{path}") for path in old_paths)
+    names = set()
+    for path in new_paths:
+        for function in FUNCTION.finditer((ROOT / path).read_text()):
+            if function[0] not in old_text:
+                names.add(function[2])
+    return names
+
+
+def select(programs: list[Program], parts: list[str], changed: set[str]) -> list[Test]:
     """Returns the tests that are not deterministic, and have one of these parts in their name."""
     tests = []
     for program in programs:
@@ -165,7 +197,9 @@ def select(programs: list[Program], parts: list[str]) -> list[Test]:
             name = f"{program.name}::{path}"
             if any(part in name for part in parts) and not is_in(name, DETERMINISTIC):
                 command = [*program.command, "--exact", path, "--nocapture"]
-                tests.append(Test(name, command, program.folder))
+                has_changed = path.split("::")[-1] in changed
+                seconds = CHANGED_SECONDS if has_changed else UNCHANGED_SECONDS
+                tests.append(Test(name, command, program.folder, seconds))
     return tests
 
 
@@ -200,7 +234,16 @@ def parse_arguments() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
     parser.add_argument("--runs", type=int, default=200, help="runs of each test")
-    parser.add_argument("--seconds", type=int, default=300, help="time for each test")
+    parser.add_argument(
+        "--seconds",
+        type=int,
+        help=f"time for each test, instead of {UNCHANGED_SECONDS}, or {CHANGED_SECONDS} for a changed test",
+    )
+    parser.add_argument(
+        "--changed-since",
+        metavar="REV",
+        help="compare the tests with this commit, instead of that of a week ago",
+    )
     parser.add_argument(
         "--total-seconds", type=float, default="inf", help="limit for all tests"
     )
@@ -217,7 +260,11 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     arguments = parse_arguments()
-    tests = select(build(), arguments.names)
+    changed = changed_functions(arguments.changed_since)
+    tests = select(build(), arguments.names, changed)
+    if arguments.seconds is not None:
+        for test in tests:
+            test.seconds_max = arguments.seconds
     if not tests:
         sys.exit("no repeated test has such a name; --list prints all of them")
     if arguments.list:
@@ -229,7 +276,7 @@ def main() -> int:
         Phase(
             name,
             runs_max=arguments.runs / len(names),
-            seconds_max=arguments.seconds / len(names),
+            share=1 / len(names),
             total_seconds_max=arguments.total_seconds / len(names),
         )
         for name in names

@@ -1,17 +1,14 @@
-#!/usr/bin/env python3
-"""Runs the test programs that `cargo test` leaves out, and prints the time of each.
+#!/usr/bin/env -S python3 -B
+"""Runs a suite of scripts/suites.py, and prints the time of each of its programs.
 
-These are the targets with `test = false`, and the tests in Python. Without `--long`, it runs those of `make test-integration`, and with
-it those of `make test-long`. Further arguments select programs by a part of their name, for example
-`scripts/run_tests.py databases test_http`.
-
-Programs run in two lanes at the same time, because many of them only wait for leases and servers. A new program is part of
-`make test-integration`, and runs in the main lane.
+Arguments select programs by a part of their name, for example `scripts/run_tests.py databases test_http`. Programs run in two lanes at
+the same time, because many of them only wait for leases and servers.
 """
 
 import argparse
 import json
 import os
+import random
 import re
 import subprocess
 import sys
@@ -21,44 +18,25 @@ from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-LOGS = TARGET / "test-logs"
-# Only a program that hangs takes this long, also on a busy machine.
-TIMEOUT_SECONDS = 3600
+from suites import ROOT, STARTED_BY_OTHERS, SUITES, TARGET, TOOLS, WAITING, Suite
 
-# Programs of `make test-long`: load, series of faults, and many random cases.
-LONG = [
-    "*/failovers",
-    "fuzz/replay",
-    "history/linearizability",
-    "journeys",
-    "long/*",
-    "sim/seeds",
-    "test_alerts",
-    "test_connections",
-    "test_dashboard",
-    "test_incidents",
-    "test_kill_points",
-    "test_nights",
-    "test_pause",
-]
-# These programs need a build of their own or that of a release. Other targets of the Makefile run them.
-SEPARATE = ["long/outside", "released/record", "released/take_over"]
-# These programs mostly wait.
-WAITING = [
-    "test_alerts",
-    "test_client*",
-    "test_clock",
-    "test_cluster",
-    "test_cron",
-    "test_incidents",
-    "test_leader",
-    "test_operators",
-    "test_page_*",
-    "test_partition",
-    "test_pause",
-    "test_terminal",
+LOGS = TARGET / "test-logs"
+# Another set of packages would enable other features, and rebuild most dependencies.
+CARGO_TEST = ["cargo", "test", "--locked", "--workspace"]
+# Since Python 3.12, unittest exits with this status if it has found no test.
+NO_TESTS_STATUS = 5
+# These variables set the length or the cases of a test. All others with this prefix are the user's settings for the product.
+TEST_SETTINGS = re.compile(
+    "TICKETLOCK_(ALL_CASES|CHURN|CUTS|HOLD_SECONDS|JOB_LOCKS|JOURNEY_.*|KILLS|OVERLOAD"
+    "|ROWS|RUNS|SCHEDULES|SEED|SOAK|TAKEOVERS|TEST_.*)"
+)
+# Each random test reads one of these.
+SEED_VARIABLES = [
+    "SEED",
+    "FUZZ_SEED",
+    "PROPTEST_RNG_SEED",
+    "TICKETLOCK_SEED",
+    "TICKETLOCK_TEST_SEED",
 ]
 
 
@@ -72,25 +50,30 @@ class Program:
     command: list[str]
     folder: Path
 
-    def run(self) -> int | None:
+    def run(self, suite: Suite, may_be_empty: bool) -> int | None:
         """Returns the number of tests, or `None` after a failure."""
         log = LOGS / f"{self.name.replace('/', '-')}.log"
+        timeout = ["timeout", "--foreground", f"{suite.timeout_hours}h"]
         started = time.monotonic()
         with log.open("w") as file:
             status = subprocess.call(
-                ["timeout", "--foreground", str(TIMEOUT_SECONDS), *self.command],
+                [*timeout, *suite.wrapper, *self.command],
                 cwd=self.folder,
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
             )
+
         heading = f"{time.monotonic() - started:5.0f} s  {self.name}"
         output = log.read_text(errors="replace")
-        if status != 0:
-            print(f"{heading}: FAILED with status {status}:\n{output}", flush=True)
-            return None
         totals = re.findall(r"^(?:test result: \w+\.|Ran) (\d+) ", output, re.MULTILINE)
         count = sum(int(total) for total in totals)
+        if count == 0 and may_be_empty and status in (0, NO_TESTS_STATUS):
+            return 0
+        if status != 0 or count == 0:
+            cause = f"with status {status}" if status else "because no test has run"
+            print(f"{heading}: FAILED {cause}:\n{output}", flush=True)
+            return None
         print(f"{heading}: {count} passed", flush=True)
         return count
 
@@ -118,8 +101,7 @@ def further_targets() -> dict[str, str]:
 
 def build(*options: str) -> list[Program]:
     """Builds the test programs that the options select, by default those of `cargo test --workspace`."""
-    # Another set of packages would enable other features, and rebuild most dependencies.
-    command = ["cargo", "test", "--locked", "--workspace", *options, "--no-run"]
+    command = [*CARGO_TEST, *options, "--no-run"]
     command.append("--message-format=json-render-diagnostics")
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     if built.returncode != 0:
@@ -135,69 +117,132 @@ def build(*options: str) -> list[Program]:
     return sorted(programs, key=lambda program: program.name)
 
 
-def modules_of(program: Program) -> list[Program]:
-    """Divides a program into its modules, so that the load of one does not delay the tests of another."""
-    command = [*program.command, "--list", "--format=terse"]
-    tests_by_module: dict[str, list[str]] = {}
-    for line in subprocess.check_output(command, text=True).splitlines():
-        test = line.removesuffix(": test")
-        module = test.partition("::")[0]
-        tests_by_module.setdefault(module, []).append(test)
-    programs = []
-    for module, tests in sorted(tests_by_module.items()):
-        command = [*program.command, "--exact", *tests]
-        if module == "ten_thousand":
-            command.append("--test-threads=1")
-        programs.append(Program(f"{program.name}/{module}", command, program.folder))
-    return programs
-
-
-def rust_programs() -> list[Program]:
-    """Builds the test programs in Rust, and returns those that `cargo test` leaves out."""
+def build_further(patterns: list[str]) -> list[Program]:
+    """Builds and returns these of the test programs that `cargo test` leaves out."""
     # They also start the examples and commands that this builds.
     build()
-    targets = further_targets()
-    options = [option for name, option in targets.items() if name not in SEPARATE]
-    programs = []
-    for program in build(*options):
-        if program.name == "journeys":
-            # The log has what it has tried, also after a success.
-            program.command.append("--nocapture")
-        if program.name == "long":
-            programs += modules_of(program)
-        else:
-            programs.append(program)
-    return [program for program in programs if program.name not in SEPARATE]
+    options = [
+        option
+        for name, option in further_targets().items()
+        if is_in(name, patterns) and name not in STARTED_BY_OTHERS
+    ]
+    return [program for program in build(*options) if is_in(program.name, patterns)]
 
 
-def python_programs() -> list[Program]:
-    """Returns a program for each module of tests in Python. Some of them run the tests of the clients in other languages."""
-    unittest = [str(TARGET / "venv/bin/python"), "-m", "unittest", "--verbose"]
-    folders = [*ROOT.glob("clients/*/test*/"), *ROOT.glob("tests/*/")]
+def parts_of(program: Program, suite: Suite, only: list[str]) -> list[Program]:
+    """Selects tests. Each module of `long` becomes a program of its own, so that its load does not delay the tests of another."""
+    if program.name != "long" and not suite.rust_tests:
+        return [Program(program.name, [*program.command, *only], program.folder)]
+
+    listing = [*program.command, "--list", "--format=terse", *only]
+    tests_by_part: dict[str, list[str]] = {}
+    for line in subprocess.check_output(listing, text=True).splitlines():
+        test = line.removesuffix(": test")
+        module = test.partition("::")[0]
+        name = f"long/{module}" if program.name == "long" else program.name
+        if is_in(test, suite.rust_tests or ["*"]):
+            tests_by_part.setdefault(name, []).append(test)
+    return [
+        Program(name, [*program.command, "--exact", *tests], program.folder)
+        for name, tests in sorted(tests_by_part.items())
+    ]
+
+
+def rust_programs(suite: Suite, only: list[str]) -> list[Program]:
+    if not suite.rust:
+        return []
     programs = []
-    for folder in sorted(folders):
-        modules = {file.stem: file.stem for file in folder.glob("test_*.py")}
-        for file in folder.glob("*/test_*.py"):
-            assert file.stem not in modules, f"two programs have the name {file.stem}"
-            modules[file.stem] = f"{file.parent.name}.{file.stem}"
-        for name, module in sorted(modules.items()):
-            programs.append(Program(name, [*unittest, module], folder))
+    for program in build_further(suite.rust):
+        for part in parts_of(program, suite, only):
+            if part.name == "long/ten_thousand":
+                part.command.append("--test-threads=1")
+            if part.name == "journeys":
+                # The log has what it has tried, also after a success.
+                part.command.append("--nocapture")
+            programs.append(part)
+    return [program for program in programs if not is_in(program.name, suite.without)]
+
+
+def cargo_programs(suite: Suite) -> list[Program]:
+    return [
+        Program(name, [*CARGO_TEST, *arguments.split()], ROOT)
+        for name, arguments in suite.cargo.items()
+    ]
+
+
+@dataclass
+class Module:
+    """A file of tests in Python. Some of them run the tests of the clients in other languages."""
+
+    file: Path
+    # unittest starts in this folder, and gets this name of the module or of one of its classes.
+    folder: Path
+    name: str
+
+
+def python_modules(suite: Suite) -> list[Module]:
+    folders = sorted([*ROOT.glob("clients/*/test*/"), *ROOT.glob("tests/*/")])
+    modules = []
+    for entry in suite.python:
+        pattern, *classes = entry.split("::")
+        for folder in folders:
+            files = [*folder.glob("*.py"), *folder.glob("*/*.py")]
+            for file in sorted(files, key=lambda file: file.stem):
+                path = str(file.relative_to(ROOT))
+                if fnmatch(path, pattern) and not is_in(path, suite.without):
+                    parts = file.relative_to(folder).with_suffix("").parts
+                    modules.append(Module(file, folder, ".".join([*parts, *classes])))
+    return modules
+
+
+def python_programs(suite: Suite, only: list[str]) -> list[Program]:
+    # A suite that needs no packages does not create the virtual environment.
+    prepared = TARGET / "venv/bin/python"
+    default = str(prepared) if prepared.exists() else sys.executable
+    unittest = [os.environ.get("CLIENT_PYTHON", default), "-m", "unittest", "--verbose"]
+    for part in only:
+        unittest += ["-k", part]
+
+    programs: list[Program] = []
+    for module in python_modules(suite):
+        name = module.file.stem
+        # Each program needs a log of its own.
+        if any(program.name == name for program in programs):
+            name += f"/{module.file.parent.name}"
+        programs.append(Program(name, [*unittest, module.name], module.folder))
     return programs
 
 
-def run_all(programs: list[Program]) -> bool:
-    """Runs each program once, and prints a summary. Returns whether all of them have passed."""
-    LOGS.mkdir(exist_ok=True)
+def set_environment(suite: Suite) -> None:
+    """Replaces the user's settings with those that the tests of this suite expect."""
+    for name in list(os.environ):
+        if name.startswith("TICKETLOCK_") and not TEST_SETTINGS.fullmatch(name):
+            del os.environ[name]
+    for name, value in suite.variables.items():
+        os.environ.setdefault(name, str(value))
     os.environ.setdefault("RUST_TEST_THREADS", str((os.cpu_count() or 1) + 1))
+
+    path = [*suite.path, TARGET / "toolchains", os.environ["PATH"], "/usr/sbin:/sbin"]
     os.environ.update(
-        PATH=f"{TARGET}/toolchains:{os.environ['PATH']}:/usr/sbin:/sbin",
+        PATH=":".join(map(str, path)),
+        SHELL="/bin/sh",
         CARGO_TARGET_DIR=str(TARGET),
         TICKETLOCK_BIN=str(TARGET / "debug/ticketlock"),
-        PROMETHEUS_BIN=str(TARGET / "tools/prometheus/usr/bin/prometheus"),
-        PROMTOOL_BIN=str(TARGET / "tools/prometheus/usr/bin/promtool"),
+        PROMETHEUS_BIN=str(TOOLS / "prometheus/usr/bin/prometheus"),
+        PROMTOOL_BIN=str(TOOLS / "prometheus/usr/bin/promtool"),
         PYTHONPATH=str(ROOT / "tests/python"),
         PYTHONDONTWRITEBYTECODE="1",
     )
+
+    if suite.has_fresh_seed:
+        seed = os.environ.get("SEED") or str(random.randrange(2**31))
+        os.environ.update(dict.fromkeys(SEED_VARIABLES, seed))
+        print(f"SEED={seed}", flush=True)
+
+
+def run_all(suite: Suite, programs: list[Program], may_be_empty: bool) -> bool:
+    """Runs each program once, and prints a summary. Returns whether tests have run, and all of them have passed."""
+    LOGS.mkdir(parents=True, exist_ok=True)
     main_lane = ThreadPoolExecutor(1)
     waiting_lane = ThreadPoolExecutor(1)
     passed = 0
@@ -206,7 +251,7 @@ def run_all(programs: list[Program]) -> bool:
         runs = []
         for program in programs:
             lane = waiting_lane if is_in(program.name, WAITING) else main_lane
-            runs.append((program.name, lane.submit(program.run)))
+            runs.append((program.name, lane.submit(program.run, suite, may_be_empty)))
         for name, run in runs:
             count = run.result()
             if count is None:
@@ -219,13 +264,26 @@ def run_all(programs: list[Program]) -> bool:
         waiting_lane.shutdown(wait=False, cancel_futures=True)
     names = ", ".join(failed) or "none"
     print(f"{passed} tests passed. Failed programs: {names}. The output is in {LOGS}.")
-    return not failed
+    return passed > 0 and not failed
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--suite", choices=SUITES, default="integration")
     parser.add_argument(
-        "--long", action="store_true", help="run the long tests instead"
+        "--long",
+        action="store_const",
+        dest="suite",
+        const="long",
+        help="short for --suite long",
+    )
+    parser.add_argument(
+        "-k",
+        action="append",
+        dest="only",
+        default=[],
+        metavar="TEXT",
+        help="only run the tests with this text in their name",
     )
     parser.add_argument(
         "--build", action="store_true", help="only build the test programs"
@@ -240,21 +298,31 @@ def main() -> int:
     if arguments.targets:
         print(*further_targets().values())
         return 0
-    programs = rust_programs() + python_programs()
     if arguments.build:
+        build_further(["*"])
         return 0
+
+    suite = SUITES[arguments.suite]
+    for goal in suite.needs:
+        if subprocess.call([ROOT / "scripts/prepare.sh", goal]) != 0:
+            return 1
+    programs = rust_programs(suite, arguments.only)
+    set_environment(suite)
+    programs += python_programs(suite, arguments.only)
+    if not arguments.only:
+        programs += cargo_programs(suite)
+    elif suite.cargo:
+        print(f"-k leaves out these runs of `cargo test`: {', '.join(suite.cargo)}")
+
     selected = [
         program
         for program in programs
-        if is_in(program.name, LONG) == arguments.long
-        and any(name in program.name for name in arguments.names)
+        if any(name in program.name for name in arguments.names)
     ]
     if not selected:
-        parser.error(
-            "no program has such a name; those of `make test-long` need --long,"
-            " and those of `cargo test` run with `cargo test --workspace --test NAME`"
-        )
-    return 0 if run_all(selected) else 1
+        names = ", ".join(program.name for program in programs) or "none"
+        parser.error(f"nothing in {arguments.suite} has such a name. Programs: {names}")
+    return 0 if run_all(suite, selected, may_be_empty=bool(arguments.only)) else 1
 
 
 if __name__ == "__main__":

@@ -23,10 +23,6 @@ test_conda() {
   test_folder "$folder" --test failovers "${@:2}"
 }
 
-test_pgbouncer() {
-  (cd tests/python && TICKETLOCK_BIN=$target/debug/ticketlock "$target/venv/bin/python" -B -m unittest --verbose faults.pgbouncer)
-}
-
 scripts/prepare.sh databases
 [ $# -gt 0 ] || set -- postgresql=18 mysql-server=8.4 mysql-server=9 valkey-server=9 redis-server=8 redis-server=6.2 etcd-3.5 pgbouncer
 failed=()
@@ -37,7 +33,7 @@ for server in "$@"; do
     mysql-server=*) test_conda "$server" --test system mysql ;;
     redis-server=* | valkey-server=*) test_conda "$server" redis ;;
     etcd-3.5) test_folder "$target/tools/etcd-3.5" etcd ;;
-    pgbouncer) test_pgbouncer ;;
+    pgbouncer) scripts/run_tests.py --suite pgbouncer ;;
     *)
       echo "test-databases: $server is not etcd-3.5, pgbouncer, or postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2
       exit 1

@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [dependencies, advisories, workspace, random, integration, long, chart, pipelines, lint, crates]
+        stage: [dependencies, workspace, random, integration, long, chart, pipelines, lint, crates]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The tests need Debian 12. They mount file systems, create networks, and leave orphans for an init process to collect.
@@ -56,17 +56,23 @@ jobs:
     if: github.ref_type == 'tag'
     needs: test
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container: rust:1.95-bookworm
+    timeout-minutes: 240
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
+          fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: make release
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The check `package` builds the files of the release.
+      - run: make release-checks
         env:
+          INSTALL_PACKAGES: 1
           RELEASE_TAG: ${{ github.ref_name }}
       - uses: actions/upload-artifact@v4
         with:

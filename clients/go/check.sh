@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Runs the checks of the Go client that take too long for `make test`: its tests with the race detector, with the oldest Go, and with the
-# newest libraries, and the lines of its README followed by an update of gRPC. Run `make test-programs` first.
+# newest libraries. Run `make test-programs` first.
 #
 # OLDEST_GO names the program of Go 1.19. The default is that of Debian 12.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 CARGO_TARGET_DIR=$(realpath "${CARGO_TARGET_DIR:-target}")
-export CARGO_TARGET_DIR TICKETLOCK_BIN=${TICKETLOCK_BIN:-$CARGO_TARGET_DIR/debug/ticketlock}
+export CARGO_TARGET_DIR TICKETLOCK_BIN=$CARGO_TARGET_DIR/debug/ticketlock
 oldest=${OLDEST_GO:-/usr/lib/go-1.19/bin/go}
 run=(test -count 1 -parallel 8 .)
 copy=$(mktemp -d)
@@ -23,6 +23,3 @@ echo "go: the newest libraries"
 cp -r clients/go/. "$copy"
 (cd "$copy" && go get google.golang.org/{genproto/googleapis/rpc,grpc,protobuf}@latest && go mod tidy &&
   go list -m google.golang.org/grpc && go "${run[@]}")
-
-echo "go: a new module that updates gRPC"
-(cd clients/go/tests && PYTHONPATH=../../../tests/python "$CARGO_TARGET_DIR/venv/bin/python" -B -m unittest newest_libraries)

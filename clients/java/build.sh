@@ -13,6 +13,6 @@ quick="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 MAVEN_OPTS="$quick ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file modules.xml -Dticketlock.output="$output" \
   -Dmaven.compiler.failOnWarning -DexcludeGroupIds=io.ticketlock test-compile dependency:copy-dependencies
 for module in "$output" "$output/shedlock"; do
-  echo "$quick -cp $(printf '%s:' "$module"/{classes,test-classes,dependency/*.jar})$output/classes" >"$module/options"
+  echo "$quick -cp \"$(printf '%s:' "$module"/{classes,test-classes,dependency/*.jar})$output/classes\"" >"$module/options"
 done
 echo "$checksum" >"$output/checksum"

@@ -1,0 +1,247 @@
+#!/usr/bin/env -S python3 -B
+"""Runs the checks for a release or the scheduled checks, and prints a table of their results.
+
+Each check is a target of the Makefile. Its result and its output are kept in target/checks, and it only runs if it has no result for the
+present commit. So the same command continues after an interruption. If you name checks, only these run, also if they have a result.
+
+The exit status is 0 if all checks, or all named ones, have passed with the present commit.
+"""
+
+import argparse
+import hashlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from suites import ROOT, TARGET
+
+LEVELS = {
+    # The files of a release, and earlier releases. Together, these may take 150 minutes on two cores.
+    "release": [
+        "verify",
+        "test-outside",
+        "package",
+        "image",
+        "compatibility",
+        "test-kubernetes",
+    ],
+    # Those that have found the most faults come first, and those that test the tests come last.
+    "scheduled": [
+        "sim",
+        "journeys",
+        "models",
+        "torture",
+        "fuzz",
+        "check-advisories",
+        "test-oldest-rust",
+        "test-oldest-python",
+        "test-newest-python",
+        "test-newest-node",
+        "test-newest-java",
+        "test-clients",
+        "test-databases",
+        "test-stubs",
+        "test-systems",
+        "abuse",
+        "soak",
+        "test-repeated",
+        "defects",
+    ],
+}
+RESULTS = TARGET / "checks"
+# With one of these variables, a result would not be that of the whole check with fresh seeds.
+IGNORED_VARIABLES = re.compile(
+    "TICKETLOCK_.*|MAKEFLAGS|ARGUMENTS|ONLY|SEEDS?|PROFILE|ARCHITECTURES|CLIENT_PYTHON"
+    "|(JOURNEY|FUZZ)_SECONDS|(PROPTEST_|MODEL_)?CASES"
+)
+# The time in which an interrupted check can stop its servers.
+CLEANUP_SECONDS = 30
+FAILURE_LINES = 40
+
+
+@dataclass
+class Result:
+    commit: str
+    has_passed: bool
+    started: str
+    seconds: float
+    # The assignments with which `make` repeats the random choices.
+    seeds: list[str]
+
+
+def present_commit() -> str:
+    """Returns the commit. If tracked files are edited, `+` and a checksum of these edits follow."""
+    head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)
+    edits = subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=ROOT)
+    if edits:
+        return f"{head[:10]}+{hashlib.sha256(edits).hexdigest()[:6]}"
+    return head[:10]
+
+
+def result_file(check: str) -> Path:
+    return RESULTS / f"{check}.json"
+
+
+def result_of(check: str) -> Result | None:
+    if not result_file(check).exists():
+        return None
+    return Result(**json.loads(result_file(check).read_text()))
+
+
+def make(check: str, log: Path) -> bool:
+    """Returns whether the target has passed. An interruption also ends its processes."""
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not IGNORED_VARIABLES.fullmatch(name)
+    }
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            ["make", check],
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+    try:
+        return process.wait() == 0
+    except KeyboardInterrupt:
+        with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+            os.killpg(process.pid, signal.SIGINT)
+            process.wait(CLEANUP_SECONDS)
+        raise
+    finally:
+        # Processes that are left would disturb the next check.
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def run(check: str) -> None:
+    """Runs a check, and keeps its result. An interrupted check has none."""
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    result_file(check).unlink(missing_ok=True)
+    log = RESULTS / f"{check}.log"
+    commit = present_commit()
+    date = time.strftime("%Y-%m-%d %H:%M", time.gmtime())
+    print(f"{date}  make {check} > {log}", flush=True)
+
+    started = time.monotonic()
+    has_passed = make(check, log)
+    seconds = time.monotonic() - started
+    if present_commit() != commit:
+        # The check may have seen both states, so it counts for neither.
+        commit += "+changed"
+
+    output = log.read_text(errors="replace")
+    seeds = sorted(set(re.findall(r"^SEEDS?=[\d.]+", output, re.MULTILINE)))
+    result = Result(commit, has_passed, date, seconds, seeds)
+    unfinished = RESULTS / f"{check}.new"
+    unfinished.write_text(json.dumps(asdict(result)))
+    unfinished.replace(result_file(check))
+    if not has_passed:
+        print(*output.splitlines()[-FAILURE_LINES:], sep="\n", flush=True)
+
+
+def pending(checks: list[str]) -> list[str]:
+    """Returns the checks without a result for this commit. Those that have passed with another commit come last."""
+    commit = present_commit()
+    first = []
+    last = []
+    for check in checks:
+        result = result_of(check)
+        if result and result.commit == commit:
+            continue
+        if result and result.has_passed:
+            last.append(check)
+        else:
+            first.append(check)
+    return first + last
+
+
+def report(checks: list[str]) -> set[str]:
+    """Prints the table, and returns the checks that have passed with this commit."""
+    commit = present_commit()
+    row = "{:19} {:23} {:18} {:16} {:>8}  {}"
+    print(row.format("check", "result", "commit", "started (UTC)", "minutes", "seeds"))
+    passed = set()
+    total_seconds = 0.0
+    for check in checks:
+        result = result_of(check)
+        if result is None:
+            print(f"{check:19} NOT RUN")
+            continue
+        verdict = "passed" if result.has_passed else "FAILED"
+        if result.commit != commit:
+            verdict += " (OTHER COMMIT)"
+        elif result.has_passed:
+            passed.add(check)
+        total_seconds += result.seconds
+        minutes = f"{result.seconds / 60:.1f}"
+        seeds = " ".join(result.seeds)
+        print(row.format(check, verdict, result.commit, result.started, minutes, seeds))
+
+    print(f"{len(passed)} of {len(checks)} checks have passed with {commit}.")
+    print(f"The checks took {total_seconds / 60:.0f} minutes.")
+    return passed
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("level", choices=LEVELS)
+    parser.add_argument("checks", nargs="*", default=[])
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--again", action="store_true", help="forget the results first")
+    mode.add_argument("--table", action="store_true", help="only print the table")
+    mode.add_argument(
+        "--list", action="store_true", help="only print the names, as JSON"
+    )
+    arguments = parser.parse_intermixed_args()
+
+    known = LEVELS[arguments.level]
+    for check in arguments.checks:
+        if check not in known:
+            parser.error(f"unknown check '{check}': expected one of {', '.join(known)}")
+    return arguments
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    checks = LEVELS[arguments.level]
+    selected = arguments.checks or checks
+    if arguments.list:
+        print(json.dumps(selected))
+        return 0
+    if arguments.again:
+        for check in selected:
+            result_file(check).unlink(missing_ok=True)
+
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # Under nohup, the checks outlive the terminal. They still get the default action, which their tests of signals expect.
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
+    else:
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+
+    try:
+        if not arguments.table:
+            for check in arguments.checks or pending(checks):
+                run(check)
+    except KeyboardInterrupt:
+        report(checks)
+        print(f"Interrupted. `scripts/checks.py {arguments.level}` continues.")
+        return 130
+    return 0 if report(checks).issuperset(selected) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

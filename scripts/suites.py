@@ -1,0 +1,240 @@
+"""The table of test suites, which run_tests.py runs. `NAME:LENGTH` is a longer form of the suite NAME.
+
+A new `test_*.py`, or a new Rust target with `test = false`, is part of `integration` without an entry. For other files of tests,
+stray_tests.py fails until they have one.
+"""
+
+import os
+import shutil
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+TOOLS = TARGET / "tools"
+
+
+@dataclass(frozen=True)
+class Suite:
+    """In the patterns, `*` stands for any text."""
+
+    # Goals of prepare.sh. The Makefile adds `test-programs` for the suites that need all clients and servers.
+    needs: list[str] = field(default_factory=list)
+    # Names for runs of `cargo test --workspace`, and their further arguments.
+    cargo: dict[str, str] = field(default_factory=dict)
+    # Patterns for the Rust targets with `test = false`, and optionally for the tests in them.
+    rust: list[str] = field(default_factory=list)
+    rust_tests: list[str] = field(default_factory=list)
+    # Patterns for Python files. `FILE::CLASS` selects one class.
+    python: list[str] = field(default_factory=list)
+    # Patterns for the targets and files to leave out.
+    without: list[str] = field(default_factory=list)
+    # Defaults, which the caller's environment overrides.
+    variables: dict[str, str | Path] = field(default_factory=dict)
+    # These folders come first on the PATH.
+    path: list[Path] = field(default_factory=list)
+    # A command that starts each program.
+    wrapper: list[str] = field(default_factory=list)
+    # Otherwise, most random tests use fixed seeds, so that a change does not fail for the fault of an earlier one.
+    has_fresh_seed: bool = False
+    # Only a program that hangs takes this long, also on a busy machine.
+    timeout_hours: int = 1
+
+
+# Load, series of faults, and many random cases.
+LONG = Suite(
+    rust=[
+        "*/failovers",
+        "fuzz/replay",
+        "history/linearizability",
+        "journeys",
+        "long",
+        "sim/seeds",
+    ],
+    python=[
+        "*/test_alerts.py",
+        "*/test_connections.py",
+        "*/test_dashboard.py",
+        "*/test_incidents.py",
+        "*/test_kill_points.py",
+        "*/test_nights.py",
+        "*/test_pause.py",
+    ],
+    without=["long/outside"],
+)
+RANDOM = {
+    "rules": "--test rules",
+    "sessions": "--lib session::model::",
+    "deadlocks": "--test api deadlock::",
+}
+PYTHON = Suite(
+    needs=["python"],
+    rust=["client_scenarios"],
+    rust_tests=["*python::*", "*::asyncio::*", "*_in_python_*", "*::asgi"],
+    python=["clients/python/tests/test_*.py", "tests/python/test_client.py"],
+)
+TYPESCRIPT = Suite(
+    needs=["typescript"],
+    rust=["client_scenarios"],
+    rust_tests=["*typescript::*", "*_in_typescript_*", "*::node_*", "*_node_alive"],
+    python=["clients/typescript/test/test_*.py"],
+)
+JAVA = Suite(
+    needs=["java"],
+    rust=["client_scenarios"],
+    rust_tests=["*java::*", "*_in_java_*", "*::jdk_http_server"],
+    python=["clients/java/tests/test_*.py"],
+)
+
+SUITES = {
+    "workspace": Suite(cargo={"workspace": ""}, variables={"RUST_TEST_THREADS": "8"}),
+    "workspace:medium": Suite(cargo=RANDOM, variables={"TICKETLOCK_ALL_CASES": "1"}),
+    "workspace:full": Suite(
+        cargo={
+            **RANDOM,
+            "lock-objects": "--config env.PROPTEST_CASES='20000' --lib leased::state_machine::",
+            "interleavings": "--features ticketlock-fuzz/shuttle --test interleavings",
+        },
+        variables={"TICKETLOCK_ALL_CASES": "1"},
+        has_fresh_seed=True,
+        timeout_hours=3,
+    ),
+    "integration": Suite(
+        rust=["*"], python=["*/test_*.py"], without=[*LONG.rust, "long/*", *LONG.python]
+    ),
+    "long": LONG,
+    "long:full": replace(
+        LONG,
+        cargo={"cuts": "--test load cuts"},
+        python=[*LONG.python, "tests/python/etcd_failures.py"],
+        variables={
+            "TICKETLOCK_CUTS": "1000",
+            "TICKETLOCK_KILLS": "500",
+            "RUST_TEST_NOCAPTURE": "1",
+        },
+        has_fresh_seed=True,
+        timeout_hours=3,
+    ),
+    # One client each.
+    "rust": Suite(
+        needs=["rust"],
+        cargo={
+            "client": "--test client --test examples",
+            "sessions": "--lib session::",
+        },
+        rust=["client_scenarios"],
+        rust_tests=["rust::*", "*::rust::*", "*::axum"],
+    ),
+    "go": Suite(
+        needs=["go"],
+        rust=["client_scenarios"],
+        rust_tests=["go::*", "*::go::*", "*_in_go_*", "*::net_http"],
+        python=["clients/go/tests/test_*.py"],
+    ),
+    "python": PYTHON,
+    "typescript": TYPESCRIPT,
+    "java": JAVA,
+    # The clients with other versions of their languages and libraries.
+    "oldest-python": replace(
+        PYTHON,
+        needs=["oldest-python"],
+        variables={"CLIENT_PYTHON": TOOLS / "oldest-python/bin/python"},
+    ),
+    "newest-python": replace(
+        PYTHON,
+        needs=["newest-python"],
+        variables={"CLIENT_PYTHON": TOOLS / "newest-python/bin/python"},
+    ),
+    "newest-node": replace(
+        TYPESCRIPT,
+        needs=["typescript", "newest-node"],
+        path=[TOOLS / "newest-node/bin"],
+    ),
+    "newest-java": replace(
+        JAVA, needs=["java", "newest-java"], path=[TOOLS / "newest-java/lib/jvm/bin"]
+    ),
+    "libraries": Suite(
+        needs=["newest-java"],
+        python=[
+            "clients/go/tests/newest_libraries.py",
+            "clients/java/tests/check_builds.py",
+        ],
+        variables={"NEW_JAVA_HOME": TOOLS / "newest-java/lib/jvm"},
+    ),
+    # Other programs and platforms.
+    "stubs": Suite(
+        needs=["stubs"],
+        python=["*/stub_examples/whole_table.py", "*/stub_examples/busy_machine.py"],
+    ),
+    "pgbouncer": Suite(needs=["databases"], python=["*/faults/pgbouncer.py"]),
+    "pipelines": Suite(
+        needs=["pipelines"],
+        python=[
+            "tests/pipelines/action.py",
+            "tests/pipelines/template.py",
+            "tests/pipelines/same_meaning.py",
+        ],
+        path=[TOOLS / "pipelines/bin", ROOT / "tests/pipelines/node_modules/.bin"],
+        # In a network of their own, the emulators cannot download anything or look for updates. A user namespace would not need
+        # root, but `su` does not work in one.
+        wrapper=["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh"],
+    ),
+    "chart": Suite(
+        needs=["chart"],
+        python=["*/chart/objects.py", "*/chart/servers.py"],
+        variables={"HELM_BIN": shutil.which("helm") or TOOLS / "helm/bin/helm"},
+    ),
+    "kubernetes": Suite(
+        needs=["kubernetes"],
+        python=["*/chart/releases.py"],
+        variables={
+            "KUBECTL_BIN": TOOLS / "kubernetes/bin/kubectl",
+            "KUBE_APISERVER_BIN": TOOLS / "kubernetes/bin/kube-apiserver",
+            "KUBE_CONTROLLERS_BIN": TOOLS / "kubernetes/bin/kube-controller-manager",
+            "HELM3_BIN": TOOLS / "helm3/bin/helm",
+            "HELM4_BIN": TOOLS / "kubernetes/bin/helm",
+        },
+    ),
+    # Releases.
+    "crates": Suite(
+        needs=["crates"],
+        python=["tests/released/public_items.py::LatestReleaseTest"],
+        # Continuous integration runs it with the lowest priority.
+        timeout_hours=3,
+    ),
+    "compatibility": Suite(
+        needs=["crates", "compatibility"],
+        python=[
+            "tests/released/public_items.py::EarlierReleasesTest",
+            "tests/released/mixed_versions.py",
+        ],
+        timeout_hours=3,
+    ),
+    "outside": Suite(cargo={"outside": "--test long outside::"}),
+    "package": Suite(
+        needs=["package"],
+        python=[
+            "*/installation/release_files.py",
+            "*/installation/packages.py",
+            "*/installation/production.py",
+        ],
+    ),
+}
+
+# These Rust targets need the program of a release. record.py and mixed_versions.py in tests/released build and start them.
+STARTED_BY_OTHERS = ["released/record", "released/take_over"]
+# These programs mostly wait, so they run beside the others.
+WAITING = [
+    "test_alerts",
+    "test_client*",
+    "test_clock",
+    "test_cluster",
+    "test_cron",
+    "test_incidents",
+    "test_leader",
+    "test_operators",
+    "test_page_*",
+    "test_partition",
+    "test_pause",
+    "test_terminal",
+]
