@@ -126,10 +126,12 @@ test-systems:
 	scripts/test-systems.sh
 	@echo "make test-systems: passed"
 
+# ticketlock-migrate declares a later version, which its database needs.
 OLDEST_RUST = $(TARGET)/tools/oldest-rust/bin
 test-oldest-rust:
 	scripts/prepare.sh oldest-rust
-	RUSTC="$(OLDEST_RUST)/rustc" "$(OLDEST_RUST)/cargo" check --locked --workspace --target-dir "$(TARGET)"/oldest-rust
+	RUSTC="$(OLDEST_RUST)/rustc" "$(OLDEST_RUST)/cargo" check --locked --workspace --exclude ticketlock-migrate \
+	  --target-dir "$(TARGET)"/oldest-rust
 	@echo "make test-oldest-rust: passed"
 
 test-repeated:
