@@ -266,8 +266,8 @@ class ModelTest(cases.SignalCases):
 
 class LintTest(unittest.TestCase):
     def test_actionlint_accepts_the_workflow_of_this_repository(self) -> None:
-        workflow = ROOT / ".github/workflows/ci.yml"
-        self.assertEqual(output_of("actionlint", workflow, cwd=ROOT), "")
+        workflows = ROOT.glob(".github/workflows/*.yml")
+        self.assertEqual(output_of("actionlint", *workflows, cwd=ROOT), "")
 
     def test_actionlint_accepts_the_workflows_and_the_action(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from processes import Server, binary, free_port
+from support.certificates import create_certificate
 from support import commands
 from support.paths import ROOT
 from support.pauses import wait_for
@@ -168,10 +169,8 @@ class ProjectTest(unittest.TestCase):
         return output_of("git", "rev-parse", version, cwd=self.repository)
 
     def create_credentials(self) -> None:
-        script = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost \
-            -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE -keyout server.key -out server.pem"""
-        output_of("sh", "-ec", script, cwd=self.folder)
         self.ca = self.folder / "server.pem"
+        create_certificate(self.ca, self.folder / "server.key", "DNS:localhost")
         access = self.folder / "access.toml"
         new_token = [binary("TICKETLOCK_BIN"), "new-token", "--access", access]
         self.token_without_inspect = output_of(*new_token, "blind")

@@ -8,7 +8,10 @@ import socket
 import subprocess
 import threading
 
-BOUND_SECONDS = 30.0
+from support.pauses import BOUND_SECONDS
+from support.surroundings import remove_user_settings
+
+remove_user_settings()
 _reservations = []
 
 

@@ -31,7 +31,7 @@ FORMS = {
 }
 
 
-LOCK = f"{binary('TICKETLOCK_BIN')} lock k --wait 10s --"
+LOCK = f"'{binary('TICKETLOCK_BIN')}' lock k --wait 10s --"
 
 
 def default_signals():

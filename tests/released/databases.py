@@ -6,11 +6,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from processes import Child, free_port
-from support.postgres import ENVIRONMENT, POSTGRES, SERVERS, empty_postgres, psql
+from support.etcd import ETCDCTL, running_etcd
+from support.postgres import ENVIRONMENT, POSTGRES, empty_postgres, psql
 from versions import output_of
-
-ETCDCTL = SERVERS / "bin/etcdctl"
 
 
 def decompress(dump: Path, folder: str) -> Path:
@@ -32,19 +30,12 @@ def postgres(dump: Path | None = None) -> Iterator[str]:
 def etcd(dump: Path | None = None) -> Iterator[str]:
     """Runs etcd, empty or with the content of a dump, and returns its URL."""
     with tempfile.TemporaryDirectory() as folder:
-        address = f"127.0.0.1:{free_port()}"
-        data = f"--data-dir={folder}/data"
+        data = Path(folder, "data")
         if dump:
-            snapshot = decompress(dump, folder)
-            output_of(ETCDCTL, "snapshot", "restore", snapshot, data, env=ENVIRONMENT)
-        options = [
-            f"--listen-client-urls=http://{address}",
-            f"--advertise-client-urls=http://{address}",
-            "--listen-peer-urls=http://127.0.0.1:0",
-        ]
-        with Child(SERVERS / "bin/etcd", data, *options, env=ENVIRONMENT) as server:
-            server.expect("ready to serve client requests")
-            yield f"etcd://{address}"
+            restore = ["snapshot", "restore", decompress(dump, folder)]
+            output_of(ETCDCTL, *restore, "--data-dir", data, env=ENVIRONMENT)
+        with running_etcd(data) as url:
+            yield url
 
 
 def save(url: str, dump: Path) -> None:

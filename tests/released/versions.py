@@ -12,6 +12,7 @@ import grpc
 from processes import BOUND_SECONDS, Child, binary
 from public_items import write_script
 from stubs import service_pb2_grpc
+from support.clocks import with_wall_clock
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -68,18 +69,10 @@ def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     subprocess.run(command, cwd=tree, env=os.environ | variables, check=True)
 
 
-def with_wall_clock(unix_seconds: int) -> list[str]:
+def starting_at(unix_seconds: int) -> list[str]:
     """Returns the arguments that start a program with its wall clock at this time."""
-    libraries = list(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
-    assert libraries, "libfaketime is missing: run `scripts/prepare.sh test`"
     start = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(unix_seconds))
-    return [
-        "env",
-        f"LD_PRELOAD={libraries[0]}",
-        f"FAKETIME=@{start}",
-        "FAKETIME_DONT_FAKE_MONOTONIC=1",
-        "TZ=UTC",
-    ]
+    return ["env", "TZ=UTC", *with_wall_clock(f"@{start}")]
 
 
 class Server(Child):
@@ -88,7 +81,7 @@ class Server(Child):
     def __init__(
         self, program: Path, store: str, *options: str, unix_seconds: int | None = None
     ) -> None:
-        prefix = [] if unix_seconds is None else with_wall_clock(unix_seconds)
+        prefix = [] if unix_seconds is None else starting_at(unix_seconds)
         super().__init__(
             *prefix,
             program,

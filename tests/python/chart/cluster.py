@@ -14,7 +14,8 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from processes import Child, binary, free_port
-from support.commands import run
+from support.certificates import create_certificate
+from support.etcd import running_etcd
 from support.pauses import wait_for
 
 from chart.rendering import Tree
@@ -34,31 +35,17 @@ class Cluster:
         self.port = free_port()
         self.token = secrets.token_hex(16)
         self.certificate = folder / "api.crt"
-        etcd = self._start_etcd(stack)
+        etcd = f"http://127.0.0.1:{free_port()}"
+        stack.enter_context(running_etcd(folder / "etcd", url=etcd))
         self._start_api_server(etcd, stack)
         self._wait_until_ready()
         self._start_controllers(stack)
 
-    def _start_etcd(self, stack: ExitStack) -> str:
-        url = f"http://127.0.0.1:{free_port()}"
-        peer = f"http://127.0.0.1:{free_port()}"
-        etcd = Child(
-            binary("ETCD_BIN"),
-            f"--data-dir={self.folder}/etcd",
-            f"--listen-client-urls={url}",
-            f"--advertise-client-urls={url}",
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster=default={peer}",
-            env={},
-        )
-        stack.enter_context(etcd).expect("serving .*client requests", TIMEOUT_SECONDS)
-        return url
-
     def _start_api_server(self, etcd: str, stack: ExitStack) -> None:
         key, tokens = self.folder / "api.key", self.folder / "tokens.csv"
-        options = "-x509 -newkey rsa:2048 -nodes -subj /CN=api -addext subjectAltName=IP:127.0.0.1".split()
-        run("openssl", "req", *options, "-out", self.certificate, "-keyout", key)
+        create_certificate(
+            self.certificate, key, is_authority=True, key_type="rsa:2048"
+        )
         tokens.write_text(f"{self.token},admin,admin,system:masters\n")
         server = Child(
             binary("KUBE_APISERVER_BIN"),

@@ -4,14 +4,16 @@ Only paths, addresses and ports are replaced. Clients use the addresses that the
 """
 
 import http.client
-import os
 import re
 import tempfile
 import unittest
 from pathlib import Path
 
 from processes import BOUND_SECONDS, Child, binary, free_port
+from support.certificates import create_certificate
 from support.commands import run
+from support.etcd import ETCDCTL, running_etcd
+from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
 
 from chart.rendering import IMAGE, SECURE, Release, Tree, example
 
@@ -136,19 +138,11 @@ class ServersTest(unittest.TestCase):
             "TICKETLOCK_CA": f"{self.folder}/server.crt",
             "TICKETLOCK_TOKEN_FILE": f"{self.folder}/first.token",
         }
-        servers = Path(binary("ETCD_BIN")).parents[1]
-        self.postgres_programs = servers / "lib/postgresql/15/bin"
-        self.database_env = {
-            "PATH": os.environ["PATH"],
-            "LD_LIBRARY_PATH": str(next(servers.glob("lib/*-linux-gnu"))),
-        }
 
     def certificate(self, name: str) -> Secret:
         """Creates NAME.crt, which is its own authority, and NAME.key."""
         certificate, key = self.folder / f"{name}.crt", self.folder / f"{name}.key"
-        options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -addext basicConstraints=critical,CA:FALSE".split()
-        options += ["-subj", f"/CN={name}", "-addext", "subjectAltName=IP:127.0.0.1"]
-        run("openssl", "req", *options, "-out", certificate, "-keyout", key)
+        create_certificate(certificate, key)
         return {
             "tls.crt": certificate.read_text(),
             "tls.key": key.read_text(),
@@ -262,53 +256,16 @@ class ServersTest(unittest.TestCase):
         """Starts a database that requires TLS, a client certificate and a password. Returns its port."""
         self.certificate("database")
         self.secrets["client"] = self.certificate("client")
-        port = free_port()
         data, password = self.folder / "postgres", self.folder / "password"
         password.write_text(PASSWORD)
-        # PostgreSQL refuses to run as root.
-        user = (
-            ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
-            if os.geteuid() == 0
-            else []
-        )
-        options = [
-            "--username=locks",
-            "--auth=scram-sha-256",
-            f"--pwfile={password}",
-            "--no-sync",
-            "--locale=C",
-        ]
-        run(
-            *user,
-            self.postgres_programs / "initdb",
-            *options,
-            data,
-            env=self.database_env,
-        )
+        login = ["--username=locks", "--auth=scram-sha-256", f"--pwfile={password}"]
+        create_postgres_data(data, *login)
         (data / "pg_hba.conf").write_text(
             "hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n"
         )
-        options = [
-            "-h",
-            "127.0.0.1",
-            f"--port={port}",
-            "--unix_socket_directories=",
-            "--ssl=on",
-            "--ssl_ca_file=../client.crt",
-        ]
+        options = ["--ssl=on", "--ssl_ca_file=../client.crt"]
         options += ["--ssl_cert_file=../database.crt", "--ssl_key_file=../database.key"]
-        postgres = self.enterContext(
-            Child(
-                *user,
-                self.postgres_programs / "postgres",
-                "-D",
-                data,
-                *options,
-                env=self.database_env,
-            )
-        )
-        postgres.expect("ready to accept connections")
-        return port
+        return self.enterContext(running_postgres(data, *options))
 
     def test_two_servers_on_postgresql(self) -> None:
         port = self.start_postgres()
@@ -342,38 +299,18 @@ class ServersTest(unittest.TestCase):
         """The cluster requires TLS and a password, and the URL already has a parameter."""
         self.certificate("database")
         port = free_port()
-        peer_port = free_port()
-        url, peer, certificate = (
-            f"https://127.0.0.1:{port}",
-            f"http://127.0.0.1:{peer_port}",
-            self.folder / "database.crt",
-        )
+        url = f"https://127.0.0.1:{port}"
+        certificate = self.folder / "database.crt"
         options = [
-            f"--listen-client-urls={url}",
-            f"--advertise-client-urls={url}",
-            f"--listen-peer-urls={peer}",
-        ]
-        options += [
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster=default={peer}",
-            f"--data-dir={self.folder}/etcd",
-        ]
-        options += [
             f"--cert-file={certificate}",
             f"--key-file={self.folder}/database.key",
             "--bcrypt-cost=4",
         ]
-        self.enterContext(
-            Child(binary("ETCD_BIN"), *options, env=self.database_env)
-        ).expect("serving client requests")
-        etcdctl = [
-            f"{binary('ETCD_BIN')}ctl",
-            f"--endpoints={url}",
-            f"--cacert={certificate}",
-        ]
+        self.enterContext(running_etcd(self.folder / "etcd", *options, url=url))
+        etcdctl = [ETCDCTL, f"--endpoints={url}", f"--cacert={certificate}"]
         for arguments in (
             ["user", "add", "root", f"--new-user-password={PASSWORD}"],
             ["auth", "enable"],
         ):
-            run(*etcdctl, *arguments, env=self.database_env)
+            run(*etcdctl, *arguments, env=ENVIRONMENT)
         self.check_two_servers(f"etcd://root@127.0.0.1:{port}?prefix=locks/")

@@ -1,6 +1,5 @@
 """Nightly jobs succeed exactly once and deployments only go forward, with real processes that fail, die and come late."""
 
-import glob
 import os
 import random
 import shlex
@@ -12,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from processes import Server, binary
+from support.clocks import with_wall_clock
 
 COUNT = 200
 TIMEOUT_SECONDS = 120
@@ -30,16 +30,6 @@ echo "$night success" >>log
 """
 
 
-def with_clock(offset: str) -> list[str]:
-    (library,) = glob.glob("/usr/lib/*/faketime/libfaketime.so.1")
-    return [
-        "env",
-        f"LD_PRELOAD={library}",
-        f"FAKETIME={offset}",
-        "FAKETIME_DONT_FAKE_MONOTONIC=1",
-    ]
-
-
 class NightsTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -50,7 +40,7 @@ class NightsTest(unittest.TestCase):
         self.start_server("127.0.0.1:0")
 
     def start_server(self, address: str) -> None:
-        prefix = with_clock(self.random.choice(CLOCKS))
+        prefix = with_wall_clock(self.random.choice(CLOCKS))
         self.server = self.enterContext(
             Server(listen=address, store=f"file:{self.folder}/store", prefix=prefix)
         )
@@ -63,7 +53,11 @@ class NightsTest(unittest.TestCase):
 
     def lock(self, arguments: str, clock: str = "+0") -> subprocess.Popen[bytes]:
         options = f"lock --endpoint http://{self.server.grpc} --wait 100s --ttl 5s --quiet {arguments}"
-        command = [*with_clock(clock), binary("TICKETLOCK_BIN"), *shlex.split(options)]
+        command = [
+            *with_wall_clock(clock),
+            binary("TICKETLOCK_BIN"),
+            *shlex.split(options),
+        ]
         return subprocess.Popen(
             command, cwd=self.folder, start_new_session=True, stdin=subprocess.DEVNULL
         )

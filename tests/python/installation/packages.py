@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from manual.examples import blocks
 from processes import Child
+from support.certificates import create_certificate
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -178,9 +179,8 @@ class PackagesTest(HostsTest):
         program = shutil.copy(
             next(PACKAGES.glob("*-x86_64-static")), root / "ticketlock"
         )
-        certificate = """openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks.example.com \
-            -addext subjectAltName=DNS:locks.example.com -addext basicConstraints=critical,CA:FALSE -keyout server.key -out root/ca.pem"""
-        shell(certificate, folder=self.folder)
+        key = self.folder / "server.key"
+        create_certificate(root / "ca.pem", key, "DNS:locks.example.com")
         network = ["ip", "netns", "exec", self.new_network("static")]
         shell("ip link set lo up", *network)
         serve = [program, "serve", "--tls-cert=root/ca.pem", "--tls-key=server.key"]

@@ -81,7 +81,7 @@ class StubsTest(ManualTest):
             with self.subTest(line):
                 self.generate(line)
                 self.compile(
-                    f"cd gen/ticketlock && cp {ROOT}/clients/go/go.{{mod,sum}} . && go build ./v1",
+                    f"cd gen/ticketlock && cp '{ROOT}'/clients/go/go.{{mod,sum}} . && go build ./v1",
                     **GO,
                 )
 

@@ -202,9 +202,9 @@ class RefusalTest(ManualTest):
             blocks("clients/java/README.md", "java")[0]
         )
         for key, command in [
-            ("reports/daily", f"{TARGET}/debug/examples/first_lock"),
-            ("reports/daily", f"{TARGET}/clients/go/example"),
-            ("reports/daily", f"java @{TARGET}/clients/java/options Example.java"),
+            ("reports/daily", f"'{TARGET}'/debug/examples/first_lock"),
+            ("reports/daily", f"'{TARGET}'/clients/go/example"),
+            ("reports/daily", f"java @'{TARGET}'/clients/java/options Example.java"),
         ]:
             with self.subTest(command):
                 self.check_refusal(key, command)
@@ -219,7 +219,7 @@ class RefusalTest(ManualTest):
         key = "leader/mailer"
         program = blocks("docs/guides/leader.md", "python")[0]
         self.take(key)
-        for command in [f"{TARGET}/debug/examples/leader", 'python3 -c "$PROGRAM"']:
+        for command in [f"'{TARGET}'/debug/examples/leader", 'python3 -c "$PROGRAM"']:
             with self.subTest(command):
                 leader = self.start(command, PROGRAM=program, PYTHONPATH=PYTHON_CLIENT)
                 ticket = self.wait_for_ticket(key, leader)

@@ -10,16 +10,13 @@ from pathlib import Path
 
 import dashboard
 from processes import BOUND_SECONDS, Child, Server, binary
+from support.certificates import create_certificate
 from support.commands import run
 from support.paths import ROOT
 
 from manual.examples import NEW_NETWORK, ManualTest, blocks
 
 NO_PERMISSION = 77
-CERTIFICATE = (
-    "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost -keyout server.key -out server.pem"
-    " -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE"
-)
 
 
 class ProductionTest(ManualTest):
@@ -34,7 +31,9 @@ class ProductionTest(ManualTest):
         ]:
             (text,) = blocks(f"docs/{page}.md", "toml")
             (self.folder / name).write_text(self.localised(text))
-        self.output_of(f"{CERTIFICATE} && cp server.pem ca.pem")
+        certificate = self.folder / "server.pem"
+        create_certificate(certificate, self.folder / "server.key", "DNS:localhost")
+        self.output_of("cp server.pem ca.pem")
         self.output_of(blocks("docs/reference/access.md", "sh")[1])
         check = (
             blocks("docs/reference/server.md", "sh")[0]

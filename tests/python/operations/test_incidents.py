@@ -18,6 +18,8 @@ import grpc
 import stubs
 from load import milliseconds, pb, wait_for_grant
 from processes import BOUND_SECONDS, Child, Server, binary, free_port
+from support.certificates import create_certificate
+from support.clocks import Clock
 from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
@@ -33,28 +35,6 @@ HOLDER = "Holder: oldest hold with waiters"
 STORE = "Store: mean commit time"
 # A busy machine can really cause these alerts.
 SPEED_ALERTS = {"SlowHandoff", "SlowCommits", "SlowDatabase"}
-
-
-class Clock:
-    """Shifts the clocks of a program that is started with `prefix`."""
-
-    def __init__(self, folder: Path, seconds: int, *, wall_only: bool) -> None:
-        self.file = folder / "offset"
-        self.set_offset(seconds)
-        (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-        self.prefix = [
-            "env",
-            f"LD_PRELOAD={library}",
-            f"FAKETIME_TIMESTAMP_FILE={self.file}",
-            "FAKETIME_NO_CACHE=1",
-            f"FAKETIME_DONT_FAKE_MONOTONIC={wall_only:d}",
-        ]
-
-    def set_offset(self, seconds: int) -> None:
-        # The program must never read a partial value.
-        new = self.file.with_suffix(".new")
-        new.write_text(f"{seconds:+}\n")
-        new.replace(self.file)
 
 
 class Line:
@@ -285,8 +265,8 @@ class IncidentsTest(unittest.TestCase):
 
     def test_the_certificate_has_expired(self) -> None:
         clock = Clock(self.folder, -11 * DAY, wall_only=True)
-        request = "req -x509 -newkey ed25519 -nodes -days 10 -subj /CN=localhost -keyout key.pem -out cert.pem"
-        run(*clock.prefix, "openssl", *request.split(), cwd=self.folder)
+        files = [self.folder / "cert.pem", self.folder / "key.pem"]
+        create_certificate(*files, days=10, key_type="ed25519", prefix=clock.prefix)
         self.start(
             f"--tls-cert={self.folder}/cert.pem",
             f"--tls-key={self.folder}/key.pem",

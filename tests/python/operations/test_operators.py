@@ -8,6 +8,7 @@ import unittest
 from typing import Any
 
 from processes import Child, Server, binary
+from support.certificates import create_certificate
 from support.commands import run
 from support.pauses import wait_for
 from test_partition import Namespace
@@ -27,22 +28,9 @@ class OperatorsTest(unittest.TestCase):
     def start_on_another_machine(self, *flags: str) -> Server:
         here, there = Namespace(self, "here"), Namespace(self, "there")
         there.connect("to-here", here, "10.92.1")
-        certificate, key = (
-            str(self.folder / "server.pem"),
-            str(self.folder / "server.key"),
-        )
-        options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=locks -addext subjectAltName=IP:10.92.1.1"
-        here.run(
-            "openssl",
-            "req",
-            *options.split(),
-            "-addext",
-            "basicConstraints=critical,CA:FALSE",
-            "-keyout",
-            key,
-            "-out",
-            certificate,
-        )
+        certificate = self.folder / "server.pem"
+        key = self.folder / "server.key"
+        create_certificate(certificate, key, "IP:10.92.1.1")
         server = Server(
             *flags,
             "--tls-cert",
@@ -54,7 +42,7 @@ class OperatorsTest(unittest.TestCase):
         )
         self.environment |= {
             "TICKETLOCK_ENDPOINT": f"https://{self.enterContext(server).grpc}",
-            "TICKETLOCK_CA": certificate,
+            "TICKETLOCK_CA": str(certificate),
         }
         self.program = [*here.prefix(), *self.program]
         return server

@@ -2,7 +2,6 @@
 
 import json
 import os
-import pathlib
 import subprocess
 import urllib.error
 import urllib.request
@@ -14,6 +13,7 @@ from page.site import PageTest
 from playwright.sync_api import expect
 from processes import BOUND_SECONDS, Child, Server, binary, free_port
 from support.commands import run
+from support.etcd import running_etcd
 from support.pauses import wait_for
 from test_dashboard import GRAFANA
 
@@ -23,7 +23,7 @@ class PartitionViewsTest(PageTest):
 
     def setUp(self) -> None:
         super().setUp()
-        client, peer = f"127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
+        client = f"127.0.0.1:{free_port()}"
         self.store = f"etcd://{client}"
         # This server starts before its database.
         options = [
@@ -36,26 +36,8 @@ class PartitionViewsTest(PageTest):
             Child(binary("TICKETLOCK_BIN"), "serve", *options)
         )
         self.default.expect("waiting for the database")
-        servers = (
-            pathlib.Path(binary("TICKETLOCK_BIN")).parents[1] / "tools/servers/usr"
-        )
-        options = [
-            f"--listen-client-urls=http://{client}",
-            f"--advertise-client-urls=http://{client}",
-            f"--data-dir={self.folder}/etcd",
-        ]
-        options += [
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster=default={peer}",
-        ]
-        self.stack.enter_context(
-            Child(
-                servers / "bin/etcd",
-                *options,
-                env={"LD_LIBRARY_PATH": str(next(servers.glob("lib/*-linux-gnu")))},
-            )
-        )
+        etcd = running_etcd(self.folder / "etcd", url=f"http://{client}")
+        self.stack.enter_context(etcd)
         self.stack.callback(self.default.stop)
         address, self.monitoring = self.default.expect(
             r"listening grpc=(\S+) http=(\S+)"

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 from processes import Child, Server, binary
+from support.certificates import create_certificate
 from support.commands import run
 from support.pauses import wait_for
 from support.postgres import empty_postgres, psql
@@ -74,12 +75,8 @@ class WarningsTest(PageTest):
             self.expect_end("hanging_commit")
 
     def test_a_certificate_expires_until_it_is_renewed(self) -> None:
-        def create_certificate(days: int) -> None:
-            line = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days {days} -subj /CN=locks"
-            line += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout key.pem -out cert.pem"
-            run(*line.split(), cwd=self.folder)
-
-        create_certificate(13)
+        files = [self.folder / "cert.pem", self.folder / "key.pem"]
+        create_certificate(*files, days=13)
         self.start(
             f"--tls-cert={self.folder}/cert.pem", f"--tls-key={self.folder}/key.pem"
         )
@@ -93,7 +90,7 @@ class WarningsTest(PageTest):
         expect(self.page.locator("#view")).to_contain_text("No key needs attention")
         self.screenshot("warning")
 
-        create_certificate(15)
+        create_certificate(*files, days=15)
         self.expect_end("certificate_expiring")
 
     def test_a_standby_could_not_take_over_although_it_can_read(self) -> None:

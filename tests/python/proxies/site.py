@@ -11,11 +11,11 @@ import urllib.request
 
 from agents.clients import CLIENTS, COMMAND, HTTP, Agent, Commands
 from agents.http_agent import OPENER
-from processes import BOUND_SECONDS, Child, Server
-from support.paths import TARGET
+from processes import BOUND_SECONDS, Server
+from support.etcd import running_etcd
 from support.pauses import wait_for
 
-from proxies.reverse_proxies import PORTS, ReverseProxy, tool_environment
+from proxies.reverse_proxies import PORTS, ReverseProxy
 from proxies.stream_relay import Relay
 
 SITE_NUMBERS = itertools.count(1)
@@ -58,7 +58,9 @@ class Site:
                 tempfile.TemporaryDirectory(prefix="ticketlock-proxies-")
             )
         )
-        store = self._start_etcd(stack, folder) if standby else "memory:"
+        store = "memory:"
+        if standby:
+            store = stack.enter_context(running_etcd(folder / "etcd"))
         self.servers = [
             stack.enter_context(Server("--shards", "2", *flags, store=store))
             for _ in range(1 + standby)
@@ -98,19 +100,3 @@ class Site:
         )
         assert status in (200, 409), body
         return json.loads(body)
-
-    def _start_etcd(self, stack: contextlib.ExitStack, folder: pathlib.Path) -> str:
-        client, peer = f"http://{self.host}:12379", f"http://{self.host}:12380"
-        command = [
-            TARGET / "tools/servers/usr/bin/etcd",
-            "--data-dir",
-            folder / "etcd",
-            "--initial-cluster",
-            f"default={peer}",
-        ]
-        command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        stack.enter_context(Child(*command, env=tool_environment("servers"))).expect(
-            "ready to serve client requests"
-        )
-        return client.replace("http", "etcd")

@@ -10,6 +10,7 @@ from pathlib import Path
 import hpack
 from processes import Server, binary
 from proxies.stream_relay import HEADER_BYTES, HEADERS, PREFACE
+from support.certificates import create_certificate
 from support.commands import run
 
 from settings.user_files import SAVED
@@ -75,17 +76,14 @@ def enter_own_network(folder: Path) -> None:
 
 def write_credentials(folder: Path) -> str:
     """Creates the certificates and token files in all their forms. Returns the token."""
-    create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     for name in ("ca", "other"):
-        files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
-        run(*create.split(), "-subj", f"/CN={name}", *files, cwd=folder)
+        files = [folder / f"{name}.pem", folder / f"{name}.key"]
+        create_certificate(*files, hosts="", is_authority=True)
     subjects = [f"DNS:{name}" for name in CERTIFIED_NAMES]
     subjects += [f"IP:{address}" for address in CERTIFIED_ADDRESSES]
-    create += " -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE"
-    create += f" -addext subjectAltName={','.join(subjects)}"
     for name in ("server", "client"):
-        files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
-        run(*create.split(), "-subj", f"/CN={name}", *files, cwd=folder)
+        files = [folder / f"{name}.pem", folder / f"{name}.key"]
+        create_certificate(*files, hosts=",".join(subjects), issuer=folder / "ca.pem")
 
     (folder / "access.toml").write_text(
         '[[rule]]\nidentity = "*"\nallow = ["acquire"]\n'

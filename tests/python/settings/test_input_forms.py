@@ -7,6 +7,7 @@ import urllib.request
 import uuid
 
 from processes import BOUND_SECONDS
+from support.clocks import with_wall_clock
 
 from settings.user_files import SAVED, UserFilesTest
 
@@ -82,7 +83,7 @@ class InputFormsTest(UserFilesTest):
             chain, key = self.file(chain, "chain"), self.file(key, "key")
             self.check(78, cause, *CHECK, TLS_CERT=chain, TLS_KEY=key)
             self.check(64, cause, "health", CA="server.pem", CERT=chain, CERT_KEY=key)
-        self.new_certificate("old", "faketime", "2020-01-01")
+        self.new_certificate("old", *with_wall_clock("@2020-01-01 00:00:00"))
         self.check(
             0,
             "certificate 1 has expired",

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from processes import Server, binary
+from support.certificates import create_certificate
 from support.commands import run
 
 # The ways in which editors and shells save the same text.
@@ -30,12 +31,10 @@ class UserFilesTest(unittest.TestCase):
         ).read_text() + '[[rule]]\nidentity = "ann"\nallow = ["acquire", "inspect"]\n'
 
     def new_certificate(self, name: str, *prefix: str) -> tuple[str, str]:
-        line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -addext subjectAltName=IP:127.0.0.1"
-        line += f" -addext basicConstraints=CA:FALSE -subj /CN={name} -keyout {name}.key -out {name}.pem"
-        run(*prefix, *line.split(), cwd=self.folder)
-        return (self.folder / f"{name}.pem").read_text(), (
-            self.folder / f"{name}.key"
-        ).read_text()
+        certificate = self.folder / f"{name}.pem"
+        key = self.folder / f"{name}.key"
+        create_certificate(certificate, key, days=2, prefix=prefix)
+        return certificate.read_text(), key.read_text()
 
     def openssl(self, line: str) -> bytes:
         output = self.folder / "openssl-output"

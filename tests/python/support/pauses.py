@@ -4,7 +4,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from processes import BOUND_SECONDS
+# No event takes this long, even on a slow machine.
+BOUND_SECONDS = 30.0
 
 T = TypeVar("T")
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 
 from processes import Child, free_port
 
@@ -25,24 +26,30 @@ def without_root() -> list[str]:
     return ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
 
 
+def create_postgres_data(data: Path, *options: str) -> None:
+    """Creates the data folder of a server. The options are those of `initdb`."""
+    command: list[str | Path] = [*without_root(), POSTGRES / "initdb"]
+    command += ["--no-sync", "--locale=C", "--encoding=UTF8"]
+    run(*command, *options, data, env=ENVIRONMENT, timeout_seconds=120)
+
+
+@contextlib.contextmanager
+def running_postgres(data: Path, *options: str) -> Iterator[int]:
+    """Runs a server on this data folder, and returns its port."""
+    port = free_port()
+    command = [*without_root(), POSTGRES / "postgres", "-D", data, "-k", data]
+    command += ["-h127.0.0.1", f"-p{port}"]
+    with Child(*command, *options, env=ENVIRONMENT) as server:
+        server.expect("ready to accept connections")
+        yield port
+
+
 @contextlib.contextmanager
 def empty_postgres() -> Iterator[str]:
     """Runs a new server, and returns its URL."""
-    user = without_root()
     with tempfile.TemporaryDirectory() as data:
-        options = "--username=postgres --no-sync --locale=C --encoding=UTF8".split()
-        run(
-            *user,
-            POSTGRES / "initdb",
-            *options,
-            data,
-            env=ENVIRONMENT,
-            timeout_seconds=120,
-        )
-        port = free_port()
-        command = [*user, POSTGRES / "postgres", "-D", data, "-k", data]
-        with Child(*command, "-h127.0.0.1", f"-p{port}", env=ENVIRONMENT) as server:
-            server.expect("ready to accept connections")
+        create_postgres_data(Path(data), "--username=postgres")
+        with running_postgres(Path(data)) as port:
             yield f"postgres://postgres@127.0.0.1:{port}/postgres"
 
 

@@ -1,0 +1,29 @@
+"""Runs the etcd that scripts/prepare.sh has installed."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+from processes import Child, free_port
+
+from support.postgres import ENVIRONMENT, SERVERS
+
+ETCDCTL = SERVERS / "bin/etcdctl"
+
+
+@contextlib.contextmanager
+def running_etcd(data: Path, *options: str, url: str | None = None) -> Iterator[str]:
+    """Runs a single member, which listens on `url` or on a free port. Returns the value for `--store`."""
+    url = url or f"http://127.0.0.1:{free_port()}"
+    with Child(
+        SERVERS / "bin/etcd",
+        f"--data-dir={data}",
+        f"--listen-client-urls={url}",
+        f"--advertise-client-urls={url}",
+        "--listen-peer-urls=http://127.0.0.1:0",
+        *options,
+        env=ENVIRONMENT,
+    ) as server:
+        server.expect("serving .*client requests", seconds=120)
+        _, address = url.split("://")
+        yield f"etcd://{address}"
