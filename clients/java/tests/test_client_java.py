@@ -7,10 +7,10 @@ import tempfile
 import unittest
 from xml.etree import ElementTree
 
-from processes import Child, Server
-from proxies.reverse_proxies import tool_environment
+from processes import Server
 from proxies.site import is_ready
 from support.commands import run
+from support.etcd import running_etcd
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
@@ -77,23 +77,7 @@ class JavaTest(unittest.TestCase):
             "127.0.0.1 lock_server.test other_server.test a_b.locks.test a.b_c.locks.test\n"
             + "".join(f"{network}.{it} locks.test\n" for it in (241, 242, 243))
         )
-        client, peer, store = (
-            f"http://{network}.240:12379",
-            f"http://{network}.240:12380",
-            f"etcd://{network}.240:12379",
-        )
-        etcd = [
-            TARGET / "tools/servers/usr/bin/etcd",
-            "--data-dir",
-            folder / "etcd",
-            "--initial-cluster",
-            f"default={peer}",
-        ]
-        etcd += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        etcd += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect(
-            "ready to serve client requests"
-        )
+        store = self.enterContext(running_etcd(folder / "etcd"))
         default, orders = (
             self.enterContext(Server(store=f"{store}?partition={name}"))
             for name in ("default", "orders")

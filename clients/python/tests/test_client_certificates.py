@@ -7,13 +7,13 @@ import pathlib
 import ssl
 import sys
 import tempfile
-import unittest
 from collections.abc import Iterator
 from typing import Any
 from unittest import mock
 
 from processes import Server
-from support.commands import run
+from support.cases import TestCase
+from support.certificates import create_certificate
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -80,12 +80,11 @@ async def lock_in_event_loop(url: str, ca: pathlib.Path | None) -> None:
         await lock.unlock()
 
 
-class CertificateTest(unittest.TestCase):
+class CertificateTest(TestCase):
     def serve(self, names: str = f"IP:127.0.0.1,DNS:{REMOTE_HOST}") -> pathlib.Path:
         """Starts the server with a self-signed certificate for these names, and returns the certificate."""
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out cert -subj /CN=test"
-        run(*command.split(), "-addext", f"subjectAltName={names}", cwd=folder)
+        create_certificate(folder / "cert", folder / "key", names, is_authority=True)
         self.server = self.enterContext(
             Server("--tls-cert", folder / "cert", "--tls-key", folder / "key")
         )

@@ -7,14 +7,15 @@ import signal
 import socket
 import sys
 import tempfile
-import unittest
 from unittest import mock
 
-from processes import Child, Server, binary
-from proxies.reverse_proxies import tool_environment
+from processes import Server, binary
 from proxies.site import is_ready
+from support.cases import TestCase
+from support.certificates import create_certificate
 from support.commands import run
-from support.paths import ROOT, TARGET
+from support.etcd import running_etcd
+from support.paths import ROOT
 from support.pauses import wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -22,7 +23,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class ConnectionTest(unittest.TestCase):
+class ConnectionTest(TestCase):
     def setUp(self) -> None:
         self.folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
 
@@ -32,14 +33,7 @@ class ConnectionTest(unittest.TestCase):
 
     def new_certificate(self) -> list[object]:
         """Replaces the one certificate that servers and clients use and trust. Returns the options of a server."""
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out cert -subj /CN=test"
-        extensions = [
-            "-addext",
-            "subjectAltName=IP:127.0.0.1",
-            "-addext",
-            "basicConstraints=critical,CA:FALSE",
-        ]
-        run(*command.split(), *extensions, cwd=self.folder)
+        create_certificate(self.folder / "cert", self.folder / "key")
         return ["--tls-cert", self.folder / "cert", "--tls-key", self.folder / "key"]
 
     def test_renewed_certificates_and_authorities_are_used(self) -> None:
@@ -149,25 +143,7 @@ class ConnectionTest(unittest.TestCase):
 
     def start_etcd(self) -> str:
         """Returns the URL of the store."""
-        host = f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.250"
-        client, peer, store = (
-            f"http://{host}:12379",
-            f"http://{host}:12380",
-            f"etcd://{host}:12379",
-        )
-        etcd = [
-            TARGET / "tools/servers/usr/bin/etcd",
-            "--data-dir",
-            self.folder / "etcd",
-            "--initial-cluster",
-            f"default={peer}",
-        ]
-        etcd += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        etcd += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        self.enterContext(Child(*etcd, env=tool_environment("servers"))).expect(
-            "ready to serve client requests"
-        )
-        return store
+        return self.enterContext(running_etcd(self.folder / "etcd"))
 
     def test_headers_do_not_follow_a_standby_from_tls_to_a_plain_server(self) -> None:
         store = self.start_etcd()

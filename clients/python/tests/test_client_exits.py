@@ -8,12 +8,12 @@ import itertools
 import pickle
 import signal
 import sys
-import unittest
 from collections.abc import Callable
 from types import FrameType
 
 import uvloop
 from processes import Server
+from support.cases import TestCase
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -56,7 +56,7 @@ def interrupt(handler: Callable[..., object]) -> None:
     signal.raise_signal(signal.SIGUSR1)
 
 
-class ExitTest(unittest.TestCase):
+class ExitTest(TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.client = self.enterContext(ticketlock.Client(self.server.grpc))
@@ -146,7 +146,7 @@ class ExitTest(unittest.TestCase):
             self.check(stop, is_done=True)
 
 
-class ErrorTest(unittest.TestCase):
+class ErrorTest(TestCase):
     def test_a_rebuilt_error_keeps_its_class_reason_and_text(self) -> None:
         kinds = (
             ticketlock.Error,

@@ -4,13 +4,13 @@ import asyncio
 import datetime
 import json
 import sys
-import unittest
 import urllib.request
 from typing import Any
 
 import test_client_session
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Server
+from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 
@@ -20,7 +20,7 @@ import ticketlock  # noqa: E402
 from ticketlock._options import outcome  # noqa: E402
 
 
-class JobTest(unittest.TestCase):
+class JobTest(TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.client = self.enterContext(ticketlock.Client(self.server.grpc))
@@ -216,7 +216,7 @@ class JobTest(unittest.TestCase):
             )
 
 
-class JobSessionTest(unittest.TestCase):
+class JobSessionTest(TestCase):
     """These tests play the server, for answers that a real one rarely gives."""
 
     def setUp(self) -> None:

@@ -7,12 +7,12 @@ import logging
 import math
 import queue
 import sys
-import unittest
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from processes import BOUND_SECONDS, Server
+from support.cases import AsyncTestCase, TestCase
 from support.paths import ROOT
 from support.pauses import pause, wait_for
 
@@ -22,7 +22,7 @@ import ticketlock  # noqa: E402
 from ticketlock._stalls import Stalls  # noqa: E402
 
 
-class ReentryTest(unittest.IsolatedAsyncioTestCase):
+class ReentryTest(AsyncTestCase):
     async def asyncSetUp(self) -> None:
         logging.disable(logging.WARNING)
         self.addCleanup(logging.disable, logging.NOTSET)
@@ -135,7 +135,7 @@ class ReentryTest(unittest.IsolatedAsyncioTestCase):
             self.assertRaisesRegex(ticketlock.Error, "MODE_MISMATCH", self.enter)
 
 
-class StallTest(unittest.TestCase):
+class StallTest(TestCase):
     def test_only_a_long_stall_in_the_last_lease_explains_its_end(self) -> None:
         ticket = SimpleNamespace(key="k", auto_renew=True, lease=30, deadline=130)
         for start, end, reason, is_cause in (

@@ -5,11 +5,11 @@ import json
 import queue
 import sys
 import tempfile
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Server, binary
+from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 
@@ -18,7 +18,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 
 
-class PoolTest(unittest.TestCase):
+class PoolTest(TestCase):
     def setUp(self) -> None:
         self.threads = self.enterContext(ThreadPoolExecutor(2))
         self.server = self.enterContext(Server())
@@ -90,7 +90,9 @@ class PoolTest(unittest.TestCase):
             freeze, ticketlock.Freeze("deploy/", False, "ann", "release", freeze.until)
         )
         self.assertAlmostEqual(
-            (freeze.until - datetime.datetime.now(datetime.UTC)).total_seconds(),
+            (
+                freeze.until - datetime.datetime.now(datetime.timezone.utc)
+            ).total_seconds(),
             3600,
             delta=600,
         )

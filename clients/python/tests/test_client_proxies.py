@@ -2,16 +2,16 @@
 
 import contextlib
 import os
+import re
 import socket
 import socketserver
 import sys
 import threading
-import tomllib
-import unittest
 from typing import Any
 from unittest import mock
 
 from processes import Server
+from support.cases import TestCase
 from support.paths import ROOT
 from support.pauses import pause
 
@@ -29,7 +29,7 @@ def forward(source: socket.socket, target: socket.socket) -> None:
         target.shutdown(socket.SHUT_WR)
 
 
-class ProxyTest(unittest.TestCase):
+class ProxyTest(TestCase):
     def setUp(self) -> None:
         self.is_reachable_directly = True
         self.proxy_forwards = True
@@ -91,8 +91,9 @@ class ProxyTest(unittest.TestCase):
         self.server = self.enterContext(Server())
         with ticketlock.Client(ENDPOINT) as client:
             client.lock("k").unlock()
-        project = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())
-        user_agent = f"ticketlock-python/{project['project']['version']}\r\n"
+        project = (ROOT / "clients/python/pyproject.toml").read_text()
+        (version,) = re.findall(r'(?m)^version = "(.*)"', project)
+        user_agent = f"ticketlock-python/{version}\r\n"
         self.assertIn(user_agent.encode(), self.requests[0])
 
     def test_no_error_shows_a_login_that_is_not_encoded(self) -> None:

@@ -5,12 +5,12 @@ import http.client
 import os
 import socket
 import sys
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server
+from support.cases import TestCase
 from support.commands import run
 from support.paths import ROOT
 from support.pauses import pause
@@ -21,7 +21,7 @@ sys.path.insert(0, str(CLIENT / "src"))
 import ticketlock  # noqa: E402
 
 
-class RuntimeTest(unittest.TestCase):
+class RuntimeTest(TestCase):
     def setUp(self) -> None:
         self.server = self.enterContext(Server())
         self.environment = {

@@ -10,12 +10,12 @@ import pickle
 import signal
 import sys
 import threading
-import unittest
 import weakref
 from unittest import mock
 
 import anyio
 from processes import BOUND_SECONDS, Server
+from support.cases import AsyncTestCase
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -30,7 +30,7 @@ def never(*_: object) -> None:
     raise AssertionError("the work has begun")
 
 
-class WorkCase(unittest.IsolatedAsyncioTestCase):
+class WorkCase(AsyncTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         logging.disable(logging.WARNING)
@@ -158,19 +158,29 @@ class AsyncioTest(WorkCase):
         await self.aio.lock("k", wait_timeout=0)
 
     async def test_a_cancelled_scope_of_anyio_causes_no_busy_loop(self) -> None:
-        caller = asyncio.current_task()
-        cancellations = []
+        class CountingTask(asyncio.Task[None]):
+            cancellations = 0
+
+            def cancel(self, msg: object = None) -> bool:
+                self.cancellations += 1
+                return super().cancel(msg)
 
         async def work(*_: object) -> None:
             scope.cancel()
             for _ in range(100):
                 await asyncio.sleep(0)
-            cancellations.append(caller.cancelling())
+            during_work.append(caller.cancellations)
 
-        with anyio.CancelScope() as scope:
-            await self.aio.run("k", work)
+        async def call() -> None:
+            with scope:
+                await self.aio.run("k", work)
+
+        during_work: list[int] = []
+        scope = anyio.CancelScope()
+        caller = CountingTask(call())
+        await caller
         self.assertTrue(scope.cancelled_caught)
-        self.assertLess(cancellations[0], 5)
+        self.assertIn(during_work[0], range(1, 5))
 
     async def test_a_cancellation_in_any_turn_leaves_no_request(self) -> None:
         for turns in range(60):
