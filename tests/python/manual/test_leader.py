@@ -47,7 +47,7 @@ def check(command: list) -> None:
         assert observed.split()[0] in ask("show").splitlines()[1], observed
         first.stop()
         # Only `ticketlock lock` tells the server that its work was stopped.
-        endings = ["stopped"] if command[0] == "sh" else ["failed", "succeeded"]
+        endings = ["stopped"] if command[0] == "sh" else ["succeeded"]
         assert ask("history").splitlines()[1].split()[0] in endings, command
         tokens.append(token(second))
 
