@@ -1,4 +1,4 @@
-"""Goal: a module with the Go client can add the newest libraries. Their versions change, so only clients/go/check.sh runs this."""
+"""Goal: a module with the Go client can add the newest libraries. Their versions change, so only `make test-clients` runs this."""
 
 from new_module import SHORTEST, ModuleTest, shell
 

@@ -1,4 +1,4 @@
-"""Goal: the Java client works as its README says, with the newest libraries, and with virtual threads. clients/java/check.sh runs this.
+"""Goal: the Java client works as its README says, with the newest libraries, and with virtual threads. `make test-clients` runs this.
 
 The newest JDK in /usr/lib/jvm is used where Java 17 is not enough. NEW_JAVA_HOME names another one. Only Java 21 to 23 pin a virtual thread
 that waits in `synchronized`.

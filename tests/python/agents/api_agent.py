@@ -1,4 +1,4 @@
-"""An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules in CONTRIBUTING.md.
+"""An agent program (see tests/client_scenarios/agent.rs) without a client library. It follows the rules in writing-a-client.md.
 
 Messages are dictionaries in the JSON form of the API. `http_agent.py` and `stub_agent.py` send them. The further option `reenter_last` is
 like `reenter`, but leaves the inner entry after the outer one, with a success. With `states_facts`, a request sets `reports_detach`, and
