@@ -13,6 +13,9 @@ quick="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 MAVEN_OPTS="$quick ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --file modules.xml -Dticketlock.output="$output" \
   -Dmaven.compiler.failOnWarning -DexcludeGroupIds=io.ticketlock test-compile dependency:copy-dependencies
 for module in "$output" "$output/shedlock"; do
-  echo "$quick -cp \"$(printf '%s:' "$module"/{classes,test-classes,dependency/*.jar})$output/classes\"" >"$module/options"
+  path=$(printf '%s:' "$module"/{classes,test-classes,dependency/*.jar})$output/classes
+  # Without quotes, other programs can read the last word as the class path.
+  if [[ $path = *" "* ]]; then path=\"$path\"; fi
+  echo "$quick -cp $path" >"$module/options"
 done
 echo "$checksum" >"$output/checksum"
