@@ -14,8 +14,9 @@ import weakref
 from unittest import mock
 
 import anyio
-from processes import BOUND_SECONDS, Server
+from processes import BOUND_SECONDS, Server, binary
 from support.cases import AsyncTestCase
+from support.commands import run
 from support.paths import ROOT
 from support.pauses import wait_for
 
@@ -44,6 +45,10 @@ class WorkCase(AsyncTestCase):
     def is_taken(self, key: str = "k") -> bool:
         return bool(self.other.get(key).holders)
 
+    def operate(self, *command: str) -> None:
+        done = run(binary("TICKETLOCK_BIN"), *command, "--endpoint", self.server.grpc)
+        self.assertEqual(done.returncode, 0, done)
+
     def take_away(self, lock: ticketlock.Lock) -> None:
         self.other.unlock_token(lock.key, lock.fencing_token, success=False)
 
@@ -65,6 +70,40 @@ class BlockingTest(WorkCase):
     def test_no_work_begins_after_its_deadline(self) -> None:
         with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT"):
             self.client.run("k", never, timeout=-1)
+
+    def test_the_hint_for_a_mistyped_option_lists_timeout(self) -> None:
+        with self.assertRaisesRegex(TypeError, r"^timeot: .*\btimeout"):
+            self.client.run("k", never, timeot=5)
+
+    def test_a_deadline_names_the_freeze(self) -> None:
+        clock = self.enterContext(mock.patch("ticketlock._runs.clock", return_value=0))
+        self.operate("freeze", "k", "--for", "1h", "--reason", "release")
+        with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT.*frozen.*: release"):
+            self.client.run(
+                "k",
+                never,
+                timeout=0.01,
+                on_wait_details=lambda _: clock.configure_mock(return_value=1),
+            )
+
+    def test_an_interruption_names_the_key_and_the_deadline(self) -> None:
+        def work(*_: object) -> None:
+            clock.return_value = 1
+            raise InterruptedError
+
+        clock = self.enterContext(mock.patch("ticketlock._runs.clock", return_value=0))
+        with self.assertRaisesRegex(WorkInterrupted, "^CANCELLED.*lock k .*timeout"):
+            self.client.run("k", work, timeout=1)
+
+    def test_a_nested_reentry_reports_the_loss(self) -> None:
+        def work(lock, stop: threading.Event) -> None:
+            self.take_away(lock)
+            stop.wait(BOUND_SECONDS)
+            self.client.run_many(["a", "k"], never, reentrant=True)
+
+        with self.assertRaises(WorkInterrupted) as raised:
+            self.client.run("k", work)
+        self.assertIsInstance(raised.exception.__cause__, ticketlock.LockLost)
 
     def test_exits_pass_unchanged_and_count_as_in_a_block(self) -> None:
         for error in (
@@ -142,6 +181,10 @@ class BlockingTest(WorkCase):
 
 
 class AsyncioTest(WorkCase):
+    async def test_a_plain_function_finishes_its_job(self) -> None:
+        self.assertEqual(await self.aio.run("k", lambda *_: 7, once="1"), 7)
+        self.assertRaises(ticketlock.AlreadyDone, self.client.run, "k", never, once="1")
+
     async def test_repeated_cancellation_awaits_the_thread_of_the_work(self) -> None:
         seen = []
 
@@ -241,6 +284,10 @@ class AsyncioTest(WorkCase):
 
 
 class SeveralKeysTest(WorkCase):
+    def test_an_error_of_the_server_names_its_key(self) -> None:
+        with self.assertRaisesRegex(ticketlock.Error, '^INVALID_KEY.*key "b{200}"'):
+            self.client.run_many(["a", "b" * 2000], never)
+
     def test_a_string_is_no_list_of_keys(self) -> None:
         for keys in ("ab", b"ab", None, [1]):
             self.assertRaisesRegex(
@@ -309,6 +356,20 @@ class SeveralKeysTest(WorkCase):
 
 
 class LeaderTest(WorkCase):
+    def test_a_revoke_is_logged_once_if_the_work_returns(self) -> None:
+        reasons = ["update"]
+
+        def work(_, stop: threading.Event) -> None:
+            if reasons:
+                self.operate("revoke", "k", "--within=10m", "--reason", reasons.pop())
+                stop.wait(BOUND_SECONDS)
+
+        logging.disable(logging.NOTSET)
+        with self.assertLogs("ticketlock", "WARNING") as logs:
+            self.client.lead("k", work)
+        (line,) = logs.output
+        self.assertRegex(line, "for k .*REVOKED: .+ asks for the lock: update")
+
     def test_an_exit_after_a_loss_ends_the_call(self) -> None:
         errors = [SystemExit(1), OSError()]
 

@@ -54,7 +54,8 @@ class Candidate:
         own_callback = callbacks.get("on_release_requested")
 
         def on_release_requested(request: ReleaseRequest) -> None:
-            run.step_down(NotAcquired("REVOKED", f"{request.by}: {request.message}"))
+            text = f"{request.by} asks for the lock: {request.message}"
+            run.step_down(NotAcquired("REVOKED", text))
             if own_callback:
                 own_callback(request)
 
@@ -78,13 +79,20 @@ class Candidate:
 
     def _report(self, run: Run[Any]) -> None:
         key = run.claims[0].options.key
-        if run.error is not None:
+        if run.dismissal:
+            _log.warning(
+                "the candidate for %s queues again after %s",
+                key,
+                run.dismissal,
+                exc_info=run.error,
+            )
+        elif run.error is not None:
             _log.warning(
                 "the work for %s has failed at the end of its term",
                 key,
                 exc_info=run.error,
             )
-        if run.refusal and not self._has_logged_refusal:
+        elif run.refusal and not self._has_logged_refusal:
             _log.warning("the candidate for %s keeps trying after %s", key, run.refusal)
         self._has_logged_refusal = run.refusal is not None
 

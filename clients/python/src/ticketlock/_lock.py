@@ -220,6 +220,11 @@ class Claim:
             return False
         return self.hold.noticed_at < self.hold.ticket.deadline
 
+    def check_reentry(self, caller: object) -> None:
+        """Raises the error with which `acquire` would refuse a re-entry."""
+        if self.options.terms.reentrant:
+            self._hold_to_join(caller)
+
     def acquire(self, caller: object, done: Done[Ticket]) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
         self._answer = done

@@ -248,17 +248,21 @@ def key_function(
 
 
 def with_defaults(
-    lock: Callable[..., object], options: Mapping[str, Any]
+    lock: Callable[..., object], options: Mapping[str, Any], hint: str = ""
 ) -> dict[str, Any]:
-    """Returns all keywords of a `lock` method."""
+    """Returns all keywords of a `lock` method. `hint` ends the error for other ones."""
     defaults = lock.__kwdefaults__ or {}
     unknown = sorted(options.keys() - defaults)
     if unknown:
         raise TypeError(
             f"{unknown[0]}: not an option of `lock`; "
-            f"expected one of {', '.join(defaults)}"
+            f"expected one of {', '.join(defaults)}{hint}"
         )
     return {**defaults, **options}
+
+
+def for_run(lock: Callable[..., object], options: Mapping[str, Any]) -> dict[str, Any]:
+    return with_defaults(lock, options, "; `run` and `run_many` also take timeout")
 
 
 def sorted_keys(keys: object) -> list[str]:

@@ -23,7 +23,7 @@ from ticketlock._client import closed
 from ticketlock._lock import Claim
 from ticketlock._loops import Timer
 from ticketlock._process import clock
-from ticketlock._ticket import Done, Ticket
+from ticketlock._ticket import Done, Ticket, because_of
 from ticketlock._waits import POLL_SECONDS
 from ticketlock.errors import (
     Error,
@@ -41,6 +41,8 @@ Stop = TypeVar("Stop", bound=threading.Event | asyncio.Event)
 _UNLOCK_SECONDS = 0.25
 # The same if the work never began. A program that then exits leaves no request behind.
 _WITHDRAWAL_SECONDS = 0.1
+# A message shortens a key to this length, because an invalid one can have any.
+_KEY_LENGTH_MAX = 200
 # If the lock was certainly held at the end of the work, these losses have come later.
 _LATER_LOSSES = ("EXPIRED", "MAX_HOLD", "CLOSED")
 # The runs whose work has made the present call.
@@ -83,6 +85,8 @@ class Run(Generic[Stop]):
         self._wait_end = clock() + claims[0].options.terms.wait_timeout
         self._cancel = cancel
         self._is_cancelled = False
+        # The deadline is what has caused `stop_reason`.
+        self._has_timed_out = False
         self._outer = [run for run in _enclosing.get() if run._encloses()]
         # Other threads add to this set.
         self._inner: set[Run[Any]] = set()
@@ -103,6 +107,14 @@ class Run(Generic[Stop]):
         if self.sessions.is_closed:
             self.on_close()
             return
+        # Order: a re-entry reports a loss, and not the cancellation that it has caused.
+        try:
+            for claim in self.claims:
+                claim.check_reentry(self.caller)
+        except Error as error:
+            self._end_wait(error)
+            return
+
         self.sessions.runs.add(self)
         # Order: an outer run that stops from now on finds this one.
         for run in self._outer:
@@ -144,8 +156,8 @@ class Run(Generic[Stop]):
 
         self.work_seconds = clock() - began
         self._lapsed = set(self._lapsed_claims())
-        if not self.stop_reason and self._has_caller_left():
-            self.stop_reason = "CANCELLED"
+        if self._has_caller_left():
+            self._record_stop("CANCELLED")
         # After the loss of one key, the others must not record a finished job.
         is_cut_short = self._lapsed or (self.error is not None and self._must_stop())
         self._is_success = not is_cut_short and _exits.is_success(
@@ -196,10 +208,8 @@ class Run(Generic[Stop]):
         Any thread may call this after `release`.
         """
         for claim in self.claims:
-            if claim in self._lapsed:
+            if self._is_lost(claim):
                 return claim.not_held()
-            if claim.reason and claim.reason.reason not in _LATER_LOSSES:
-                return claim.reason
         return None
 
     def is_exiting(self) -> bool:
@@ -242,6 +252,8 @@ class Run(Generic[Stop]):
     def _on_answer(self, answer: Ticket | Exception) -> None:
         if not self._on_acquired:
             return
+        if type(answer) is Error:
+            answer = self._with_key(answer, self.claims[len(self.tickets)])
         if isinstance(answer, Exception):
             self._end_wait(answer)
             return
@@ -260,11 +272,20 @@ class Run(Generic[Stop]):
 
     def _on_claim_ended(self, claim: Claim) -> None:
         if claim.reason:
-            self._signal(claim.reason)
+            self._signal(self._with_key(claim.reason, claim))
+
+    def _with_key(self, error: Error, claim: Claim) -> Error:
+        """The server's message does not say which of several keys it means."""
+        if len(self.claims) == 1:
+            return error
+        key = claim.options.key[:_KEY_LENGTH_MAX]
+        named = type(error)(error.reason, f'{error._message} (for the key "{key}")')
+        named.metadata = error.metadata
+        named.retry_after = error.retry_after
+        return named
 
     def _stop_for(self, reason: str, refusal: Exception) -> None:
-        if not self.stop_reason and not self.has_work_ended:
-            self.stop_reason = reason
+        self._record_stop(reason)
         self._signal(refusal)
 
     def _signal(self, refusal: Exception) -> None:
@@ -323,6 +344,11 @@ class Run(Generic[Stop]):
     # Any thread may call the methods from here on. They read the clock and the events
     # themselves, because the loop can be late.
 
+    def _record_stop(self, reason: str) -> None:
+        if not self.stop_reason and not self.has_work_ended:
+            self._has_timed_out = reason == "CANCELLED" and clock() >= self._deadline
+            self.stop_reason = reason
+
     def _encloses(self) -> bool:
         """A task that the work has started can outlive it."""
         return not self.has_work_ended and not self.is_inherited()
@@ -352,6 +378,11 @@ class Run(Generic[Stop]):
             if not claim.valid_for() and (not claim.is_stopped or claim.reason)
         ]
 
+    def _is_lost(self, claim: Claim) -> bool:
+        if claim in self._lapsed:
+            return True
+        return claim.reason is not None and claim.reason.reason not in _LATER_LOSSES
+
     def _cancellation(self) -> Error:
         claim = self.claims[min(len(self.tickets), len(self.claims) - 1)]
         key = claim.options.key
@@ -360,6 +391,9 @@ class Run(Generic[Stop]):
         text = f"the lock {key} was not acquired within the timeout"
         if claim.hold and (outage := claim.hold.connection.session.requests.outage):
             return Unavailable(outage.reason, f"{text}: {outage._message}")
+        ticket = claim.hold.ticket if claim.hold else None
+        if ticket and not ticket.token and (freeze := ticket.wait_details.freeze):
+            text += because_of(freeze)
         return NotAcquired("WAIT_TIMEOUT", text)
 
     def _interruption(self) -> WorkInterrupted | None:
@@ -371,14 +405,17 @@ class Run(Generic[Stop]):
             problem = loss._message
         elif error is not None and self.stop_reason:
             reason = self.stop_reason
-            problem = f"it was told to stop, and has raised {error!r}"
+            when = " at the timeout of the call" if self._has_timed_out else ""
+            problem = f"it was told to stop{when}, and has raised {error!r}"
         elif isinstance(error, Error) or _is_closed_error(error):
             # The caller would take the error of a nested request for that of its own.
             reason = error.reason if isinstance(error, Error) else "CLOSED"
             problem = f"it has raised {error!r}"
         else:
             return None
-        interruption = WorkInterrupted(reason, f"the work was interrupted: {problem}")
+        key = next(filter(self._is_lost, self.claims), self.claims[0]).options.key
+        text = f"the work under the lock {key} was interrupted: {problem}"
+        interruption = WorkInterrupted(reason, text)
         interruption.__cause__ = loss if error is None else error
         return interruption
 

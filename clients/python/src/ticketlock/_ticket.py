@@ -208,11 +208,7 @@ class Ticket:
         text = f"the lock {self.key} was not acquired"
         kind = refused.obstacle.WhichOneof("kind")
         if refused.HasField("freeze"):
-            freeze = _freeze(refused.freeze)
-            text += (
-                f", because {freeze.by} has frozen it until "
-                f"{freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
-            )
+            text += because_of(_freeze(refused.freeze))
         elif kind == "holder":
             text += f", because {refused.obstacle.holder.owner} holds it"
         elif kind == "operator":
@@ -296,6 +292,14 @@ class Call:
                 or item.fencing_token != self.ticket.token
             )
         return self.kind == "lock" and self.ticket.phase not in (WAITING, HELD)
+
+
+def because_of(freeze: Freeze) -> str:
+    """Returns the end of the message for a lock that was not acquired."""
+    return (
+        f", because {freeze.by} has frozen it until "
+        f"{freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
+    )
 
 
 def _freeze(wire: _messages.Freeze) -> Freeze:

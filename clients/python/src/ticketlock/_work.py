@@ -91,7 +91,9 @@ async def in_task(
         _callers.act_for(run.caller)
         if run.begin():
             with run.working():
-                value = await work(run)
+                result = work(run)
+                # A plain function has already done its work.
+                value = await result if inspect.isawaitable(result) else result
 
     async def wait(future: asyncio.Future[Any]) -> None:
         nonlocal cancellation

@@ -489,7 +489,7 @@ class Client:
         self, keys: list[str], timeout: Seconds | None, options: Mapping[str, Any]
     ) -> Run[asyncio.Event]:
         seconds = _options.limit("timeout", timeout)
-        arguments = _options.with_defaults(Client.lock, options)
+        arguments = _options.for_run(Client.lock, options)
         claims = [self._claim(Options.of(key, arguments)) for key in keys]
         return Run(claims, _callers.this_task(), asyncio.Event(), timeout=seconds)
 

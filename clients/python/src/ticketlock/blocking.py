@@ -402,7 +402,7 @@ class Client:
     ) -> Run[threading.Event]:
         _check_cancel(cancel)
         seconds = _options.limit("timeout", timeout)
-        arguments = _options.with_defaults(Client.lock, options)
+        arguments = _options.for_run(Client.lock, options)
         runtime = self._runtime()
         claims = [runtime.claim(Options.of(key, arguments)) for key in keys]
         caller = runtime.sessions.callers.this_thread()
