@@ -158,7 +158,7 @@ export class Client {
     second: WithLockOptions | StoppableWork<Lock, T> | undefined,
     third?: StoppableWork<Lock, T>,
   ): Promise<T> {
-    const { options, work } = toArguments(second, third);
+    const { options, work } = toRunArguments(second, third);
     const plan = this.plan([toKey(key)], options, ([lock], signal) =>
       work(lock!, signal),
     );
@@ -180,7 +180,7 @@ export class Client {
     second: WithLockOptions | StoppableWork<LocksByKey, T> | undefined,
     third?: StoppableWork<LocksByKey, T>,
   ): Promise<T> {
-    const { options, work } = toArguments(second, third);
+    const { options, work } = toRunArguments(second, third);
     const plan = this.plan(toSortedKeys(keys), options, (locks, signal) => {
       const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
       return work(locksByKey, signal);
@@ -204,7 +204,7 @@ export class Client {
     second: LeadOptions | StoppableWork<Lock, T> | undefined,
     third?: StoppableWork<Lock, T>,
   ): Promise<T> {
-    const { options, work } = toArguments<StoppableWork<Lock, T>>(
+    const { options, work } = toRunArguments<StoppableWork<Lock, T>>(
       second,
       third,
     );
@@ -527,4 +527,20 @@ function toArguments<Callback extends (...parameters: never[]) => unknown>(
   // Unlike the other callbacks, this one is required, so a missing one is checked as a text.
   checkCallback("work", third || "nothing");
   return { options, work: third! };
+}
+
+/** Like `toArguments`, for the safe form. */
+function toRunArguments<Callback extends (...parameters: never[]) => unknown>(
+  second: WithLockOptions | Callback | undefined,
+  third: Callback | undefined,
+): { options: WithLockOptions; work: Callback } {
+  const checked = toArguments(second, third);
+  // Unlike `util.types`, the tag also reveals a bound generator function.
+  const tag = Object.prototype.toString.call(checked.work);
+  if (tag.includes("GeneratorFunction")) {
+    throw new TypeError(
+      "work: the body of a generator function would not run under the lock; pass a plain or async function",
+    );
+  }
+  return checked;
 }

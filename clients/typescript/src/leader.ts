@@ -31,13 +31,14 @@ const FULL_LIMITS = [
 
 /** A run that also ends if an operator asks for the lock. */
 class Term<T> extends Run<T> {
-  private isRevoked = false;
+  revocation: TicketlockError | undefined;
 
   onReleaseRequested({ by, message }: ReleaseRequest): void {
-    this.isRevoked = true;
-    this.tell(
-      new TicketlockError("REVOKED", `${by} asks for the lock: ${message}`),
+    this.revocation ??= new TicketlockError(
+      "REVOKED",
+      `${by} asks for the lock: ${message}`,
     );
+    this.tell(this.revocation);
   }
 
   /** Returns true if the leader queues again after this term, which has thrown `error` or has returned. */
@@ -49,7 +50,7 @@ class Term<T> extends Run<T> {
     if (this.workMs === undefined) {
       return canSucceedLater(error);
     }
-    return this.isRevoked || this.loss !== undefined;
+    return this.revocation !== undefined || this.loss !== undefined;
   }
 }
 
@@ -64,13 +65,14 @@ export async function lead<T>(key: string, plan: Plan<T>): Promise<T> {
       if (!term.shouldRepeat()) {
         return value;
       }
+      warn(key, messageOf(term.revocation));
     } catch (error) {
       if (!term.shouldRepeat(error)) {
         throw error;
       }
       // An outage only gets one warning.
-      if (term.workMs !== undefined || !hasRequestFailed) {
-        warn(key, error);
+      if (term.workMs !== undefined || term.revocation || !hasRequestFailed) {
+        warn(key, describe(error, term.revocation));
       }
       if (error instanceof TicketlockError) {
         retryAfterMs = error.retryAfterMs ?? 0;
@@ -116,7 +118,16 @@ async function pause(
   cancellation.throwIfStopped();
 }
 
-function warn(key: string, error: unknown): void {
+function describe(error: unknown, revocation?: TicketlockError): string {
+  if (revocation) {
+    // The functions of Node.js throw an `AbortError` whose cause is the signal's reason.
+    const hasOnlyStopped =
+      error === revocation ||
+      (error instanceof Error && error.cause === revocation);
+    const text = messageOf(revocation);
+    return hasOnlyStopped ? text : `${text}; then: ${describe(error)}`;
+  }
+
   let text = messageOf(error);
   if (
     error instanceof WorkInterrupted &&
@@ -124,6 +135,10 @@ function warn(key: string, error: unknown): void {
   ) {
     text += `; the work has thrown: ${messageOf(error.cause)}`;
   }
+  return text;
+}
+
+function warn(key: string, text: string): void {
   process.emitWarning(`the candidate for ${key} queues again: ${text}`, {
     code: "TICKETLOCK_LEADER",
   });

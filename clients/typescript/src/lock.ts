@@ -43,7 +43,7 @@ interface Owner {
 
 /** A call of the safe form that uses a lock. `close` does not release a lock that has a guard. */
 export interface Guard {
-  onLost(loss: LockLost): void;
+  onLost(loss: LockLost, key: string): void;
   onReleaseRequested?(request: ReleaseRequest): void;
 }
 
@@ -313,7 +313,7 @@ export class Lock {
     this.guards ??= new Set();
     this.guards.add(guard);
     if (this.loss) {
-      guard.onLost(this.loss);
+      guard.onLost(this.loss, this.key);
     }
   }
 
@@ -596,7 +596,7 @@ export class Lock {
     // Their callers then find that the lock is not held.
     this.extensions?.forEach((result) => result.resolve());
     if (loss) {
-      this.guards?.forEach((guard) => guard.onLost(loss));
+      this.guards?.forEach((guard) => guard.onLost(loss, this.key));
       outsideOfScopes(() => this.controller?.abort(loss));
     }
   }

@@ -351,8 +351,11 @@ function checkNames(options: object): void {
     const meant = MISTAKES.get(name);
     if (meant && !(meant in options)) {
       MISTAKES.delete(name);
+      const alternative = name.startsWith("timeout")
+        ? ", or `signal: AbortSignal.timeout(ms)` for the whole call"
+        : "";
       process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}`,
+        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
         { code: "TICKETLOCK_UNKNOWN_OPTION" },
       );
     }

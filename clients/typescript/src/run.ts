@@ -20,6 +20,8 @@ import type { Request } from "./ticket.js";
 
 /** The longest wait for the unlocks if the caller has cancelled, or the work has not begun. They then continue in the background. */
 const UNLOCK_WAIT_MS = 250;
+/** A message shortens a key to this length, because an invalid one can have any. */
+const KEY_LENGTH_MAX = 200;
 
 /** The checked arguments of a call, and what it needs of its client. */
 export interface Plan<T> {
@@ -85,7 +87,10 @@ export class Run<T> implements Guard {
     return this.conclude(result, unlockErrors);
   }
 
-  onLost(loss: LockLost): void {
+  onLost(loss: LockLost, key: string): void {
+    if (this.plan.requests.length > 1) {
+      loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
+    }
     this.loss ??= loss;
     this.tell(loss);
   }
@@ -95,30 +100,55 @@ export class Run<T> implements Guard {
   }
 
   private async acquireAll(): Promise<void> {
-    const { client, requests, callbacks, isReentrant, cancellation } =
-      this.plan;
+    const { requests, callbacks, cancellation } = this.plan;
     const options = { ...callbacks, signal: this.controller.signal };
     cancellation.onStop = ({ reason, error }) => {
       this.stopReason = reason;
       this.tell(error);
     };
 
+    // Order: a re-entry of a lost lock reports the loss, and not the cancellation that the loss has caused.
     for (const request of requests) {
-      let hold = isReentrant ? findHold(client, request.key) : undefined;
-      this.isReentry ||= hold !== undefined;
-      // Order: a re-entry of a lost lock reports the loss, and not the cancellation that the loss has caused.
-      hold?.checkReentry(request);
+      this.holdToJoin(request);
+    }
+    for (const request of requests) {
+      let hold = this.holdToJoin(request);
       cancellation.throwIfStopped();
       if (hold) {
         hold.reenter(request);
       } else {
-        const lock = await this.plan.acquire(request, options, this.scope);
+        const lock = await this.plan
+          .acquire(request, options, this.scope)
+          .catch((error: unknown) => {
+            throw this.withKey(error, request.key);
+          });
         hold = new Hold(lock, request);
         this.scope.add(hold);
       }
       this.holds.push(hold);
       hold.lock.addGuard(this);
     }
+  }
+
+  /** Throws if the task has a lock of this key that it cannot re-enter. */
+  private holdToJoin(request: Request): Hold | undefined {
+    const { client, isReentrant } = this.plan;
+    const hold = isReentrant ? findHold(client, request.key) : undefined;
+    this.isReentry ||= hold !== undefined;
+    hold?.checkReentry(request);
+    return hold;
+  }
+
+  /** The server's message does not say which of several keys it means. */
+  private withKey(error: unknown, key: string): unknown {
+    const isFromServer =
+      error instanceof TicketlockError &&
+      error.constructor === TicketlockError &&
+      !this.controller.signal.aborted;
+    if (!isFromServer || this.plan.requests.length === 1) {
+      return error;
+    }
+    return new TicketlockError(error.reason, messageWithKey(error, key), error);
   }
 
   private checkLeases(): void {
@@ -184,11 +214,12 @@ export class Run<T> implements Guard {
     unlockErrors: unknown[],
   ): T {
     const { loss, stopReason } = this;
+    const work = `the work under the lock ${this.holds[0]!.lock.key}`;
     if (loss) {
       const cause = result.status === "rejected" ? result.reason : loss;
       throw new WorkInterrupted(
         loss.reason,
-        `the work was interrupted: ${messageOf(loss)}`,
+        `${work} was interrupted: ${messageOf(loss)}`,
         { cause },
       );
     }
@@ -196,12 +227,12 @@ export class Run<T> implements Guard {
     if (result.status === "rejected") {
       const cause: unknown = result.reason;
       if (stopReason) {
-        const text = `the work was told to stop, and has failed: ${messageOf(cause)}`;
+        const text = `${work} was told to stop, and has failed: ${messageOf(cause)}`;
         throw new WorkInterrupted(stopReason, text, { cause });
       }
       // The caller would take the error of a nested request for that of its own, and believe that the work has not begun.
       if (cause instanceof TicketlockError) {
-        const text = `the work has begun, but has failed: ${messageOf(cause)}`;
+        const text = `${work} has begun, but has failed: ${messageOf(cause)}`;
         throw new WorkInterrupted(cause.reason, text, { cause });
       }
       throw cause;
@@ -226,4 +257,8 @@ function mayPrecedeUnlock(error: unknown): error is LockLost {
     error.reason !== "EXPIRED" &&
     error.reason !== "MAX_HOLD"
   );
+}
+
+function messageWithKey(error: TicketlockError, key: string): string {
+  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
 }

@@ -93,3 +93,25 @@ test("a lock and its re-entry show the facts of the grant", async (t) => {
   );
   assert.equal(lowest, reader.fencingToken);
 });
+
+test("the error of a later key names that key, or its loss", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const never = () => assert.fail();
+  await assert.rejects(
+    client.runMany(["a", "b".repeat(2000)], never),
+    /INVALID_KEY.*key "b{200}"/,
+  );
+  const outer = client.runMany(["j", "k"], async (locks, signal) => {
+    const lock = locks.get("k")!;
+    await Promise.all([
+      once(signal, "abort"),
+      client.unlockToken("k", lock.fencingToken),
+    ]);
+    await client.runMany(["a", "k"], { reentrant: true }, never);
+  });
+  await assert.rejects(outer, /under the lock j .*for the key "k"/);
+  await assert.rejects(
+    outer,
+    ({ cause }: Error) => (cause as Error).name === "LockLost",
+  );
+});

@@ -80,3 +80,29 @@ test("a leader does not repeat a re-entry, or a request that cannot succeed", as
   );
   await assert.rejects(outer, { name: "WorkInterrupted", reason: "UNLOCKED" });
 });
+
+test("a revoke gets one warning, whether the work returns or is aborted", async (t) => {
+  const { url } = await serve(t);
+  const warn = t.mock.method(process, "emitWarning", () => {});
+  let terms = 0;
+  await connect(t, url).lead("k", async (_, signal) => {
+    terms += 1;
+    if (terms === 3) {
+      return;
+    }
+    await Promise.all([
+      once(signal, "abort"),
+      run(BINARY, ["revoke", "k", "--reason=test", `--endpoint=${url}`]),
+    ]);
+    if (terms === 2) {
+      await once(process, "never", { signal });
+    }
+  });
+  assert.equal(warn.mock.callCount(), 2);
+  for (const call of warn.mock.calls) {
+    assert.match(
+      String(call.arguments[0]),
+      /for k queues again: .+ asks for the lock: test$/,
+    );
+  }
+});

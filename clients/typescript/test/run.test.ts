@@ -207,3 +207,16 @@ test("a cancellation ends the wait for an unlock, and an unconfirmed job keeps i
     value: 7,
   });
 });
+
+test("a generator is refused, and the hint for timeoutMs names signal", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  for (const work of [function* () {}, async function* () {}.bind(null)]) {
+    const refusal = /TypeError: work: .*generator/;
+    await assert.rejects(client.run<unknown>("k", work), refusal);
+    await assert.rejects(client.runMany<unknown>(["k"], work), refusal);
+    await assert.rejects(client.lead<unknown>("k", work), refusal);
+  }
+  const warn = t.mock.method(process, "emitWarning", () => {});
+  await client.run("k", { timeoutMs: 5 } as never, () => {});
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /signal/);
+});
