@@ -83,7 +83,7 @@ final class WorkAgent {
     if (error instanceof InterruptedException) {
       return "CANCELLED";
     }
-    return error instanceof IllegalStateException ? "CLOSED" : "INVALID";
+    return "INVALID";
   }
 
   /** What the work does next: "return", "fail", or "call" with a nested call. */

@@ -17,7 +17,7 @@ final class Claim {
 
     void onClosing();
 
-    void onReleaseRequested();
+    void onReleaseRequested(ReleaseRequest request);
   }
 
   final Sessions sessions;
@@ -49,6 +49,9 @@ final class Claim {
    * renewal moves the deadline, that reading does not count for a later loss.
    */
   volatile long endSeenAt = Clock.NEVER;
+
+  /** The latest status in the queue, or null. */
+  volatile WaitStatus waitStatus;
 
   private final Hold.Place place;
 
@@ -216,6 +219,7 @@ final class Claim {
   }
 
   void onQueued(WaitStatus status) {
+    waitStatus = status;
     if (options.onQueued != null) {
       callWhileWaiting(() -> options.onQueued.accept(status.ahead()));
     }
@@ -236,7 +240,7 @@ final class Claim {
 
   void onReleaseRequested(ReleaseRequest request) {
     if (listener != null && !isStopped) {
-      listener.onReleaseRequested();
+      listener.onReleaseRequested(request);
     }
     if (options.onReleaseRequested != null && !isStopped) {
       sessions.callbacks.run(() -> options.onReleaseRequested.accept(request));

@@ -108,7 +108,8 @@ public final class Client implements AutoCloseable {
    * who interrupts it. If both the client and the application then do so, the client can take the
    * two interrupts for its own. {@link #close} stops the call in any case.
    *
-   * <p>The exceptions of {@link #lock(String, LockOptions)} mean that the work never began.
+   * <p>The exceptions of {@link #lock(String, LockOptions)} mean that the work never began. A
+   * closed client throws {@link UnavailableException} with the reason {@code CLOSED} here.
    *
    * @throws WorkInterruptedException if the work has begun, but has lost its lock or was cut short
    * @throws WorkUnconfirmedException if a job has finished, but no server has confirmed its success

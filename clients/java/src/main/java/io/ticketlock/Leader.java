@@ -77,9 +77,10 @@ final class Leader {
     if (error instanceof NotAcquiredException) {
       return !(error instanceof AlreadyDoneException) && !error.reason().equals("REPLACED");
     }
-    return error instanceof UnavailableException
-        || error instanceof LockLostException
-        || error.isExhausted();
+    if (error instanceof UnavailableException) {
+      return !error.reason().equals("CLOSED");
+    }
+    return error instanceof LockLostException || error.isExhausted();
   }
 
   private void warn(RuntimeException cause, Throwable failure) {
@@ -94,7 +95,7 @@ final class Leader {
     long nanos = ThreadLocalRandom.current().nextLong(pauseNanos * 3 / 4, pauseNanos);
     pauseNanos = Math.min(2 * pauseNanos, PAUSE_MAX_NANOS);
     if (sessions.closing.await(Math.max(nanos, Clock.nanos(minimum)), TimeUnit.NANOSECONDS)) {
-      throw Sessions.closedError();
+      throw Sessions.closedBeforeWork();
     }
   }
 }

@@ -84,7 +84,7 @@ final class Run<T, E extends Exception> implements Claim.Listener {
       long started = Clock.now();
       for (String key : keys) {
         checkWanted(key);
-        acquire(key, Clock.now() - started);
+        acquire(key, Clock.now() - started, keys.size() > 1);
       }
 
       LockLostException early = findLoss();
@@ -98,10 +98,14 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     } catch (InterruptedException error) {
       signal.onWaitInterrupted();
       withdraw();
+      checkReentries(keys);
       throw error;
     } catch (RuntimeException | Error error) {
       withdraw();
       signal.passOn();
+      if (Sessions.isClosedError(error)) {
+        throw Sessions.closedBeforeWork();
+      }
       throw error;
     }
   }
@@ -124,7 +128,8 @@ final class Run<T, E extends Exception> implements Claim.Listener {
 
     // After a loss, the responses cannot change the result.
     boolean isLeaving = loss != null || signal.isCancelled();
-    release(failure == null ? Messages.SUCCESS : Messages.FAILURE, isLeaving);
+    // After the loss of one key, the others must not record a finished job.
+    release(failure == null && loss == null ? Messages.SUCCESS : Messages.FAILURE, isLeaving);
     if (loss == null) {
       loss = findLossInResponses();
     }
@@ -140,9 +145,10 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     if (failure instanceof Error error) {
       throw error;
     }
+    String key = claims.get(0).key();
     if (loss != null) {
       throw new WorkInterruptedException(
-          loss.reason(), loss.text(), failure == null ? loss.copy() : failure);
+          key, loss.reason(), loss.text(), failure == null ? loss.copy() : failure);
     }
     if (failure == null) {
       checkConfirmed();
@@ -154,14 +160,14 @@ final class Run<T, E extends Exception> implements Claim.Listener {
           stopReason.equals("CLOSED")
               ? "the client was closed"
               : "the call was cancelled, or has reached its timeout";
-      throw new WorkInterruptedException(stopReason, problem, failure);
+      throw new WorkInterruptedException(key, stopReason, problem, failure);
     }
     // The caller would take these for errors of this call, whose work never began.
     if (failure instanceof TicketlockException nested) {
-      throw new WorkInterruptedException(nested.reason(), nested.text(), failure);
+      throw new WorkInterruptedException(key, nested.reason(), nested.text(), failure);
     }
     if (Sessions.isClosedError(failure)) {
-      throw new WorkInterruptedException("CLOSED", failure.getMessage(), failure);
+      throw new WorkInterruptedException(key, "CLOSED", failure.getMessage(), failure);
     }
     throw Run.<E>rethrow(failure);
   }
@@ -174,7 +180,7 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     if (stopReason != null || failure instanceof Error) {
       return null;
     }
-    return loss == null ? stoppedBy : loss;
+    return stoppedBy == null ? loss : stoppedBy;
   }
 
   long workNanos() {
@@ -188,7 +194,7 @@ final class Run<T, E extends Exception> implements Claim.Listener {
 
   /** See {@link Claim#isRefusedLocally}. */
   boolean isRefusedLocally() {
-    return request.isRefusedLocally();
+    return request == null || request.isRefusedLocally();
   }
 
   @Override
@@ -202,11 +208,11 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   }
 
   @Override
-  public void onReleaseRequested() {
+  public void onReleaseRequested(ReleaseRequest asked) {
     if (isLeader) {
       stop(
           new NotAcquiredException(
-              "REVOKED", "an operator has asked for the lock " + request.key()));
+              "REVOKED", asked.by() + " asks for the lock: " + asked.message()));
     }
   }
 
@@ -221,11 +227,27 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   private void checkWanted(String key) throws InterruptedException {
     signal.throwIfCancelled();
     if (Clock.now() >= deadline) {
-      throw timeoutError(key);
+      throw timeoutError(key, null);
     }
   }
 
-  private void acquire(String key, long waited) throws InterruptedException {
+  /** A re-entry reports a loss, and not the interrupt that it has caused. The status stays set. */
+  private void checkReentries(List<String> keys) {
+    if (!options.isReentrant) {
+      return;
+    }
+    for (String key : keys) {
+      Hold.Place place = new Hold.Place(Thread.currentThread(), key);
+      Hold lost = sessions.ask(result -> result.complete(sessions.lost.find(place)));
+      if (lost != null) {
+        signal.passOn();
+        throw lost.loss.copy();
+      }
+    }
+  }
+
+  private void acquire(String key, long waited, boolean isOneOfSeveral)
+      throws InterruptedException {
     Claim claim = new Claim(sessions, key, options.afterWaiting(waited));
     claim.listener = this;
     claim.isInBlock = true;
@@ -240,16 +262,25 @@ final class Run<T, E extends Exception> implements Claim.Listener {
       locks.add(claim.answer.get(deadline - Clock.now(), TimeUnit.NANOSECONDS));
       claims.add(claim);
     } catch (ExecutionException error) {
+      if (isOneOfSeveral && error.getCause() instanceof TicketlockException known) {
+        throw known.withKey(key);
+      }
       throw Sessions.forCaller(error.getCause());
     } catch (TimeoutException error) {
       TicketlockException outage = claim.outage();
-      throw outage == null ? timeoutError(key) : outage.copy();
+      throw outage == null ? timeoutError(key, claim.waitStatus) : outage.copy();
     }
   }
 
-  private static NotAcquiredException timeoutError(String key) {
-    return new NotAcquiredException(
-        "WAIT_TIMEOUT", "the lock " + key + " was not acquired within the timeout of the call");
+  private static NotAcquiredException timeoutError(String key, WaitStatus status) {
+    String text = "the lock " + key + " was not acquired within the timeout of the call";
+    WaitStatus.Freeze freeze = status == null ? null : status.freeze().orElse(null);
+    if (freeze != null) {
+      text +=
+          ", because %s has frozen it until %s: %s"
+              .formatted(freeze.by(), freeze.until(), freeze.reason());
+    }
+    return new NotAcquiredException("WAIT_TIMEOUT", text);
   }
 
   private void startTimer() {

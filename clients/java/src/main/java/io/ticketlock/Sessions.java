@@ -63,6 +63,11 @@ final class Sessions {
     return new IllegalStateException(CLOSED_TEXT);
   }
 
+  /** For a {@link Run}, whose caller could take {@link #closedError} for an error of the work. */
+  static UnavailableException closedBeforeWork() {
+    return new UnavailableException("CLOSED", CLOSED_TEXT);
+  }
+
   /** The error has no class of its own, because programs expect exactly this one. */
   static boolean isClosedError(Throwable error) {
     return error instanceof IllegalStateException && CLOSED_TEXT.equals(error.getMessage());

@@ -21,6 +21,9 @@ public class TicketlockException extends RuntimeException {
   private static final Metadata.Key<byte[]> DETAILS =
       Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
 
+  /** A message shortens a key to this length, because an invalid one can have any. */
+  private static final int KEY_LENGTH_MAX = 200;
+
   private final String reason;
   private final String text;
   private Map<String, String> metadata = Map.of();
@@ -77,6 +80,16 @@ public class TicketlockException extends RuntimeException {
 
   TicketlockException asUnavailable() {
     return copyAs(UnavailableException::new);
+  }
+
+  /** Returns a copy. An error of the server gets the key, which its message does not name. */
+  TicketlockException withKey(String key) {
+    if (getClass() != TicketlockException.class) {
+      return copy();
+    }
+    String suffix =
+        " (for the key \"" + key.substring(0, Math.min(key.length(), KEY_LENGTH_MAX)) + "\")";
+    return copyAs((name, message) -> new TicketlockException(name, message + suffix));
   }
 
   boolean isExhausted() {

@@ -1,6 +1,9 @@
 package io.ticketlock;
 
-/** No server has accepted the request in time. */
+/**
+ * No server has accepted the request in time. With the reason {@code CLOSED}, the client was closed
+ * before the work of {@link Client#run}, {@link Client#runMany} or {@link Client#lead} began.
+ */
 public final class UnavailableException extends TicketlockException {
   UnavailableException(String reason, String message) {
     super(reason, message);

@@ -13,8 +13,8 @@ package io.ticketlock;
  * </ul>
  */
 public final class WorkInterruptedException extends TicketlockException {
-  WorkInterruptedException(String reason, String problem, Throwable cause) {
-    super(reason, "the work was interrupted: " + problem);
+  WorkInterruptedException(String key, String reason, String problem, Throwable cause) {
+    super(reason, "the work under the lock " + key + " was interrupted: " + problem);
     initCause(cause);
   }
 }

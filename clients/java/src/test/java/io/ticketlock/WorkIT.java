@@ -11,7 +11,9 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.Pipe;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -200,11 +202,90 @@ class WorkIT extends WithServers {
     assertFails("UNLOCKED", () -> client.lead("k", new LockOptions().reentrant(), lock -> fail()));
   }
 
+  @Test
+  void aNestedReentryReportsTheLoss() {
+    LockOptions again = new LockOptions().reentrant();
+    assertInterrupted(
+        "UNLOCKED",
+        outer -> {
+          lose(outer);
+          assertThrows(
+              LockLostException.class,
+              () -> client.runMany(List.of("a", "k"), again, locks -> fail()));
+          assertThrows(LockLostException.class, () -> client.lead("k", again, lock -> fail()));
+          assertTrue(Thread.interrupted());
+          return null;
+        });
+    assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void aLeaderLogsWhoHasAskedAndWhy() throws Exception {
+    Future<String> logged = warning("the candidate for revoked ");
+    CompletableFuture<Void> began = new CompletableFuture<>();
+    Client.Work<Void, RuntimeException> work =
+        lock -> {
+          if (began.complete(null)) {
+            assertThrows(InterruptedException.class, new CompletableFuture<>()::get);
+          }
+          return null;
+        };
+    Future<Void> leader = inThread(() -> client.lead("revoked", work));
+    began.get();
+    run(PROGRAM, "revoke", "revoked", "--reason=update", "--endpoint", server.address());
+    leader.get();
+    assertTrue(logged.get().matches(".*REVOKED: .+ asks for the lock: update"), logged.get());
+  }
+
+  @Test
+  void aTimeoutNamesTheFreeze() throws Exception {
+    run(PROGRAM, "freeze", "k", "--for=1h", "--reason=release", "--endpoint", server.address());
+    String message = "";
+    // On a busy machine, a short timeout can precede the server's response.
+    for (long millis = 100; !message.matches("WAIT_TIMEOUT.*frozen.*: release"); millis *= 2) {
+      assertTrue(millis < 60_000, message);
+      Duration timeout = Duration.ofMillis(millis);
+      message =
+          assertThrows(
+                  TicketlockException.class,
+                  () -> client.run("k", new LockOptions(), timeout, lock -> fail()))
+              .getMessage();
+    }
+  }
+
+  @Test
+  void anErrorOfTheServerNamesItsKey() {
+    List<String> keys = List.of("a", "b".repeat(2000));
+    String message =
+        assertThrows(TicketlockException.class, () -> client.runMany(keys, locks -> fail()))
+            .getMessage();
+    assertTrue(message.matches("INVALID_KEY.*key \"b{200}\".*"), message);
+  }
+
+  @Test
+  void aClosedClientIsUnavailable() throws Exception {
+    other.lock("k");
+    LockOptions closing = new LockOptions().onQueued(ahead -> client.close());
+    assertThrows(UnavailableException.class, () -> client.lead("k", closing, lock -> fail()));
+    assertFails("CLOSED", () -> client.run("k", lock -> fail()));
+  }
+
+  @Test
+  void afterALossNoKeyRecordsTheJob() throws Exception {
+    List<String> keys = List.of("a", "b");
+    LockOptions job = new LockOptions().once("1");
+    assertThrows(
+        WorkInterruptedException.class,
+        () -> client.runMany(keys, job, locks -> lose(locks.get("b"))));
+    client.runMany(keys, job, locks -> null);
+  }
+
   /** Returns the cause. */
   private Throwable assertInterrupted(String reason, Client.Work<Object, Exception> work) {
     WorkInterruptedException error =
         assertThrows(WorkInterruptedException.class, () -> client.run("k", work));
     assertEquals(reason, error.reason());
+    assertTrue(error.getMessage().contains("under the lock k "));
     return error.getCause();
   }
 
