@@ -20,6 +20,8 @@ type hold struct {
 	unlockers []chan error
 	// The request has been in the queue.
 	hasQueued bool
+	// Why the hold has ended. It is nil after a release.
+	endErr error
 
 	// Other clients read the following fields, without the mutex of this one. over is set when the lock is not held any more.
 	over atomic.Bool
@@ -207,7 +209,7 @@ func (h *hold) onContended(waiters uint64) {
 func (h *hold) onReleaseRequested(request ReleaseRequest) {
 	for _, l := range h.entries {
 		if l.run != nil {
-			l.run.onReleaseRequested()
+			l.run.onReleaseRequested(request)
 		}
 		if callback := l.onReleaseRequested; callback != nil {
 			l.callBack(func() { callback(request) })
@@ -219,6 +221,9 @@ func (h *hold) onReleaseRequested(request ReleaseRequest) {
 func (h *hold) onEnded(err error) {
 	for _, l := range h.entries {
 		l.end(err)
+	}
+	if len(h.entries) > 0 {
+		h.endErr = err
 	}
 	h.over.Store(true)
 	h.entries = nil

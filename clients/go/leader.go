@@ -5,6 +5,7 @@ package ticketlock
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log"
 	"time"
 )
@@ -44,8 +45,8 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 			return err
 		}
 
-		if err != nil && (r.hasBegun || !hasWarned) {
-			log.Printf("ticketlock: the candidate for %s queues again after: %v", key, err)
+		if r.hasBegun || r.revocation != nil || !hasWarned {
+			log.Printf("ticketlock: the candidate for %s queues again after: %v", key, r.endOfTerm(err))
 		}
 		hasWarned = !r.hasBegun
 		if term >= stableTerm {
@@ -59,20 +60,34 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 }
 
 // onReleaseRequested needs the mutex. It is no callback, because a callback of the application could delay it.
-func (r *run) onReleaseRequested() {
+func (r *run) onReleaseRequested(request ReleaseRequest) {
 	if r.yields && r.ctx.Err() == nil {
-		r.hasYielded = true
+		r.revocation = &Error{Reason: "REVOKED", Message: request.By + " asks for the lock: " + request.Message}
 		r.stop()
 	}
+}
+
+// endOfTerm explains the result of a run for the log. It leaves out the cancellation that an operator's request has caused.
+func (r *run) endOfTerm(err error) error {
+	switch {
+	case r.revocation == nil:
+		return err
+	case err == nil, r.loss == nil && errors.Is(err, context.Canceled):
+		return r.revocation
+	}
+	return fmt.Errorf("%v; then: %w", r.revocation, err)
 }
 
 // queuesAgain returns false if the result of a run ends Lead.
 func (r *run) queuesAgain(err error) bool {
 	r.client.mu.Lock()
-	hasYielded := r.hasYielded
+	hasYielded := r.revocation != nil
 	isClosed := r.client.closed
 	r.client.mu.Unlock()
 
+	if r.isLostReentry {
+		return false
+	}
 	if r.hasBegun {
 		return (r.loss != nil || hasYielded) && !isClosed && contextError(r.caller) == nil
 	}

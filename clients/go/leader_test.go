@@ -7,6 +7,7 @@ package ticketlock
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -57,4 +58,24 @@ func TestLeaderEndsItsPauseWhenTheClientCloses(t *testing.T) {
 	client := newTestClient(t, ClientOptions{})
 	go client.Close()
 	check(t, client.pauseAfter(background, nil, 2*patience), ErrClosed)
+}
+
+func TestLeaderLogsARevokeAndNoCancellation(t *testing.T) {
+	t.Parallel()
+	server := startServer(t)
+	client := newTestClient(t, ClientOptions{Endpoints: server.address})
+	results := []error{nil, context.Canceled}
+	terms := 0
+	check(t, client.Lead(background, "revoked", LockOptions{}, func(ctx context.Context, _ *Lock) error {
+		if terms == len(results) {
+			return nil
+		}
+		terms++
+		runCommand("revoke", "revoked", "--within", "10m", "--reason", fmt.Sprint("move ", terms), "--endpoint", server.address)
+		receive(ctx.Done())
+		return results[terms-1]
+	}), nil)
+	for _, text := range []string{"for revoked queues again after: REVOKED", "asks for the lock: move 1\n", "asks for the lock: move 2\n"} {
+		check(t, warnings.contains(text), true)
+	}
 }

@@ -4,6 +4,8 @@ package ticketlock
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sort"
 )
 
@@ -37,4 +39,15 @@ func inLockingOrder(keys []string) (unique []string) {
 		}
 	}
 	return unique
+}
+
+// withKey adds the key to an error of the server. It shortens the key, because an invalid one can have any length.
+func withKey(err error, key string) error {
+	var details *Error
+	if !errors.As(err, &details) || details.kind != nil {
+		return err
+	}
+	named := details.copy()
+	named.Message += fmt.Sprintf(" (for the key %.200q)", key)
+	return named
 }

@@ -4,6 +4,7 @@ package ticketlock
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	pb "ticketlock/v1"
@@ -43,13 +44,17 @@ type run struct {
 	// They do not change once the work has begun.
 	locks    []*Lock
 	hasBegun bool
+	// The call has tried to re-enter a lost lock, which no repetition can cure.
+	isLostReentry bool
 	// Why a lock had ended before the work, and the error of the caller's context at the end of the work.
 	loss, callerErr error
 	// Why the server may not have recorded the success of a job.
 	unconfirmed error
 
 	// The mutex of the client protects the following fields, which do not change after the work.
-	stoppedByClose, hasYielded bool
+	stoppedByClose bool
+	// The request of an operator that has stopped the work, or nil.
+	revocation error
 }
 
 func (c *Client) newRun(caller context.Context) *run {
@@ -94,12 +99,34 @@ func (r *run) acquire(keys []string, options LockOptions) (*hold, error) {
 	for _, key := range keys {
 		lock, err := r.client.acquireKey(r.ctx, key, &request)
 		if err != nil {
+			// A re-entry reports a loss, and not the cancellation that it has caused.
+			if loss := r.client.findLostReentry(keys, &request); loss != nil {
+				r.isLostReentry = true
+				return nil, loss
+			} else if len(keys) > 1 {
+				return nil, withKey(err, key)
+			}
 			return nil, err
 		}
 		r.locks = append(r.locks, lock)
 		request.outer = innermostIn(lock.ctx)
 	}
 	return request.outer, nil
+}
+
+// findLostReentry returns the loss of a lock that the request would re-enter, or nil.
+func (c *Client) findLostReentry(keys []string, request *lockRequest) error {
+	if !request.options.Reentrant {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range keys {
+		if own := c.findHold(request.callerHolds, key); own != nil && errors.Is(own.endErr, ErrLockLost) {
+			return own.endErr
+		}
+	}
+	return nil
 }
 
 // begin returns why the work must not start. Otherwise, Close waits for the work from now on.

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"io/fs"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 )
@@ -105,7 +106,9 @@ func TestWorkCannotReenterItsLostLock(t *testing.T) {
 		must(other.UnlockToken(background, "k", lock.FencingToken()))
 		receive(ctx.Done())
 		again := LockOptions{Reentrant: true}
-		check(t, client.WithLock(ctx, "k", again, succeed), context.Canceled)
+		checkKinds(t, client.WithLock(ctx, "k", again, succeed), "UNLOCKED", ErrLockLost)
+		checkKinds(t, client.WithLocks(ctx, []string{"a", "k"}, again, nil), "UNLOCKED", ErrLockLost)
+		checkKinds(t, client.Lead(valuesOnly{ctx}, "k", again, succeed), "UNLOCKED", ErrLockLost)
 		check(t, errors.Is(client.WithLock(valuesOnly{ctx}, "k", again, succeed), ErrLockLost), true)
 		return nil
 	})
@@ -177,4 +180,12 @@ func TestWorkNeverOverlapsWhileCallersCancel(t *testing.T) {
 	})
 	check(t, results, map[string]int{"ok": 200})
 	check(t, client.WithLock(background, "k", LockOptions{WaitTimeout: patience}, succeed), nil)
+}
+
+func TestWorkNamesTheKeyThatTheServerRefuses(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	err := client.WithLocks(background, []string{"a", strings.Repeat("b", 2000)}, LockOptions{}, nil)
+	checkKinds(t, err, "INVALID_KEY")
+	check(t, strings.Contains(err.Error(), `for the key "bbb`), true)
 }
