@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use test_support::built::binary;
 use test_support::calls::{granted, lock, proto_duration, queued, request, unlock};
+use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server};
 use test_support::wait::wait_until_async;
 use ticketlock::limits::{LimitValue, Limits};
@@ -151,7 +151,7 @@ async fn other_calls_respect_changed_limits() {
 #[tokio::test]
 async fn renew_names_the_limits_of_the_server() {
     let server = server_with("ttl_max", LimitValue::Time(Duration::from_secs(40))).await;
-    let mut command = tokio::process::Command::new(binary());
+    let mut command = tokio::process::Command::from(ticketlock_command());
     command.args([
         "renew",
         "k",

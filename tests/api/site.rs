@@ -3,13 +3,12 @@
 #![expect(clippy::indexing_slicing, reason = "tests")]
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::built::binary;
 use test_support::calls::{self, LockClient, event, granted, lock, request};
 use test_support::cli_server::ServerProcess;
+use test_support::programs::serve_command;
 use ticketlock::access::hash;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::control_service_client::ControlServiceClient;
@@ -192,9 +191,7 @@ impl Site {
 
 fn serve(folder: &TempDir) -> ServerProcess {
     let log = fs::File::create(folder.path().join("log")).expect("created");
-    let mut command = Command::new(binary());
-    command.args(["serve", "--config=settings.toml", "--audit-log=audit"]);
-    command.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+    let mut command = serve_command(&["--config=settings.toml", "--audit-log=audit"]);
     ServerProcess::spawn(command.current_dir(folder.path()).stderr(log))
 }
 

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use test_support::PATIENCE;
-use test_support::built::binary;
+use test_support::certificates::Certified;
+use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server, wait_for_lock};
 use test_support::wait::wait_until_async;
 use ticketlock::config::TlsFiles;
@@ -16,32 +16,26 @@ use ticketlock_client::{Client, ClientTls, Error, Outcome};
 /// A certificate authority, whose files are in a directory.
 struct Authority {
     dir: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Certified,
 }
 
 impl Authority {
     /// Creates an authority, and a certificate `server` for this machine.
     fn create(dir: &Path) -> Self {
         fs::create_dir_all(dir).expect("a directory");
-        let mut params = CertificateParams::new([]).expect("valid");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("signed");
-        fs::write(dir.join("ca.pem"), certificate.pem()).expect("written");
+        let issuer = Certified::authority(&[]);
+        fs::write(dir.join("ca.pem"), &issuer.certificate).expect("written");
         let authority = Self {
             dir: dir.to_owned(),
-            issuer: Issuer::new(params, key),
+            issuer,
         };
         authority.issue("server");
         authority
     }
 
     fn issue(&self, name: &str) {
-        let params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("valid");
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("signed");
-        fs::write(self.file(&format!("{name}.pem")), certificate.pem()).expect("written");
-        fs::write(self.file(&format!("{name}.key")), key.serialize_pem()).expect("written");
+        let issued = self.issuer.issue(&["127.0.0.1"]);
+        issued.write(self.file(&format!("{name}.pem")), self.file(&format!("{name}.key")));
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -115,7 +109,7 @@ async fn a_killed_client_releases_its_lock() {
     let dir = tempfile::tempdir().expect("a directory");
     let authority = Authority::create(dir.path());
     let server = authority.serve(None).await;
-    let mut job = Command::new(binary());
+    let mut job = ticketlock_command();
     job.args(["lock", "k", "--ttl", "10m", "--endpoint", &server.endpoint, "--ca"]);
     job.arg(authority.file("ca.pem"));
     let mut job = job

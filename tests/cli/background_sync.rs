@@ -11,27 +11,19 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::{serve_command, ticketlock_command};
 
 /// Long enough that no test sees its end.
 const LONG_BOUND: &[&str] = &["--sync", "background", "--unsynced-lease-max", "1h"];
 
-fn serve_command(store: &str, options: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
-    command.args([
-        "serve",
-        "--store",
-        store,
-        "--listen",
-        "127.0.0.1:0",
-        "--http",
-        "127.0.0.1:0",
-    ]);
+fn quiet_server(store: &str, options: &[&str]) -> Command {
+    let mut command = serve_command(&["--store", store]);
     command.args(["--log", "error"]).args(options);
     command
 }
 
 fn serve(store: &Path, options: &[&str]) -> ServerProcess {
-    ServerProcess::spawn(&mut serve_command(&format!("file:{}", store.display()), options))
+    ServerProcess::spawn(&mut quiet_server(&format!("file:{}", store.display()), options))
 }
 
 fn end(mut server: ServerProcess, signal: Signal) {
@@ -172,7 +164,7 @@ fn only_its_identity_renews_and_unlocks_by_token_during_a_pause() {
     let rule = |name| format!("[[rule]]\nidentity = '{name}'\nprefix = ''\nallow = ['acquire', 'inspect']\n");
     std::fs::write(&access, ["ann", "bob"].map(rule).concat()).expect("written");
     let [ann, bob] = ["ann", "bob"].map(|name| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
+        let mut command = ticketlock_command();
         let output = command.args(["new-token", name, "--access", &access]).output();
         String::from_utf8(output.expect("the command starts").stdout).expect("text")
     });
@@ -219,7 +211,7 @@ fn take_plain_lock(server: &ServerProcess, key: &str, secret: &str) -> u64 {
 
 #[test]
 fn other_stores_refuse_the_setting() {
-    let output = serve_command("memory:", LONG_BOUND)
+    let output = quiet_server("memory:", LONG_BOUND)
         .output()
         .expect("the command starts");
     assert_eq!(exit_code(&output), 78);

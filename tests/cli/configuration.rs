@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Lines};
-use std::process::{ChildStderr, Command, Output};
+use std::process::{ChildStderr, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::ticketlock_command;
 use ticketlock::limits::{LimitValue, Limits};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 
 /// Runs `ticketlock serve`, without variables of the test.
 fn serve(arguments: &[&str], variables: &BTreeMap<String, String>) -> Output {
-    let mut command = Command::new(binary());
+    let mut command = ticketlock_command();
     command.arg("serve").args(arguments).envs(variables);
     command.output().expect("the process runs")
 }
@@ -133,7 +133,7 @@ struct ConfiguredServer {
 
 impl ConfiguredServer {
     fn start(file: &str) -> Self {
-        let (process, log) = ServerProcess::spawn_with_log(Command::new(binary()).args(["serve", "--config", file]));
+        let (process, log) = ServerProcess::spawn_with_log(ticketlock_command().args(["serve", "--config", file]));
         assert!(!process.announcement.contains("http="), "no address for HTTP");
         Self { process, log }
     }

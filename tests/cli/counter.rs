@@ -3,25 +3,25 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::{isolated, quoted_binary};
 
 #[test]
 fn concurrent_increments_under_a_lock_are_not_lost() {
     let server = ServerProcess::start();
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("f"), "0\n").expect("written");
-    let program = binary();
+    let program = quoted_binary();
     let script = format!(
         r#"for i in $(seq 25); do
-             "{program}" lock counter -- sh -c \
+             {program} lock counter -- sh -c \
                'n=$(cat f); echo $((n+1)) > f; echo $TICKETLOCK_FENCING_TOKEN >> tokens' || exit 1
            done"#
     );
     let shell = || {
-        let mut command = Command::new("sh");
+        let mut command = isolated("sh");
         command
             .args(["-c", &script])
             .current_dir(directory.path())

@@ -149,7 +149,7 @@ fn a_job_that_stops_halfway_is_named_with_its_way_out() {
     let mut job = Running::holding(
         &server,
         "deploy/web --owner ci",
-        "echo ready; read line; $TL lock deploy/db echo migrated",
+        "echo ready; read line; \"$TL\" lock deploy/db echo migrated",
     );
     assert_has(&freeze(&server, "deploy/"), &["still held: deploy/web"]);
     job.go_on();

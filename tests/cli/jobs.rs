@@ -4,11 +4,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::serve_command;
 use test_support::wait::wait_until;
 
 /// Runs a command whose arguments contain no spaces. Returns all its output.
@@ -24,14 +25,7 @@ pub fn show(server: &ServerProcess, key: &str) -> Value {
 }
 
 pub fn start(options: &[&str]) -> ServerProcess {
-    let mut command = Command::new(binary());
-    command.args([
-        "serve",
-        "--store=memory:",
-        "--listen=127.0.0.1:0",
-        "--http=127.0.0.1:0",
-        "--log=error",
-    ]);
+    let mut command = serve_command(&["--store=memory:", "--log=error"]);
     ServerProcess::spawn(command.args(options))
 }
 
@@ -164,12 +158,11 @@ fn permanent_locks_are_not_the_oldest() {
 #[test]
 fn a_script_without_variables_is_told_that_it_waits_for_its_caller() {
     let server = ServerProcess::start();
-    let inner = format!(
-        "{} lock job --once a --endpoint {} --wait 3s true",
-        binary(),
-        server.endpoint
-    );
-    assert!(check(&server, &format!("lock job -- env -i {inner}"), 75).contains("may wait for itself"));
+    let inner = format!("lock job --once a --endpoint {} --wait 3s true", server.endpoint);
+    let mut outer = server.command(&["lock", "job", "--", "env", "-i", &binary()]);
+    let output = outer.args(inner.split(' ')).output().expect("the process runs");
+    assert_eq!(exit_code(&output), 75, "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("may wait for itself"));
 }
 
 #[test]

@@ -4,12 +4,12 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader, Lines, Read as _};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
+use test_support::programs::ticketlock_command;
 
 /// Starts `ticketlock lock` with a shell script, and waits until the script reaches `READY`. Returns its further output and its
 /// fencing token.
@@ -162,7 +162,7 @@ fn an_unreachable_server_exits_with_69() {
         &["health"],
         &["unlock", "k", "--token", "1"],
     ] {
-        let output = Command::new(binary())
+        let output = ticketlock_command()
             .args(args)
             .env("TICKETLOCK_ENDPOINT", &endpoint)
             .output()
@@ -304,7 +304,7 @@ fn ls_and_show_name_holders_and_waiters_in_order() {
 
 #[test]
 fn wrong_usage_has_its_own_exit_codes() {
-    let run = |args: &[&str]| Command::new(binary()).args(args).output().expect("the process runs");
+    let run = |args: &[&str]| ticketlock_command().args(args).output().expect("the process runs");
     let check = |args: &[&str], message: &str| {
         let output = run(args);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -413,7 +413,7 @@ fn a_stopped_server_does_not_hang_the_command() {
 
 #[test]
 fn completions_and_help_work_without_a_server() {
-    let run = |args: &[&str]| Command::new(binary()).args(args).output().expect("the process runs");
+    let run = |args: &[&str]| ticketlock_command().args(args).output().expect("the process runs");
     for shell in ["bash", "zsh", "fish"] {
         let script = String::from_utf8(run(&["completions", shell]).stdout).expect("utf-8");
         assert!(script.contains("TICKETLOCK_COMPLETE"), "{shell}");

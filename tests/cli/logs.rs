@@ -5,12 +5,12 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::{ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::{serve_command, ticketlock_command};
 
 /// A server process that writes all log messages as JSON.
 struct LoggingServer {
@@ -24,8 +24,7 @@ impl LoggingServer {
     }
 
     fn start_with(store: &str, options: &[&str]) -> Self {
-        let mut command = Command::new(binary());
-        command.args(["serve", "--store", store, "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+        let mut command = serve_command(&["--store", store]);
         let (process, lines) = ServerProcess::spawn_with_log(command.args(options).arg("--log-format=json"));
         Self { process, lines }
     }
@@ -47,7 +46,7 @@ impl LoggingServer {
     }
 
     fn run(&self, args: &[&str]) {
-        let status = Command::new(binary())
+        let status = ticketlock_command()
             .args(args)
             .env("TICKETLOCK_ENDPOINT", &self.process.endpoint)
             .status();
@@ -187,19 +186,7 @@ fn a_server_can_wait_for_its_database() {
         database.local_addr().expect("bound")
     );
     std::thread::spawn(move || database.incoming().for_each(drop));
-    let serve = |url: &str, wait| {
-        let mut command = Command::new(binary());
-        command.args([
-            "serve",
-            "--listen=127.0.0.1:0",
-            "--http=off",
-            "--store",
-            url,
-            "--wait-for-store",
-            wait,
-        ]);
-        command
-    };
+    let serve = |url: &str, wait| serve_command(&["--http=off", "--store", url, "--wait-for-store", wait]);
     assert_eq!(exit_code(&serve(&url, "100ms").output().expect("it runs")), 1);
     let invalid = serve(&format!("{url}&prefix=UPPER"), "1h").output();
     assert_eq!(exit_code(&invalid.expect("it runs")), 78);

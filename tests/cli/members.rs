@@ -12,7 +12,7 @@ use crate::running::{Running, assert_has};
 fn a_job_gets_one_member_for_each_permit() {
     let server = ServerProcess::start();
     check(&server, "pool set lab --members a,b,c", 0);
-    let script = "$TL lock inner sh -c 'echo $TICKETLOCK_MEMBER $TICKETLOCK_MEMBERS'; read line";
+    let script = "\"$TL\" lock inner sh -c 'echo $TICKETLOCK_MEMBER $TICKETLOCK_MEMBERS'; read line";
     let mut job = Running::start(&server, "lab --permits 2", script);
     assert_eq!(job.next_output(), "a a,b");
     assert_has(&check(&server, "show lab", 0), &["members=a,b"]);

@@ -4,11 +4,12 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{Child, ChildStderr, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::{isolated, quoted_binary, ticketlock_command};
 use test_support::wait::wait_until;
 
 fn text(bytes: &[u8]) -> String {
@@ -181,7 +182,7 @@ fn a_command_ends_after_max_hold() {
     assert!(output.contains("its maximum hold time was reached"), "{output}");
 
     // This command continues until somebody else has had the lock. It only starts if the lock is confirmed within `--max-hold`.
-    let program = binary();
+    let program = quoted_binary();
     let script = format!("{program} lock k --endpoint {} -- true; exit 3", server.endpoint);
     let ignored = server.run(&["lock", "k", "--max-hold", "4", "--on-lost", "ignore", "-c", &script]);
     assert_eq!(exit_code(&ignored), 3);
@@ -222,8 +223,8 @@ fn max_hold_is_followed_by_the_lock_delay() {
 #[test]
 fn the_exit_code_is_correct_if_sigchld_is_ignored() {
     let server = ServerProcess::start();
-    let mut shell = Command::new("bash");
-    let program = binary();
+    let mut shell = isolated("bash");
+    let program = quoted_binary();
     let script = format!("trap '' CHLD; exec {program} lock k -- sh -c 'exit 3'");
     let output = shell
         .args(["-c", &script])
@@ -343,7 +344,7 @@ fn a_shell_completes_keys_and_options() {
     let path = format!("{}:{}", dir.display(), std::env::var("PATH").expect("a path"));
     // The completion offers no keys if it cannot list them within two seconds. Any other output is wrong.
     wait_until("the key is completed", || {
-        let output = Command::new("bash")
+        let output = isolated("bash")
             .args(["-c", script])
             .env("PATH", &path)
             .env("TICKETLOCK_ENDPOINT", &server.endpoint)
@@ -362,7 +363,7 @@ fn a_shell_completes_keys_and_options() {
 fn the_manual_has_a_page_for_each_command() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("text");
-    let written = Command::new(binary())
+    let written = ticketlock_command()
         .args(["man", path])
         .status()
         .expect("the process runs");
@@ -411,9 +412,9 @@ fn options_of_flock_work() {
         ("-u k", 64, "unexpected argument '-u'"),
     ];
     for (line, expected, text_part) in lines {
-        let program = binary();
+        let program = quoted_binary();
         let script = format!("{program} lock {line}");
-        let mut shell = Command::new("sh");
+        let mut shell = isolated("sh");
         shell.args(["-c", &script]).env("TICKETLOCK_ENDPOINT", &server.endpoint);
         let output = shell.output().expect("the process runs");
         let printed = text(&output.stdout) + &text(&output.stderr);
@@ -427,7 +428,7 @@ fn options_of_flock_work() {
 fn why_explains_a_wait_across_keys() {
     let server = ServerProcess::start();
     let nested = |owner: &str, key: &str, awaited: &str| {
-        let program = binary();
+        let program = quoted_binary();
         let inner = format!("exec {program} lock {awaited} --owner {owner} -- true");
         let (child, stderr, line) = start(&server, &["lock", key, "--owner", owner, "--", "sh", "-c", &inner]);
         assert!(line.contains(&format!("waiting for {awaited}")), "{line}");
@@ -493,7 +494,7 @@ fn errors_name_the_invalid_value() {
         (&format!("{new_token} tomorrow"), "must be a date such as"),
     ];
     for (line, problem) in lines {
-        let mut command = Command::new(binary());
+        let mut command = ticketlock_command();
         let output = command.args(line.split(' ')).output().expect("the process runs");
         assert_eq!(exit_code(&output), 64, "{line}: {output:?}");
         assert_eq!(text(&output.stderr).matches(problem).count(), 1, "{line}: {output:?}");

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::serve_command;
 use test_support::wait::wait_until;
 
 fn write_settings(folder: &Path, jobs: &[&str]) {
@@ -23,10 +23,9 @@ fn serve(folder: &Path, jobs: &[&str]) -> Command {
 
 fn serve_on(store: &str, folder: &Path, jobs: &[&str]) -> Command {
     write_settings(folder, jobs);
-    let mut command = Command::new(binary());
+    let mut command = serve_command(&["--config=settings.toml", "--store", store, "--shards=1"]);
     command.current_dir(folder);
-    command.args(["serve", "--config=settings.toml", "--store", store, "--shards=1"]);
-    command.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--log=error"]);
+    command.arg("--log=error");
     command
 }
 
@@ -150,9 +149,8 @@ fn useless_entries_are_refused() {
 fn a_time_in_the_list_of_keys_gets_a_warning() {
     let folder = tempfile::tempdir().expect("a directory");
     write_settings(folder.path(), &[]);
-    let mut command = Command::new(binary());
+    let mut command = serve_command(&["--config=settings.toml", "--check-config"]);
     command.current_dir(folder.path());
-    command.args(["serve", "--config=settings.toml", "--check-config"]);
 
     let output = command.output().expect("the process runs");
     assert!(output.status.success(), "{output:?}");

@@ -4,11 +4,11 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use tempfile::TempDir;
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::serve_command;
 
 const TOKEN: &str = "secret";
 
@@ -28,8 +28,7 @@ impl GuardedServer {
         }
         fs::write(folder.path().join("access.toml"), access).expect("written");
 
-        let mut serve = Command::new(binary());
-        serve.args(["serve", "--store=file:store", "--listen=127.0.0.1:0", "--http=off"]);
+        let mut serve = serve_command(&["--store=file:store", "--http=off"]);
         serve.args(["--access=access.toml", "--admin-socket", socket]);
         serve.stderr(fs::File::create(folder.path().join("log")).expect("created"));
         let process = ServerProcess::spawn(serve.current_dir(&folder));

@@ -1,9 +1,7 @@
 //! Goal: the metrics by prefix say who waits and why, and the server refuses a list that it cannot report.
 
-use std::process::Command;
-
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::serve_command;
 
 use crate::jobs::{check, metric, start};
 use crate::running::Running;
@@ -67,14 +65,7 @@ fn wrong_lists_are_refused() {
         ("a/,other".to_owned(), "all remaining keys"),
         ("a/*".to_owned(), "needs no `*`"),
     ] {
-        let mut serve = Command::new(binary());
-        serve.args([
-            "serve",
-            "--store=memory:",
-            "--check-config",
-            "--monitored-prefixes",
-            &list,
-        ]);
+        let mut serve = serve_command(&["--store=memory:", "--check-config", "--monitored-prefixes", &list]);
         let output = serve.output().expect("it runs");
         assert_eq!(output.status.success(), problem.is_empty(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(problem), "{output:?}");

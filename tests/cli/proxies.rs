@@ -6,9 +6,9 @@
 
 use std::process::Output;
 
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
+use test_support::programs::ticketlock_command;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -38,7 +38,7 @@ async fn serve_tunnel(near: TcpStream, upstream: String) -> std::io::Result<()> 
 
 /// Runs `ticketlock lock` with only these variables.
 async fn lock(endpoint: &str, variables: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(binary());
+    let mut command = Command::from(ticketlock_command());
     command.args(["lock", "k", "--no-wait", "--endpoint", endpoint, "/bin/true"]);
     command.env_clear().envs(variables.iter().copied());
     command.output().await.expect("the command runs")

@@ -9,6 +9,7 @@ use std::process::{Child, ChildStderr, ChildStdout, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::isolated;
 use test_support::wait::wait_until;
 
 use crate::jobs::show;
@@ -127,7 +128,7 @@ pub fn paste(server: &ServerProcess, message: &str, subcommand: &str) {
         .split_once(&format!(": ticketlock {subcommand} "))
         .expect("a suggestion");
     let script = format!("\"$0\" {subcommand} {}", rest.lines().next().expect("arguments"));
-    let mut shell = std::process::Command::new("sh");
+    let mut shell = isolated("sh");
     shell.args(["-c", &script, &binary().to_string()]);
     let output = shell
         .env("TICKETLOCK_ENDPOINT", &server.endpoint)

@@ -9,9 +9,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
-use test_support::built::binary;
+use test_support::certificates::Certified;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
+use test_support::programs::{serve_command, ticketlock_command};
 use ticketlock::access::hash;
 use ticketlock::access::invitation::{BYTES_MAX, Invitation, InvitationError};
 
@@ -44,7 +45,7 @@ impl Site {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(binary());
+        let mut command = ticketlock_command();
         command.args(line.split(' ')).arg("--dir").arg(self.0.path());
         command
     }
@@ -58,8 +59,7 @@ impl Site {
     }
 
     fn serve(&self, address: &str) -> ServerProcess {
-        let mut command = Command::new(binary());
-        command.args(["serve", "--http=off", "--log=error", "--listen", address, "--config"]);
+        let mut command = serve_command(&["--http=off", "--log=error", "--listen", address, "--config"]);
         ServerProcess::spawn(command.arg(self.path("ticketlock.toml")))
     }
 }
@@ -82,9 +82,9 @@ fn output_of(command: &mut Command, code: i32) -> String {
 }
 
 fn run_invited(invitation: &str, line: &str, code: i32) -> String {
-    let mut command = Command::new(binary());
+    let mut command = ticketlock_command();
     command.args(line.split(' ')).env("TICKETLOCK_INVITATION", invitation);
-    output_of(command.env_remove("TICKETLOCK_ENDPOINT"), code)
+    output_of(&mut command, code)
 }
 
 #[test]
@@ -326,9 +326,7 @@ fn a_certificate_can_come_from_elsewhere() {
     assert_has(&site.run("invite ann --operator", 1), &["--ca FILE"]);
     site.invite(&format!("ann --operator --ca {}", other.path("ca.pem").display()));
 
-    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-    site.write("server.pem", &own.cert.pem());
-    site.write("server.key", &own.signing_key.serialize_pem());
+    Certified::self_signed(&["127.0.0.1"]).write(site.path("server.pem"), site.path("server.key"));
     assert_has(&site.run("init --renew", 1), &["was not made by `init`"]);
     let line = site.invite("ann").to_line();
     let _server = site.serve(&address);

@@ -5,13 +5,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::ticketlock_command;
 
 fn run(args: &[&str]) -> Output {
-    Command::new(binary()).args(args).output().expect("the process runs")
+    ticketlock_command().args(args).output().expect("the process runs")
 }
 
 /// Asserts that a command has succeeded, and returns its standard output.

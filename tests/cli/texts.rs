@@ -3,12 +3,13 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use test_support::built::binary;
 use test_support::calls::{hold, unlock};
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::programs::{isolated, ticketlock_command};
 use test_support::server::{config, start_server};
 use ticketlock_client::{Client, Outcome};
 use ticketlock_proto::v1;
@@ -41,7 +42,7 @@ fn printed_commands_keep_the_key() {
         let shown = stdout(&server, &["show", "--", key]);
         let command = shown.split_once("To unblock it now: ").expect("a command").1;
         assert!(!shown.contains(CONTROLS), "{shown:?}");
-        let mut shell = Command::new("/bin/sh");
+        let mut shell = isolated("/bin/sh");
         shell.args(["-c", command]).current_dir(dir.path()).stdin(Stdio::null());
         let shell = shell
             .env("PATH", dir.path())
@@ -67,7 +68,7 @@ async fn no_note_keeps_a_job_from_starting() {
         ("x".repeat(200_000), "x".repeat(4_096)),
     ] {
         let (_stream, token) = hold(&mut locks, "k", "earlier").await;
-        let mut job = tokio::process::Command::new(binary());
+        let mut job = tokio::process::Command::from(ticketlock_command());
         job.args(["lock", "k", "--quiet", "--endpoint", &server.endpoint, "--"]);
         job.args(["sh", "-c", r#"printf %s "$TICKETLOCK_PREVIOUS_NOTE""#]);
         let job = job

@@ -3,14 +3,13 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rcgen::{CertifiedKey, KeyPair};
 use tempfile::TempDir;
-use test_support::built::binary;
+use test_support::certificates::Certified;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::{serve_command, ticketlock_command};
 use test_support::proxy::Proxy;
 use test_support::server::{TestServer, serve, start_server};
 use test_support::wait::wait_until_async;
@@ -26,7 +25,7 @@ use tokio::sync::watch;
 /// A server with TLS. It requires its own certificate from its clients.
 struct TlsServer {
     server: TestServer,
-    certified: CertifiedKey<KeyPair>,
+    certified: Certified,
     folder: TempDir,
 }
 
@@ -34,8 +33,8 @@ impl TlsServer {
     async fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let certified = new_certificate();
-        let certificate = write(&folder, "server.pem", &certified.cert.pem());
-        let key = write(&folder, "server.key", &certified.signing_key.serialize_pem());
+        let certificate = write(&folder, "server.pem", &certified.certificate);
+        let key = write(&folder, "server.key", &certified.key);
         let client_ca = Some(certificate.clone());
         let config = ServerConfig {
             tls: Some(TlsFiles {
@@ -54,16 +53,16 @@ impl TlsServer {
     }
 
     /// Writes the files of a client that trusts this server, and has this certificate.
-    fn write_client_files(&self, identity: &CertifiedKey<KeyPair>) -> ClientTls {
-        let ca = write(&self.folder, "ca.pem", &self.certified.cert.pem());
-        let certificate = write(&self.folder, "client.pem", &identity.cert.pem());
-        let key = write(&self.folder, "client.key", &identity.signing_key.serialize_pem());
+    fn write_client_files(&self, identity: &Certified) -> ClientTls {
+        let ca = write(&self.folder, "ca.pem", &self.certified.certificate);
+        let certificate = write(&self.folder, "client.pem", &identity.certificate);
+        let key = write(&self.folder, "client.key", &identity.key);
         ClientTls::new().ca_file(ca).certificate(certificate, key)
     }
 }
 
-fn new_certificate() -> CertifiedKey<KeyPair> {
-    rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate")
+fn new_certificate() -> Certified {
+    Certified::self_signed(&["127.0.0.1"])
 }
 
 fn write(folder: &TempDir, name: &str, content: &str) -> PathBuf {
@@ -83,11 +82,7 @@ async fn new_connections_use_the_latest_usable_files() {
     let tls = site.write_client_files(&site.certified);
     let client = encrypted(proxy.address).tls(tls).connect().await.expect("connected");
 
-    write(
-        &site.folder,
-        "client.key",
-        &new_certificate().signing_key.serialize_pem(),
-    );
+    write(&site.folder, "client.key", &new_certificate().key);
     proxy.cut();
     client.get("k").await.expect("the previous key is used");
     write(&site.folder, "ca.pem", "");
@@ -112,8 +107,8 @@ async fn files_that_change_during_the_start_of_the_server_are_applied() {
     let write_certificate = || {
         let certified = new_certificate();
         TlsFiles {
-            certificate: write(&folder, "server.pem", &certified.cert.pem()),
-            key: write(&folder, "server.key", &certified.signing_key.serialize_pem()),
+            certificate: write(&folder, "server.pem", &certified.certificate),
+            key: write(&folder, "server.key", &certified.key),
             client_ca: None,
         }
     };
@@ -193,17 +188,10 @@ async fn a_refusal_of_the_previous_token_is_retryable() {
         "access.toml",
         "[[rule]]\nidentity = \"*\"\nallow = [\"inspect\"]\n",
     );
-    let mut new_token = Command::new(binary());
+    let mut new_token = ticketlock_command();
     let created = new_token.args(["new-token", "ann", "--access"]).arg(&access).output();
     let valid = String::from_utf8(created.expect("it runs").stdout).expect("a token");
-    let mut serve = Command::new(binary());
-    serve.args([
-        "serve",
-        "--store=memory:",
-        "--listen=127.0.0.1:0",
-        "--http=off",
-        "--log=error",
-    ]);
+    let mut serve = serve_command(&["--store=memory:", "--http=off", "--log=error"]);
     let server = ServerProcess::spawn(serve.arg("--access").arg(&access));
     let (vault, token) = watch::channel(Ok(valid));
     let builder = Client::builder().endpoint(&server.endpoint);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use test_support::PATIENCE;
-use test_support::built::binary;
 use test_support::ports::free_port;
+use test_support::programs::ticketlock_command;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_on};
 use ticketlock::ServerConfig;
@@ -259,7 +259,7 @@ async fn a_command_that_could_not_start_in_time_waits_again() {
     let holder = client(address, "holder").await;
     let held = holder.lock("k").await.expect("granted");
     let mut events = holder.watch("k").await.expect("a watch");
-    let mut command = tokio::process::Command::new(binary());
+    let mut command = tokio::process::Command::from(ticketlock_command());
     // On a busy machine, the short lease may also end while the command runs, which is not the subject of this test.
     command.args([
         "lock",

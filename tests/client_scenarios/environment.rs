@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::process::Command;
 
 use tempfile::TempDir;
-use test_support::built::binary;
+use test_support::certificates::Certified;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::{serve_command, ticketlock_command};
 
 use super::agent::{Agent, Language};
 
@@ -19,16 +19,16 @@ struct CredentialFiles {
 
 impl CredentialFiles {
     fn new() -> Self {
-        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+        let certified = Certified::self_signed(&["localhost"]);
         let mut files = Self {
             folder: tempfile::tempdir().expect("a folder"),
             token: String::new(),
-            key: certified.signing_key.serialize_pem(),
+            key: certified.key,
         };
-        files.write("cert", certified.cert.pem());
+        files.write("cert", certified.certificate);
         files.write("key", &files.key);
         let access = files.write("access", "[[rule]]\nidentity = \"*\"\nallow = [\"acquire\"]\n");
-        let created = Command::new(binary())
+        let created = ticketlock_command()
             .args(["new-token", "test", "--access", &access])
             .output();
         files.token = String::from_utf8_lossy(&created.expect("it runs").stdout)
@@ -48,10 +48,8 @@ impl CredentialFiles {
 
     /// Starts a server with TLS. The options can name the files.
     fn serve(&self, options: &str) -> ServerProcess {
-        let arguments =
-            "serve --store memory: --listen 127.0.0.1:0 --http 127.0.0.1:0 --log error --tls-cert cert --tls-key key";
-        let mut command = Command::new(binary());
-        command.args(arguments.split(' ')).args(options.split_whitespace());
+        let mut command = serve_command(&["--store=memory:", "--log=error", "--tls-cert=cert", "--tls-key=key"]);
+        command.args(options.split_whitespace());
         let mut server = ServerProcess::spawn(command.current_dir(self.folder.path()));
         server.endpoint = server.endpoint.replace("http://127.0.0.1", "https://localhost");
         server

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 use test_support::built::binary;
+use test_support::programs::isolated;
 
 use test_support::agent_programs::{clients, java, node, prepared, python};
 
@@ -29,7 +30,7 @@ fn check(program: &Command) {
 
 /// Runs the program, which must take a lock and print its token.
 fn check_with(script: &str, program: &Command) {
-    let mut command = Command::new("unshare");
+    let mut command = isolated("unshare");
     command.args(["--user", "--map-root-user", "--net", "sh", "-ec", script, &binary()]);
     command.arg(program.get_program()).args(program.get_args());
     command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -99,10 +100,10 @@ fn the_second_program_in_java_releases_its_lock_after_sigterm() {
 /// `build.sh` compiles the program in the documentation.
 #[test]
 fn the_first_program_in_go_works() {
-    check_with(RUN_WITH_SERVER, &Command::new(prepared("clients/go/example")));
+    check_with(RUN_WITH_SERVER, &isolated(prepared("clients/go/example")));
 }
 
 #[test]
 fn the_second_program_in_go_releases_its_lock_after_sigterm() {
-    check(&Command::new(prepared("clients/go/example-sigterm")));
+    check(&isolated(prepared("clients/go/example-sigterm")));
 }

@@ -4,12 +4,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use tempfile::TempDir;
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
+use test_support::programs::{serve_command, ticketlock_command};
 use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::store::journal::JournalDriver as _;
 use ticketlock::store::postgres::PostgresDriver;
@@ -28,16 +27,7 @@ struct LoggedServer {
 impl LoggedServer {
     fn start(store: &str, access: Option<&str>) -> Self {
         let folder = TempDir::new().expect("a folder");
-        let mut serve = Command::new(binary());
-        serve.args([
-            "serve",
-            "--store",
-            store,
-            "--listen",
-            "127.0.0.1:0",
-            "--http",
-            "127.0.0.1:0",
-        ]);
+        let mut serve = serve_command(&["--store", store]);
         serve.current_dir(&folder);
         serve.stderr(fs::File::create(folder.path().join("log")).expect("created"));
         if let Some(text) = access {
@@ -67,7 +57,7 @@ fn wait_for_message(servers: &[&LoggedServer], message: &str, count: usize) {
 
 /// Adds an access token to a file, and returns it.
 fn new_token(file: &Path) -> String {
-    let mut command = Command::new(binary());
+    let mut command = ticketlock_command();
     let output = command.args(["new-token", "treasurer", "--access"]).arg(file).output();
     let token = String::from_utf8(output.expect("it runs").stdout).expect("text");
     token.trim().to_owned()

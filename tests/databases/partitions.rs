@@ -3,12 +3,12 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::databases::{Database, DatabaseKind};
+use test_support::programs::{serve_command, ticketlock_command};
 use test_support::wait::wait_until;
 use ticketlock_client::{Client, SameOwner};
 
@@ -55,7 +55,7 @@ impl<'a> Installation<'a> {
     }
 
     fn run(&self, line: &str, status: i32) -> String {
-        let mut command = Command::new(binary());
+        let mut command = ticketlock_command();
         command.args(line.split(' ')).env("TICKETLOCK_STORE", &self.url);
         check(&command.output().expect("the process runs"), status)
     }
@@ -267,14 +267,7 @@ fn a_thaw_ends_the_parts_that_have_moved() {
     let database = Database::start(DatabaseKind::Postgres, None);
     let it = Installation::new(&database, DatabaseKind::Postgres, "it");
     let default = it.serve("default");
-    let mut serve = Command::new(binary());
-    serve.args([
-        "serve",
-        "--listen=127.0.0.1:0",
-        "--http=off",
-        "--store",
-        &it.store("shop"),
-    ]);
+    let mut serve = serve_command(&["--http=off", "--store", &it.store("shop")]);
     let (shop, mut log) = ServerProcess::spawn_with_log(&mut serve);
     assert!(log.any(|line| line.expect("text").contains("this partition owns no keys")));
     ask(&default, "freeze deploy/ --for 1h --reason release", 0);
@@ -295,14 +288,7 @@ fn a_lost_assignment_is_only_created_on_request() {
     let token = ask(&orders, "lock orders/1 --detach --quiet --ttl 10m", 0);
     drop(default);
     database.psql("drop table it_journal_partitions");
-    let mut serve = Command::new(binary());
-    serve.args([
-        "serve",
-        "--listen=127.0.0.1:0",
-        "--http=off",
-        "--store",
-        &it.store("default"),
-    ]);
+    let mut serve = serve_command(&["--http=off", "--store", &it.store("default")]);
     let (default, mut log) = ServerProcess::spawn_with_log(&mut serve);
     assert!(log.any(|line| line.expect("text").contains("--recreate")));
     assert!(!default.run(&["health"]).status.success());

@@ -7,9 +7,10 @@ use std::future::Future;
 use std::process::Command;
 
 use rustix::process::Signal;
-use test_support::built::binary;
+use test_support::certificates::Certified;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
+use test_support::programs::{serve_command, ticketlock_command};
 use test_support::small_disk::SmallDisk;
 use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::service::{Clock, IdSource};
@@ -257,10 +258,8 @@ fn a_new_replica_changes_the_durability() {
 #[test]
 fn a_url_with_two_kinds_of_hosts_creates_no_store() {
     let database = Database::start(DatabaseKind::Postgres, None);
-    let mut serve = Command::new(binary());
-    serve
-        .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store"])
-        .arg(url(&database) + "?host=/nowhere");
+    let mut serve = serve_command(&["--http=off", "--store"]);
+    serve.arg(url(&database) + "?host=/nowhere");
     let refused = serve.output().expect("it runs");
     assert_eq!(refused.status.code(), Some(78), "{refused:?}");
     assert_eq!(database.psql("select to_regclass('journal')"), "");
@@ -283,7 +282,7 @@ fn a_certificate_of_version_1_is_explained() {
     assert!(made.as_ref().is_ok_and(|it| it.status.success()), "{made:?}");
     let database = Database::start(DatabaseKind::Postgres, Some(Certificate { certificate, key }));
     for (parameters, is_plain) in [("sslmode=verify-ca&sslrootcert=own", false), ("sslmode=prefer", true)] {
-        let mut inspect = Command::new(binary());
+        let mut inspect = ticketlock_command();
         inspect
             .args(["inspect", &format!("{}?{parameters}", url(&database))])
             .current_dir(&folder);
@@ -337,13 +336,8 @@ fn connections_can_be_encrypted() {
     let path = |name: &str| folder.path().join(name);
     let (certificate, key) = (&path("own"), &path("key"));
     for name in ["other", "own"] {
-        let pair = rcgen::KeyPair::generate().expect("a key");
-        let mut request = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
-        request.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        fs::write(path(name), request.self_signed(&pair).expect("signed").pem()).expect("written");
-        fs::write(key, pair.serialize_pem()).expect("written");
+        Certified::authority(&["localhost"]).write(path(name), key);
     }
-    fs::set_permissions(key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("private");
     fs::write(path("password"), "\u{feff}a?b\r\n").expect("written");
     let database = Database::start(DatabaseKind::Postgres, Some(Certificate { certificate, key }));
     database.psql("create user app password 'a?b'; create user plain; create user signed");
@@ -355,7 +349,7 @@ fn connections_can_be_encrypted() {
         let columns: Vec<_> = case.split('|').map(str::trim).collect();
         let [start, parameters, variable, expected] = columns.try_into().expect("four columns");
         let url = format!("postgres://{start}:{}/postgres?{parameters}", database.port);
-        let mut inspect = Command::new(binary());
+        let mut inspect = ticketlock_command();
         inspect
             .args(["inspect", &url])
             .current_dir(&folder)
@@ -393,16 +387,7 @@ fn a_missing_privilege_is_explained_with_its_statement() {
             "postgres://{user}:{PASSWORD}@127.0.0.1:{}/postgres{parameters}",
             database.port
         );
-        let mut serve = Command::new(binary());
-        serve.args([
-            "serve",
-            "--store",
-            &url,
-            "--listen",
-            "127.0.0.1:0",
-            "--http",
-            "127.0.0.1:0",
-        ]);
+        let mut serve = serve_command(&["--store", &url]);
         serve.args(["--log", "error"]);
         let output = serve.output().expect("it runs");
         let error = String::from_utf8(output.stderr).expect("text");

@@ -6,14 +6,14 @@
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind, PASSWORD};
 use test_support::ports::free_port;
+use test_support::programs::serve_command;
 use test_support::proxy::{Link, start_proxy};
 use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::store::journal::JournalDriver as _;
@@ -267,21 +267,8 @@ async fn a_shutdown_hands_over_at_once() {
     pair.restart(standby);
 
     // Neither does it have anything to warn about when it is stopped.
-    let serve = [
-        "serve",
-        "--store",
-        &pair.store,
-        "--listen",
-        "127.0.0.1:0",
-        "--http",
-        "127.0.0.1:0",
-    ];
-    let mut third = Command::new(binary());
-    let third = third
-        .args(serve)
-        .args(["--log", "warn"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    let mut third = serve_command(&["--store", &pair.store, "--log", "warn"]);
+    let third = third.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut third = third.spawn().expect("it starts");
     let listening = BufReader::new(third.stdout.take().expect("piped")).lines().next();
     listening.expect("a line").expect("text");
@@ -408,16 +395,7 @@ async fn the_next_address_of_a_name_is_tried() {
     let database = Database::start(DatabaseKind::Postgres, None);
     let (store, port) = (database.postgres_url(), free_port());
     let start = |address: &str| {
-        let mut command = Command::new(binary());
-        command.args([
-            "serve",
-            "--store",
-            &store,
-            "--listen",
-            &format!("{address}:{port}"),
-            "--http",
-            "127.0.0.1:0",
-        ]);
+        let mut command = serve_command(&["--store", &store, "--listen", &format!("{address}:{port}")]);
         // So a standby cannot send the clients to an address.
         ServerProcess::spawn(command.args(["--advertise", &format!("http://locks.test:{port}"), "--log", "error"]))
     };

@@ -1,16 +1,15 @@
 //! Compares the table with the API and the command, so that a new option cannot stay untried by mistake.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
-use test_support::built::binary;
+use test_support::programs::ticketlock_command;
 
 use crate::table::{Action, TABLE};
 
 /// Returns the help of a subcommand, or of the program if the name is empty.
 fn help(subcommand: &str) -> String {
-    let mut command = Command::new(binary());
+    let mut command = ticketlock_command();
     command.args(subcommand.split_whitespace()).arg("--help");
     String::from_utf8(command.output().expect("the command runs").stdout).expect("text")
 }

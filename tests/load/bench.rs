@@ -2,12 +2,10 @@
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::process::Command;
-
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::serve_command;
 use test_support::wait::wait_until;
 
 /// Runs a workload, and returns its JSON output. Only operations within the duration count, so it must be longer than a stall of a busy
@@ -57,14 +55,7 @@ fn the_rate_is_limited() {
 
 #[test]
 fn more_waiters_than_the_server_allows_are_an_error() {
-    let mut serve = Command::new(binary());
-    serve.args([
-        "serve",
-        "--store=memory:",
-        "--listen=127.0.0.1:0",
-        "--http=127.0.0.1:0",
-        "--waiters-per-key-max=2",
-    ]);
+    let mut serve = serve_command(&["--store=memory:", "--waiters-per-key-max=2"]);
     let server = ServerProcess::spawn(&mut serve);
     let output = server.run(&["bench", "waiters", "--workers", "8"]);
     assert!(!output.status.success(), "{output:?}");

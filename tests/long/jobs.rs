@@ -5,11 +5,10 @@
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
 use std::path::Path;
-use std::process::Command;
 
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::number_from;
+use test_support::programs::serve_command;
 use ticketlock_client::{Client, LockBuilder, Outcome};
 use tokio::task::JoinSet;
 
@@ -20,8 +19,7 @@ fn start(dir: &Path, job_keys_max: usize) -> ServerProcess {
 }
 
 fn start_with(dir: &Path, job_keys_max: usize, options: &[String]) -> ServerProcess {
-    let mut command = Command::new(binary());
-    command.args(["serve", "--listen=127.0.0.1:0", "--http=off", "--log=error"]);
+    let mut command = serve_command(&["--http=off", "--log=error"]);
     command.arg(format!("--job-keys-max={job_keys_max}")).args(options);
     ServerProcess::spawn(command.arg(format!("--store=file:{}", dir.display())))
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use test_support::cli_server::ServerProcess;
+use test_support::programs::isolated;
 
 /// Bound: the number of packages that the client crate adds to an application, including itself.
 const PACKAGES_MAX: usize = 80;
@@ -52,7 +53,7 @@ fn an_application_outside_the_workspace_works() {
     cargo(&folder, &["build", "--quiet"]);
     let server = ServerProcess::start();
     let program = target().join("debug/ticketlock-outside");
-    let output = Command::new(program).arg(&server.endpoint).output().expect("it runs");
+    let output = isolated(program).arg(&server.endpoint).output().expect("it runs");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success(),

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::databases::{Database, DatabaseKind};
 use test_support::ports::free_port;
+use test_support::programs::ticketlock_command;
 use test_support::wait::wait_until;
 use ticketlock_client::{Client, Error, Outcome};
 use ticketlock_proto::v1;
@@ -371,7 +371,7 @@ fn the_configuration_cannot_take_keys() {
     let (database, store) = postgres();
     let run = |line: &str, parameters: &str| {
         let store = format!("{store}{parameters}");
-        let output = Command::new(binary())
+        let output = ticketlock_command()
             .args(line.split(' '))
             .env("TICKETLOCK_STORE", store)
             .output();

@@ -5,11 +5,12 @@
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::ports::free_port;
+use test_support::programs::serve_command;
 
 /// Starts `ticketlock verify` with this seed. It runs until [`stop_verify`].
 fn start_verify(server: &ServerProcess, seed: &str) -> Child {
@@ -48,8 +49,7 @@ fn kill_repeatedly(sync: &str) {
     let store = format!("file:{}", dir.path().display());
     let listen = format!("127.0.0.1:{}", free_port());
     let start = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ticketlock"));
-        command.args(["serve", "--store", &store, "--listen", &listen, "--http", "127.0.0.1:0"]);
+        let mut command = serve_command(&["--store", &store, "--listen", &listen]);
         ServerProcess::spawn(command.args(["--log", "error", "--sync", sync]))
     };
     let mut server = start();

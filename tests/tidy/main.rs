@@ -163,16 +163,31 @@ const ANYWHERE: &[BannedWords] = &[
     },
 ];
 
-const IN_TESTS: &[BannedWords] = &[BannedWords {
-    within: "",
-    except: &["tests/python/support/pauses.py", "tests/support/src/wait.rs"],
-    words: &[
-        concat!("time::", "sleep("),
-        concat!("time::", "sleep_until("),
-        concat!("time.", "sleep("),
-    ],
-    why: "tests must not sleep, but wait for an event",
-}];
+const IN_TESTS: &[BannedWords] = &[
+    BannedWords {
+        within: "",
+        except: &["tests/python/support/pauses.py", "tests/support/src/wait.rs"],
+        words: &[
+            concat!("time::", "sleep("),
+            concat!("time::", "sleep_until("),
+            concat!("time.", "sleep("),
+        ],
+        why: "tests must not sleep, but wait for an event",
+    },
+    BannedWords {
+        within: "",
+        except: &[
+            "tests/client_scenarios/commits.rs",
+            "tests/client_scenarios/missed_grants.rs",
+        ],
+        words: &[
+            concat!("Command::", "new(binary("),
+            concat!("Command::", "new(example_path("),
+            concat!("CARGO_BIN_EXE_", "ticketlock\""),
+        ],
+        why: "use `test_support::programs`, so that the user's settings do not reach the program",
+    },
+];
 
 /// Returns true if `line` contains `word` at the start of an identifier. So `my_ticketlock::` does not contain `ticketlock::`.
 fn has_word(line: &str, word: &str) -> bool {

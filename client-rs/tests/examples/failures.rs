@@ -5,6 +5,7 @@ use tokio::process::Command;
 use test_support::built::example_path;
 use test_support::examples::complete_in_time;
 use test_support::ports::free_port;
+use test_support::programs::isolated;
 
 const EXAMPLES: &[&str] = &["data_sync", "shared_resource", "task_scheduler"];
 
@@ -17,7 +18,7 @@ async fn examples_report_connection_errors() {
             (unused.as_str(), "no server can be used: http://127.0.0.1:"),
             ("ftp://a", "ftp://a"),
         ] {
-            let output = Command::new(example_path(name)).arg(endpoint).output();
+            let output = Command::from(isolated(example_path(name))).arg(endpoint).output();
             let output = complete_in_time(name, output).await.expect("the example starts");
             let message = String::from_utf8_lossy(&output.stderr);
             assert!(

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use test_support::built::binary;
 use test_support::faulty_store::{Fault, Faults};
+use test_support::programs::ticketlock_command;
 use test_support::server::TestServer;
 use ticketlock::store::StoreError;
 use ticketlock_core::sharding::ShardCount;
@@ -44,7 +44,7 @@ async fn a_command_does_not_replace_its_own_first_attempt() {
         let holder = client.lock("deploy").await.expect("the key is free");
 
         lose_next_result(&faults);
-        let mut command = Command::new(binary());
+        let mut command = Command::from(ticketlock_command());
         command.args(["lock", "deploy", option, "--endpoint", &server.endpoint, "--", "true"]);
         command.stderr(Stdio::piped()).kill_on_drop(true);
         let mut job = command.spawn().expect("the command starts");

@@ -14,13 +14,14 @@ use test_support::agent_programs::{clients, java, node, prepared, python};
 use test_support::built::example_path;
 use test_support::cli_server::ServerProcess;
 use test_support::ports::free_port;
+use test_support::programs::isolated;
 use test_support::wait::wait_until;
 
 #[test]
 fn axum() {
     let example = fs::read_to_string(clients().join("../client-rs/examples/handler.rs")).expect("the example");
     assert!(example.ends_with(&handler_of("../client-rs")));
-    check(|_| Command::new(example_path("handler")));
+    check(|_| isolated(example_path("handler")));
 }
 
 #[test]
@@ -52,7 +53,7 @@ fn jdk_http_server() {
 /// `build.sh` compiles the program in the README.
 #[test]
 fn net_http() {
-    check(|_| Command::new(prepared("clients/go/example-handler")));
+    check(|_| isolated(prepared("clients/go/example-handler")));
 }
 
 fn handler_of(client: &str) -> String {

@@ -1,11 +1,10 @@
 //! Goal: one candidate leads after each fault, and no process runs its work twice at once.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::serve_command;
 use test_support::proxy::Link;
 use test_support::wait::wait_until;
 
@@ -68,14 +67,7 @@ pub fn a_leader_ends_with_its_work_or_a_lasting_error(form: Form) {
 
     let access = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&access, ACCESS).expect("written");
-    let mut serve = Command::new(binary());
-    serve.args([
-        "serve",
-        "--store=memory:",
-        "--listen=127.0.0.1:0",
-        "--http=127.0.0.1:0",
-        "--log=error",
-    ]);
+    let mut serve = serve_command(&["--store=memory:", "--log=error"]);
     let server = ServerProcess::spawn(serve.arg("--access").arg(access.path()));
     for (token, reason) in [("secret", "PERMISSION_DENIED"), ("wrong", "UNAUTHENTICATED")] {
         let mut agent = form.start(&server.endpoint, &[("TICKETLOCK_TOKEN", token)]);
@@ -159,14 +151,7 @@ fn one_of_all_languages_leads_after_each_fault() {
     let mut token = next_leader(&server, &mut candidates, 0);
 
     for _ in Form::ALL {
-        let revoked = server.run(&[
-            "revoke",
-            "k",
-            "--token",
-            &token.to_string(),
-            "--within=10m",
-            "--reason=test",
-        ]);
+        let revoked = server.run(&["revoke", "k", "--within=10m", "--reason=test"]);
         assert!(revoked.status.success(), "{revoked:?}");
         token = next_leader(&server, &mut candidates, token);
     }

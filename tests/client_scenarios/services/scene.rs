@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use test_support::PATIENCE;
 use test_support::agent_programs::{clients, java, node, prepared, python};
 use test_support::built::example_path;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::isolated;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
 use ticketlock_client::{Client, Guard, LockInfo};
@@ -44,7 +44,7 @@ impl Form {
             (Language::Python, command)
         };
         let (language, mut command) = match self {
-            Self::Rust => (Language::Rust, Command::new(example_path("rust_work_agent"))),
+            Self::Rust => (Language::Rust, isolated(example_path("rust_work_agent"))),
             Self::Python => python_with("blocking"),
             Self::Asyncio => python_with("asyncio"),
             Self::TypeScript => (
@@ -52,7 +52,7 @@ impl Form {
                 node(&clients().join("typescript/test/work-agent.js")),
             ),
             Self::Java => (Language::Java, java(Path::new("WorkAgent"))),
-            Self::Go => (Language::Go, Command::new(prepared("clients/go/work-agent"))),
+            Self::Go => (Language::Go, isolated(prepared("clients/go/work-agent"))),
         };
         command
             .env("TICKETLOCK_ENDPOINT", endpoint)

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use test_support::built::binary;
+use test_support::certificates::Certified;
+use test_support::programs::ticketlock_command;
 use ticketlock_client::{Client, ClientBuilder, ClientTls};
 
 /// The identity of all travellers.
@@ -32,14 +33,11 @@ impl Credentials {
         let credentials = Self {
             folder: folder.to_owned(),
         };
-        let addresses = ["127.0.0.1", "127.0.0.2"].map(str::to_owned);
-        let certified = rcgen::generate_simple_self_signed(addresses).expect("a certificate");
-        fs::write(credentials.path("cert"), certified.cert.pem()).expect("written");
-        fs::write(credentials.path("key"), certified.signing_key.serialize_pem()).expect("written");
+        Certified::self_signed(&["127.0.0.1", "127.0.0.2"]).write(credentials.path("cert"), credentials.path("key"));
 
         fs::write(credentials.path("access"), RULES).expect("written");
         for identity in [PROGRAMS, OPERATORS] {
-            let mut command = Command::new(binary());
+            let mut command = ticketlock_command();
             command.args(["new-token", identity, "--access"]);
             let output = command.arg(credentials.path("access")).output().expect("it runs");
             assert!(output.status.success(), "{output:?}");
@@ -84,8 +82,8 @@ impl ClientSettings {
 
     /// Returns a `ticketlock` command with these settings.
     pub fn ticketlock(&self, arguments: &[String]) -> Command {
-        let mut command = Command::new(binary());
-        command.args(arguments).stdin(Stdio::null()).env("SHELL", "sh");
+        let mut command = ticketlock_command();
+        command.args(arguments).stdin(Stdio::null());
         command.env("TICKETLOCK_ENDPOINT", self.urls().join(","));
         self.pass_credentials(&mut command);
         command

@@ -7,7 +7,7 @@ mod unsynced;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
+use test_support::programs::serve_command;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
@@ -126,9 +126,8 @@ impl Site {
             Some(database) => database.postgres_url(),
             None => format!("file:{}", self.file_store().display()),
         };
-        let mut command = Command::new(binary());
-        command.args(["serve", "--store", &store, "--listen", listen]);
-        command.args(["--http", "127.0.0.1:0", "--audit-log"]);
+        let mut command = serve_command(&["--store", &store, "--listen", listen]);
+        command.arg("--audit-log");
         command.arg(self.folder.path().join("audit.log"));
         self.log.configure_server(&mut command);
         // A short outage has to outlast the grace period, and the judge needs all runs of a round.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
+use test_support::programs::isolated;
 use ticketlock::store::journal::JournalContent;
 use ticketlock::store::{etcd, postgres};
 use ticketlock_recipes::locker::LockerConfig;
@@ -32,7 +33,7 @@ pub async fn write(name: &str, kind: DatabaseKind, samples: &Path) -> Result {
     };
     fs::write(samples.join(format!("{name}.token")), grant.token.to_string())?;
     if let Some(url) = store_url(&database) {
-        run(Command::new(ticketlock())
+        run(isolated(ticketlock())
             .arg("restore")
             .arg(samples.join("locks.backup"))
             .arg(&url));

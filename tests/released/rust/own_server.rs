@@ -1,8 +1,8 @@
 //! Goal: the command of this version can act as an operator on a server that an application has built with the crates of a release.
 
-use std::process::Command;
 use std::sync::Arc;
 
+use test_support::programs::isolated;
 use ticketlock::config::{AdminAccess, ServerConfig};
 use ticketlock::grpc::Server;
 use ticketlock::service::{IdSource, unix_seconds};
@@ -26,7 +26,7 @@ async fn force_unlock_works_with_an_access_token() -> Result {
     let client = Client::connect(&endpoint).await?;
     let guard = client.lock("k").await?;
 
-    let output = Command::new(ticketlock())
+    let output = isolated(ticketlock())
         .args(["force-unlock", "k", "--reason=stuck", "--yes"])
         .arg(format!("--token={}", guard.fencing_token()))
         .env("TICKETLOCK_ENDPOINT", &endpoint)

@@ -1,11 +1,11 @@
 //! Goal: servers of a release and of this version take over from each other, and keep holders, tokens and queues.
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::databases::{Database, DatabaseKind};
+use test_support::programs::isolated;
 use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, Guard, Outcome, Unlocked};
 use ticketlock_released::setup::{Result, start, store_url, ticketlock};
@@ -104,7 +104,7 @@ async fn a_partition_is_left_alone() -> Result {
         Client::connect(&server.endpoint).await?.list("").await?;
         kill_process(Pid::from_child(&server.child), Signal::TERM)?;
         server.child.wait()?;
-        let mut old = Command::new(release());
+        let mut old = isolated(release());
         let old = old
             .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store", &url])
             .output()?;

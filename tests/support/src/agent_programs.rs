@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::built::{example_path, in_target};
+use crate::programs::isolated;
 
 /// The language of a client.
 #[derive(Clone, Copy, Debug)]
@@ -19,11 +20,11 @@ impl Language {
     /// Returns the command that starts the agent with these servers.
     pub fn agent(self, endpoints: &str) -> Command {
         let mut command = match self {
-            Self::Rust => Command::new(example_path("rust_agent")),
+            Self::Rust => isolated(example_path("rust_agent")),
             Self::Python => python(&clients().join("python/tests/agent.py")),
             Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
             Self::Java => java(Path::new("Agent")),
-            Self::Go => Command::new(prepared("clients/go/agent")),
+            Self::Go => isolated(prepared("clients/go/agent")),
         };
         command.env("TICKETLOCK_ENDPOINT", endpoints);
         // Programs often read it from a file, with its line break.
@@ -36,7 +37,7 @@ impl Language {
 
 /// Returns the command that starts an agent of `tests/python/agents`, which uses no client library.
 pub fn api_agent(module: &str, endpoints: &str) -> Command {
-    let mut command = Command::new(prepared("venv/bin/python"));
+    let mut command = isolated(prepared("venv/bin/python"));
     command.args(["-B", "-m"]).arg(format!("agents.{module}"));
     command.env("PYTHONPATH", repository().join("tests/python"));
     command.env("TICKETLOCK_ENDPOINT", endpoints);
@@ -63,9 +64,10 @@ pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
     path
 }
 
-/// Returns a command that runs a program with the Python client.
+/// Returns a command that runs a program with the Python client. `CLIENT_PYTHON` selects another interpreter.
 pub fn python(program: &Path) -> Command {
-    let mut command = Command::new(prepared("venv/bin/python"));
+    let interpreter = std::env::var_os("CLIENT_PYTHON").unwrap_or_else(|| "venv/bin/python".into());
+    let mut command = isolated(prepared(interpreter));
     command.env("PYTHONPATH", clients().join("python/src"));
     command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
     command
@@ -73,14 +75,14 @@ pub fn python(program: &Path) -> Command {
 
 pub fn node(program: &Path) -> Command {
     prepared(clients().join("typescript/dist"));
-    let mut command = Command::new("node");
+    let mut command = isolated("node");
     command.arg(program);
     command
 }
 
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
-    let mut command = Command::new("java");
+    let mut command = isolated("java");
     command.arg(format!("@{}", prepared("clients/java/options").display()));
     command.arg(program);
     command

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::built::binary;
 use crate::ports::free_port;
+use crate::programs::{isolated, ticketlock_command};
 
 /// A running server, which is killed when this is dropped.
 pub struct ServerProcess {
@@ -36,7 +37,7 @@ impl ServerProcess {
             "127.0.0.1:0" => format!("127.0.0.1:{}", free_port()),
             _ => listen.to_owned(),
         };
-        let mut command = Command::new(program);
+        let mut command = isolated(program);
         command.args(["serve", "--store", store, "--listen", &listen]);
         Self::spawn(command.args(["--http", "127.0.0.1:0", "--log", "error"]))
     }
@@ -115,13 +116,10 @@ impl ServerProcess {
         watch.wait().expect("the process ends");
     }
 
-    /// Returns a `ticketlock` command that uses this server, and no owner from the environment of the test.
+    /// Returns a `ticketlock` command that uses this server.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(binary());
-        command
-            .args(args)
-            .env("TICKETLOCK_ENDPOINT", &self.endpoint)
-            .env_remove("TICKETLOCK_OWNER");
+        let mut command = ticketlock_command();
+        command.args(args).env("TICKETLOCK_ENDPOINT", &self.endpoint);
         command.stdin(Stdio::null());
         command
     }

@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 use crate::built::example_path;
+use crate::programs::isolated;
 use crate::server::{start_server, wait_for_lock};
 
 /// Long enough for every event of these tests on a slow machine, so it only passes if something is wrong.
@@ -42,7 +43,7 @@ impl ExampleServer {
 
     /// Returns the command for an example, with the endpoint of this server as first argument.
     fn command(&self, name: &str, args: &[&str]) -> Command {
-        let mut command = Command::new(example_path(name));
+        let mut command = Command::from(isolated(example_path(name)));
         command.arg(&self.endpoint).args(args);
         command.stdin(Stdio::null()).kill_on_drop(true);
         command

@@ -2,6 +2,7 @@
 //!
 //! - [`server`] runs a server in the process of the test. [`calls`] and [`test_session`] call it with the generated code, and
 //!   [`examples`] runs example programs against it.
+//! - [`programs`] has the commands that ignore the user's settings, and [`certificates`] creates the files for TLS.
 //! - [`ports`] reserves a port for a server that starts later.
 //! - [`blocked_runtime`] is the runtime of an application that blocks its workers.
 //! - [`wait`] waits for a condition that has no event.
@@ -17,6 +18,8 @@ pub mod blocked_runtime;
 pub mod built;
 #[cfg(feature = "server")]
 pub mod calls;
+#[cfg(feature = "server")]
+pub mod certificates;
 pub mod cli_server;
 pub mod databases;
 #[cfg(feature = "server")]
@@ -26,6 +29,7 @@ pub mod faulty_store;
 pub mod lock_job;
 pub mod ports;
 pub mod process_tree;
+pub mod programs;
 pub mod proxy;
 #[cfg(feature = "server")]
 pub mod server;

@@ -374,7 +374,8 @@ fn a_client_counts_a_lock_as_held_only_while_the_server_does() {
         Err(_) if std::env::var_os("TICKETLOCK_ALL_CASES").is_some() => 2_000,
         Err(_) => 200,
     };
-    for seed in 0..cases {
+    let first: u64 = std::env::var("SEED").map_or(0, |text| text.parse().expect("a number"));
+    for seed in first..first + cases {
         let mut simulation = Simulation::new(seed);
         simulation.run();
         simulation.settle();

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use test_support::built::example_path;
+use test_support::programs::isolated;
 use ticketlock_content::{Digest, Node};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
@@ -84,7 +85,7 @@ impl<'a> ProcessGroup<'a> {
             self.layout.display().to_string(),
             "--step".to_owned(),
         ];
-        let mut child = Command::new(example_path("pull_layers"))
+        let mut child = Command::from(isolated(example_path("pull_layers")))
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -3,6 +3,7 @@
 use std::fs;
 
 use test_support::built::example_path;
+use test_support::programs::isolated;
 use ticketlock_content::client::{Outcome, OutcomeStatus};
 use ticketlock_content::refcount::MemoryStorage;
 use ticketlock_content::{Digest, Node, Skipped, Writer};
@@ -167,7 +168,10 @@ async fn missing_reference_or_content_is_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_download_once_without_writer() {
     let env = TestEnvironment::new().await;
-    let output = Command::new(example_path("two_nodes")).arg(&env.url).output().await;
+    let output = Command::from(isolated(example_path("two_nodes")))
+        .arg(&env.url)
+        .output()
+        .await;
     let output = output.expect("it runs");
     assert!(
         output.status.success() && output.stdout.ends_with(b"downloads: 1, references: 2\n"),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
+use test_support::programs::{isolated, shift_clocks};
 use test_support::store_fixture::{StoreFixture, connect_locker, parse_config};
 use ticketlock_recipes::Stores;
 use ticketlock_recipes::locker::LockOptions;
@@ -26,7 +27,7 @@ impl Competitor {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .expect("this test needs faketime and Python packages: run `scripts/prepare.sh test`");
+            .expect("this test needs Python packages: run `scripts/prepare.sh test`");
         let commands = child.stdin.take().expect("piped");
         let responses = BufReader::new(child.stdout.take().expect("piped")).lines();
         Self {
@@ -36,15 +37,14 @@ impl Competitor {
         }
     }
 
-    /// Starts this program as a process that competes for `key`. `wrapper` is the beginning of the command line.
-    pub fn start_this_program(fixture: &StoreFixture, key: &str, wrapper: &[&str]) -> Self {
-        let program = std::env::current_exe().expect("a path");
-        let program = program.to_str().expect("UTF-8");
-        let words: Vec<&str> = wrapper.iter().copied().chain([program, "compete"]).collect();
-        let (first, rest) = words.split_first().expect("a program");
-        let mut command = Command::new(first);
-        command.args(rest).args([&fixture.config_json, key]);
-        Self::start(command)
+    /// Starts this program as a process that competes for `key`. `clock_offset` shifts its clocks.
+    pub fn start_this_program(fixture: &StoreFixture, key: &str, clock_offset: Option<&str>) -> Self {
+        let mut command = isolated(std::env::current_exe().expect("a path"));
+        command.args(["compete", &fixture.config_json, key]);
+        if let Some(offset) = clock_offset {
+            shift_clocks(&mut command, offset);
+        }
+        Self::start(command.into())
     }
 
     /// Sends a command and returns the response.
@@ -112,7 +112,7 @@ async fn run_rounds(mut competitors: [Competitor; 2]) {
 }
 
 pub async fn two_processes_compete(fixture: Arc<StoreFixture>) {
-    run_rounds([(); 2].map(|()| Competitor::start_this_program(&fixture, "competition", &[]))).await;
+    run_rounds([(); 2].map(|()| Competitor::start_this_program(&fixture, "competition", None))).await;
 }
 
 /// A process with a wrong clock cannot acquire a lock before it is released.
@@ -120,7 +120,7 @@ pub async fn the_clocks_of_clients_do_not_matter(fixture: Arc<StoreFixture>) {
     let holder = fixture.locker("holder").await;
     holder.lock("clocks", LockOptions::default()).await.expect("free");
     for shift in ["+2d", "-2d"] {
-        let mut competitor = Competitor::start_this_program(&fixture, "clocks", &["faketime", "-f", shift]);
+        let mut competitor = Competitor::start_this_program(&fixture, "clocks", Some(shift));
         assert_eq!(
             competitor.send_command("try").await,
             "lost",
@@ -142,7 +142,7 @@ pub async fn a_python_program_competes(fixture: Arc<StoreFixture>) {
     command.args([&fixture.config_json, "with Python"]);
     run_rounds([
         Competitor::start(command),
-        Competitor::start_this_program(&fixture, "with Python", &[]),
+        Competitor::start_this_program(&fixture, "with Python", None),
     ])
     .await;
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
+use test_support::certificates::Certified;
 use test_support::databases::{self, Certificate, Database, DatabaseKind, PASSWORD};
 use test_support::small_disk::SmallDisk;
 use test_support::store_fixture::{connect_locker, database_config, parse_config};
@@ -154,12 +155,8 @@ fn require_password(etcd: &Database) {
 /// The client connects if the certificate of the server is trusted, and refuses any other certificate.
 pub async fn connections_are_encrypted(kind: DatabaseKind) {
     let folder = tempfile::tempdir().expect("a folder");
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let (certificate, key) = (folder.path().join("certificate.pem"), folder.path().join("key.pem"));
-    fs::write(&certificate, made.cert.pem()).expect("written");
-    fs::write(&key, made.signing_key.serialize_pem()).expect("written");
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    fs::set_permissions(&key, private).expect("private");
+    Certified::self_signed(&["127.0.0.1"]).write(&certificate, &key);
     let tls = Certificate {
         certificate: &certificate,
         key: &key,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
 use rustix::process::Signal;
+use test_support::certificates::Certified;
 use test_support::databases::{Certificate, Database, DatabaseKind, PASSWORD, replacement};
 use test_support::store_fixture::{database_config, parse_config};
 use ticketlock_recipes::locker::{LockOptions, Locker, LockerConfig};
@@ -162,10 +163,8 @@ pub async fn connections_are_limited(kind: DatabaseKind) {
 /// `VERIFY_CA` accepts a certificate without names, like the one that MySQL generates, but not that of another authority.
 pub async fn a_certificate_without_names_can_be_used(kind: DatabaseKind) {
     let folder = tempfile::tempdir().expect("a folder");
-    let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).expect("a certificate"));
     let [certificate, key] = &["certificate", "key"].map(|name| folder.path().join(name));
-    fs::write(certificate, own.cert.pem()).expect("written");
-    fs::write(key, own.signing_key.serialize_pem()).expect("written");
+    Certified::self_signed(&[]).write(certificate, key);
     let tls = Some(Certificate { certificate, key });
     // MariaDB 10.11 generates no certificate.
     let generates = replacement("mysqld").is_some();
@@ -177,7 +176,7 @@ pub async fn a_certificate_without_names_can_be_used(kind: DatabaseKind) {
     check_refused(&config, "ssl-mode=VERIFY_CA").await;
     config.stores.mysql.addr = Some(format!("127.0.0.1:{}?ssl-mode=VERIFY_CA&pool_max=1", server.port));
     assert!(is_granted(&connect(&config).await.0, "k").await);
-    fs::write(certificate, other.cert.pem()).expect("written");
+    fs::write(certificate, Certified::self_signed(&[]).certificate).expect("written");
     check_refused(&config, "invalid peer certificate").await;
     fs::write(certificate, "-----BEGIN PRIVATE KEY----- secret").expect("written");
     check_refused(&config, "contains no certificate").await;

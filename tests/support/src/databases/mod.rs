@@ -243,12 +243,16 @@ fn redis(data: &Path, port: u16, tls_port: u16, tls: Option<Certificate<'_>>) ->
 }
 
 fn mariadb(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>>) -> Command {
+    // The script `mariadb-install-db` splits its base folder at spaces, which the path of a clone can contain.
+    let base = folder.join("programs");
+    std::os::unix::fs::symlink(programs(), &base).expect("linked");
+
     let mysql = replacement("mysqld");
     let with_folders = |path| {
         let mut command = mysql.as_ref().map_or_else(|| program(path), Command::new);
         command.arg("--no-defaults").arg(match mysql {
             Some(_) => "--loose-mysqlx=OFF".to_owned(),
-            None => format!("--basedir={}", programs().display()),
+            None => format!("--basedir={}", base.display()),
         });
         command.arg(format!("--datadir={}", data.display())).arg("--user=root");
         // Two installations use the same names of temporary files.

@@ -44,7 +44,7 @@ const DEPTH: usize = 3;
 fn check(scenario: impl Fn() + Send + Sync + Copy + 'static) {
     let text = std::env::var("TICKETLOCK_SCHEDULES").unwrap_or_default();
     let schedules = text.parse().unwrap_or(SCHEDULES);
-    let seed = 8476;
+    let seed = test_support::number_from("SEED", 8476) as u64;
     eprintln!("seed {seed}, 2 x {schedules} schedules");
     let run = |scheduler: Box<dyn Scheduler + Send>| {
         let mut config = Config::new();
