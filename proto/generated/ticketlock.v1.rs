@@ -1959,6 +1959,10 @@ pub struct Hello {
     /// Default 0.
     #[prost(message, optional, tag = "3")]
     pub ack_patience: ::core::option::Option<::prost_types::Duration>,
+    /// The client understands `SessionEvent.is_final_grant`. If it dies just before such a grant, its lock lasts for the whole lease.
+    /// Default false.
+    #[prost(bool, tag = "4")]
+    pub accepts_final_grants: bool,
 }
 /// A call on a session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2082,6 +2086,10 @@ pub struct SessionEvent {
     /// See `wait_details` in LockResponse.
     #[prost(message, optional, boxed, tag = "16")]
     pub wait_details: ::core::option::Option<::prost::alloc::boxed::Box<WaitDetails>>,
+    /// `granted` only: although the request has waited, this grant needs no acknowledgement, and is never withdrawn. If the grant is
+    /// repeated without this field, for example after a reconnect, acknowledge it as usual.
+    #[prost(bool, tag = "17")]
+    pub is_final_grant: bool,
     /// The event itself. Always set.
     #[prost(
         oneof = "session_event::Event",

@@ -159,6 +159,7 @@ fn event_field(event: &mut SessionEvent, field: Field<'_>) -> Option<()> {
     match (field, &event.event) {
         (Number(1, id), _) => event.id = id,
         (Number(2, as_of), _) => event.as_of = as_of,
+        (Number(17, is_final), _) => event.is_final_grant = is_final != 0,
         (Bytes(4, bytes), None) => {
             let mut granted = Granted::default();
             merge(&mut granted, bytes, grant_field)?;
@@ -254,6 +255,7 @@ pub(crate) fn encode_response(response: &mut SessionResponse) -> Vec<u8> {
 fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fields {
     fields.number(1, event.id);
     fields.number(2, event.as_of);
+    fields.number(17, event.is_final_grant);
     if let Some(details) = &event.wait_details {
         fields.message(16, |nested| nested.merge(&**details));
     }
@@ -418,6 +420,7 @@ mod tests {
                     as_of: id,
                     event,
                     wait_details: (id == 0).then(Box::default),
+                    is_final_grant: id == 1,
                 })
                 .into();
             let bytes = SessionResponse {

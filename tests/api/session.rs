@@ -57,8 +57,8 @@ async fn a_session_can_ask_for_more_time_to_acknowledge() {
     let mut locks = server.locks().await;
     let hello = v1::Hello {
         owner: "busy".into(),
-        attach: 0,
         ack_patience: proto_duration(1_000_000, 0),
+        ..v1::Hello::default()
     };
     let mut sessions = [
         TestSession::open_with(&mut locks, hello).await,
@@ -97,8 +97,8 @@ async fn grants_after_a_wait_must_be_acknowledged() {
     // The short timeout only applies to the first session, because the second one must keep its grant.
     let patient = v1::Hello {
         owner: "b".into(),
-        attach: 0,
         ack_patience: proto_duration(30, 0),
+        ..v1::Hello::default()
     };
     let mut second = TestSession::open_with(&mut locks, patient).await;
     first.send_calls([(1, lock_call("k"))]);

@@ -12,7 +12,7 @@ use test_support::PATIENCE;
 use test_support::ports::free_port;
 use test_support::programs::ticketlock_command;
 use test_support::proxy::{Link, start_proxy};
-use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_on};
+use test_support::server::{TestServer, connect as client, serve, start_file_server, start_server_on, wait_for_lock};
 use ticketlock::ServerConfig;
 use ticketlock::store::MemoryStore;
 use ticketlock_client::{Client, Error, LockEventKind, LostReason, OnDisconnect, Outcome, Unlocked};
@@ -217,7 +217,6 @@ async fn miss_a_grant(request_id: Option<[u8; 16]>) -> Result<Unlocked, Error> {
     let address = serve().await;
     let holder = client(address, "holder").await;
     let held = holder.lock("k").await.expect("granted");
-    let mut events = holder.watch("k").await.expect("a watch");
     let (queued, mut is_queued) = tokio::sync::mpsc::unbounded_channel();
     let (resume, is_resumed) = std::sync::mpsc::channel();
     let waiter = std::thread::spawn(move || {
@@ -245,7 +244,7 @@ async fn miss_a_grant(request_id: Option<[u8; 16]>) -> Result<Unlocked, Error> {
     });
     is_queued.recv().await.expect("queued");
     held.unlock(Outcome::default()).await.expect("unlocked");
-    until(&mut events, LockEventKind::Withdrawn, "waiter").await;
+    wait_for_lock(&holder, "k", |lock| lock.holders.is_empty()).await;
     resume.send(()).expect("the waiter is paused");
     let unlocked = tokio::task::spawn_blocking(|| waiter.join());
     unlocked.await.expect("joined").expect("no panic")

@@ -68,7 +68,7 @@ impl HeldKey {
     }
 }
 
-fn lease_ms(agent: &mut Agent, name: &str) -> f64 {
+pub fn lease_ms(agent: &mut Agent, name: &str) -> f64 {
     agent.ask(&format!("lease {name}"), "lease").parse().expect("a number")
 }
 
@@ -114,7 +114,8 @@ pub fn a_hand_over_takes_one_commit(language: Language) {
     let runtime = Runtime::new().expect("a runtime");
     let mut key = runtime.block_on(HeldKey::start());
     let mut agent = Agent::start(language, &key.server.endpoint);
-    agent.queue("next", "k");
+    // The grant of a job needs an acknowledgement.
+    agent.ask("lock next k 30000 - record_run", "queued");
     key.hand_over(&runtime);
 
     agent.expect_grant("next");

@@ -7,6 +7,7 @@ mod commits;
 mod endings;
 mod environment;
 mod examples;
+mod final_grants;
 mod hand_overs;
 mod jobs;
 mod kinds;
@@ -24,6 +25,7 @@ use agent::{Agent, Language};
 use commits::*;
 use endings::*;
 use environment::*;
+use final_grants::*;
 use hand_overs::*;
 use jobs::*;
 use kinds::*;
@@ -264,6 +266,10 @@ macro_rules! test_clients {
 test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go: Go; [
     a_request_waits_in_the_queue,
     a_hand_over_takes_one_commit,
+    a_hand_over_takes_one_round_trip,
+    a_final_grant_counts_from_an_earlier_message,
+    a_grant_that_is_read_late_is_renewed_before_the_work,
+    a_waiter_that_misses_its_whole_lease_queues_again,
     a_hanging_disk_fails_calls_but_no_holder,
     a_request_does_not_wait_too_long,
     an_error_has_a_reason,

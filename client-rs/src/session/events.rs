@@ -49,6 +49,7 @@ impl<C: LockObserver> SessionState<C> {
                         callbacks.push(callback);
                     }
                 }
+                Some(Event::Granted(wire)) => self.on_granted(event.id, event.as_of, event.is_final_grant, wire, now),
                 Some(content) => self.on_event(event.id, event.as_of, content, now),
                 None => {}
             }
@@ -119,7 +120,6 @@ impl<C: LockObserver> SessionState<C> {
     /// that the server had received.
     fn on_event(&mut self, id: u64, as_of: u64, event: Event, now: Duration) {
         match event {
-            Event::Granted(wire) => self.on_granted(id, as_of, wire, now),
             Event::Contended(wire) => {
                 if let Some(entry) = self.locks.get_mut(&id) {
                     entry.update_status(|status| status.waiters = wire.waiters);
@@ -225,7 +225,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Handles a grant. It starts the lease and its renewals, and reports the grant to the caller if the lease is
     /// guaranteed.
-    fn on_granted(&mut self, id: u64, as_of: u64, wire: v1::Granted, now: Duration) {
+    fn on_granted(&mut self, id: u64, as_of: u64, is_final: bool, wire: v1::Granted, now: Duration) {
         let sent = self.sent_at(as_of);
         let ack_timeout = self.ack_timeout;
         let Some(entry) = self.locks.get_mut(&id) else { return };
@@ -253,17 +253,20 @@ impl<C: LockObserver> SessionState<C> {
         // A request that was repeated on another connection may have been granted earlier, so the lease does not count
         // from this message.
         let sent = if self.is_plain && !is_immediate { None } else { sent };
+        // Work must not begin with the rest of a lease, so a final grant whose renewal is due counts for nothing.
+        let sent = sent.filter(|sent| !is_final || now < *sent + ttl / 3);
+        let has_whole_lease = if is_final { sent.is_some() } else { is_immediate };
         entry.phase = Phase::Held {
             token: wire.fencing_token,
             ttl,
-            is_acked: is_immediate || self.is_plain,
+            is_acked: has_whole_lease || self.is_plain,
         };
         if entry.is_unlocking {
             return;
         }
 
         entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
-        let guaranteed = if is_immediate { ttl } else { ttl.min(ack_timeout) };
+        let guaranteed = if has_whole_lease { ttl } else { ttl.min(ack_timeout) };
         let max_hold_left = wire.max_hold_left.map(convert::duration);
         entry.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
         entry.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
@@ -282,9 +285,13 @@ impl<C: LockObserver> SessionState<C> {
             entry.report_grant_if_held(now, &mut self.answered_callers);
         }
 
-        let pause = if sent.is_some() { ttl / 3 } else { FIRST_RENEWAL_PAUSE };
+        let pause = match sent {
+            Some(sent) if has_whole_lease => (sent + ttl / 3).saturating_sub(now),
+            Some(_) => ttl / 3,
+            None => FIRST_RENEWAL_PAUSE,
+        };
         self.schedule_lease_renewal(id, pause, now);
-        if !is_immediate && !self.is_plain {
+        if !has_whole_lease && !self.is_plain {
             self.unacked_grants.push(id);
         }
     }

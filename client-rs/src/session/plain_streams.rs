@@ -135,6 +135,7 @@ impl PlainTransport {
                             as_of: origin.message_number,
                             event: Some(event),
                             wait_details: self.wait_details.take(),
+                            is_final_grant: false,
                         }],
                         ..v1::SessionResponse::default()
                     }));

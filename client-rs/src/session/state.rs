@@ -476,7 +476,8 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn report_loss(&mut self, id: u64, reason: LostReason) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
         let refused = match reason {
-            LostReason::NotAcked => RefusedReason::NotAcked,
+            // A final grant that the client reads too late has expired, instead of being withdrawn.
+            LostReason::NotAcked | LostReason::Expired => RefusedReason::NotAcked,
             LostReason::Revoked { .. } => RefusedReason::Revoked,
             _ => RefusedReason::Disconnected,
         };

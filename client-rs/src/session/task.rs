@@ -352,6 +352,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Sessio
             owner: inner.owner.clone(),
             attach: inner.next_attach_number(),
             ack_patience: Some(convert::duration_to_wire(ACK_PATIENCE)),
+            accepts_final_grants: true,
         };
         channel.session(RequestStream {
             session: Arc::clone(session),

@@ -110,6 +110,7 @@ impl TestSession {
     fn receive_event(&self, as_of: u64, event: Event) {
         let event = v1::SessionEvent {
             wait_details: None,
+            is_final_grant: false,
             id: ID,
             as_of,
             event: Some(event),

@@ -175,6 +175,8 @@ pub mod options;
 pub mod output;
 pub mod partition;
 pub mod record;
+#[doc(hidden)]
+pub mod session;
 pub mod shard;
 pub mod sharding;
 pub mod types;

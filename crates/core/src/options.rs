@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use crate::command::{Command, LockRequest, Renew, Unlock};
 use crate::job::Job;
+use crate::session::ClientSession;
 use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus, RequestId};
 
 /// The options of a request. Each claim keeps those of the request that was last attached to it.
@@ -21,6 +22,9 @@ pub struct RequestOptions {
     pub kept_by: KeptBy,
     /// For a lock on a session: the further time to acknowledge its grant, as long as the stream is open (G3).
     pub ack_patience: Duration,
+    /// For a lock on a session: that session (Q2, G9).
+    #[doc(hidden)]
+    pub session: Option<Arc<ClientSession>>,
     /// For a lock: its hold is recorded as a run (R1).
     pub job: Option<Arc<Job>>,
     /// For an unlock: the client has ended its work because of `max_hold`, so the hold counts as lost, but has no lock

@@ -196,6 +196,8 @@ pub struct EffectDetails {
     pub forgotten_keys: Vec<Arc<str>>,
     /// The same for single successes with `once`.
     pub forgotten_ids: Vec<Arc<Run>>,
+    /// For a grant after a wait: true if it needs no acknowledgement (G9).
+    pub is_final_grant: bool,
     /// For a grant: true if the key has a pool.
     pub has_pool: bool,
     /// The first of `members`.

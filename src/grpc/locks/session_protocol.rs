@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
+use ticketlock_core::session::ClientSession;
 use ticketlock_core::types::{StreamKind, Time};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -61,6 +62,7 @@ struct SessionIdentity {
     /// The attach number of all lock requests. A request with a higher one takes a lock over from this session.
     attach: u64,
     ack_patience: Duration,
+    session: Arc<ClientSession>,
 }
 
 impl Protocol {
@@ -112,7 +114,7 @@ impl Protocol {
         self.session.received(message.number);
         match (&message.hello, &self.identity) {
             (Some(hello), None) => self.welcome(hello)?,
-            (None, Some(_)) => {}
+            (None, Some(identity)) => identity.session.hear(self.service.clock().now()),
             (Some(_), Some(_)) => return invalid("only allowed in the first message"),
             (None, None) => return invalid("missing in the first message"),
         }
@@ -160,11 +162,17 @@ impl Protocol {
             ack_patience: patience.and_then(responses::duration_field),
             ..session_responses::welcome(&self.service, limits)
         });
+        let session = ClientSession::new(
+            self.session.id(),
+            hello.accepts_final_grants,
+            self.service.clock().now(),
+        );
         self.identity = Some(SessionIdentity {
             stated_owner,
             owner,
             attach: hello.attach,
             ack_patience: patience.unwrap_or_default(),
+            session: Arc::new(session),
         });
         Ok(())
     }
@@ -181,6 +189,7 @@ impl Protocol {
                 let mut request = requests::take_lock(owner, request, limits)?;
                 request.attach_number = identity.attach;
                 request.options.ack_patience = identity.ack_patience;
+                request.options.session = Some(Arc::clone(&identity.session));
                 let connection = self.stream.connection();
                 calls::admit_lock(&self.service, &self.caller, &mut request, connection)?;
                 check_limits(&self.session, limits)?;
@@ -314,6 +323,7 @@ impl Protocol {
                     as_of: 0,
                     event: Some(CallEvent::Unlock(result)),
                     wait_details: None,
+                    is_final_grant: false,
                 });
             }
             StreamItem::Renew { as_of, lease: Ok(left) } => {
@@ -349,6 +359,14 @@ impl Protocol {
             | StreamItem::Renew { lease: Err(error), .. }
             | StreamItem::Get(Err(error))
             | StreamItem::List { keys: Err(error), .. } => self.send_error(id, error.clone()),
+        }
+    }
+}
+
+impl Drop for Protocol {
+    fn drop(&mut self) {
+        if let Some(identity) = &self.identity {
+            identity.session.close();
         }
     }
 }

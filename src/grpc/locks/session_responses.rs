@@ -109,6 +109,7 @@ impl ResponseBuffer {
             as_of,
             event: Some(event),
             wait_details: None,
+            is_final_grant: false,
         });
     }
 

@@ -229,7 +229,7 @@ impl Shard {
                 subscriber.latest_request = Some(self.context.latest_requests.add(&request.spec, ticket));
             }
             state.subscribers.insert(stream.id, subscriber);
-            self.record_grants(&mut state);
+            self.record_grants(&mut state, |granted| *granted == stream.id);
         }
         self.advance(state);
     }
@@ -389,20 +389,20 @@ impl Shard {
             }
         }
 
-        self.record_grants(state);
+        self.record_grants(state, |_| true);
         // After a panic, the shard is not open.
         let open = state.open().ok()?;
         let step = open.queue.steps.back()?;
         step.reply.as_ref()
     }
 
-    /// Calls [`Subscriber::record_grant`] for the grants of the latest step, if another server can take over.
+    /// Calls [`Subscriber::record_grant`] for the selected grants of the latest step, if another server can take over.
     #[inline]
-    fn record_grants(&self, state: &mut ShardState) {
+    fn record_grants(&self, state: &mut ShardState, is_selected: impl Fn(&StreamId) -> bool) {
         if self.context.is_shared
             && let ShardPhase::Open(open) = &state.phase
         {
-            for stream in open.queue.output.granted_streams() {
+            for stream in open.queue.output.granted_streams().filter(is_selected) {
                 if let Some(subscriber) = state.subscribers.get_mut(&stream) {
                     subscriber.record_grant();
                 }

@@ -62,6 +62,10 @@ impl Shard {
                 continue;
             };
             let Some((hold, spec)) = subscriber.renewable() else {
+                // The grant will name an earlier message, so the client would take this heartbeat for a renewal (J4).
+                if subscriber.has_unsent_grant() {
+                    heartbeat.add_result(subscriber.call, Duration::ZERO, None);
+                }
                 continue;
             };
             let call = subscriber.call;

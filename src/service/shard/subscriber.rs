@@ -25,8 +25,10 @@ pub(super) struct Subscriber {
     /// The ticket of the stream, or `None` until the rules have assigned one. It stays `None` if the request has ended
     /// already, and the stream then receives one last event.
     pub(super) ticket: Option<TicketId>,
-    /// The client's latest message before the grant that is not sent yet was decided.
-    granted_as_of: Option<u64>,
+    /// The client's latest message before the first of the `unsent_grants` was decided.
+    granted_as_of: u64,
+    /// The number of recorded grants whose steps are not released yet.
+    unsent_grants: u32,
     /// An event was sent to the client, so the request is committed.
     is_confirmed: bool,
     /// Set if the client was told that it holds the lock.
@@ -56,7 +58,8 @@ impl Subscriber {
             call,
             latest: LatestEvents::default(),
             ticket: None,
-            granted_as_of: None,
+            granted_as_of: 0,
+            unsent_grants: 0,
             is_confirmed: false,
             hold: None,
             detached: None,
@@ -75,7 +78,14 @@ impl Subscriber {
                     token: granted.token,
                     ttl: granted.ttl,
                 });
-                as_of = self.granted_as_of.take();
+                if self.unsent_grants > 0 {
+                    self.unsent_grants -= 1;
+                    as_of = Some(self.granted_as_of);
+                }
+                // The end of a detached claim is already fixed, so this promises no lease. No message has the number 0.
+                if self.detached.is_some() {
+                    as_of = Some(0);
+                }
             }
             Event::Queued(_) => self.hold = None,
             _ => {}
@@ -94,8 +104,10 @@ impl Subscriber {
     /// Records the client's latest message when a grant is decided. Another server may take over before the grant is
     /// sent, so the client must not count its lease from a later message (T2).
     pub(super) fn record_grant(&mut self) {
-        let as_of = self.queue.as_of();
-        self.granted_as_of.get_or_insert(as_of);
+        if self.unsent_grants == 0 {
+            self.granted_as_of = self.queue.as_of();
+        }
+        self.unsent_grants += 1;
     }
 
     /// Ends the stream with an error.
@@ -105,6 +117,11 @@ impl Subscriber {
 
     pub(super) fn belongs_to(&self, queue: &Arc<EventQueue>) -> bool {
         Arc::ptr_eq(&self.queue, queue)
+    }
+
+    /// Returns true if [`record_grant`](Self::record_grant) was called for a grant that is not sent yet.
+    pub(super) fn has_unsent_grant(&self) -> bool {
+        self.unsent_grants > 0
     }
 
     pub(super) fn is_holding(&self) -> bool {
@@ -127,6 +144,7 @@ impl Subscriber {
     /// - A request with an id can be repeated, and then finds its ticket if the store has it.
     /// - The ticket of a request without an id must be removed. So the subscriber stays, and recovery detaches it.
     pub(super) fn abandon_unconfirmed(&mut self) -> bool {
+        self.unsent_grants = 0;
         if self.is_confirmed || self.detached.is_some() {
             return false;
         }

@@ -91,6 +91,10 @@ impl Session {
         }
     }
 
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Records the number of a message that was received. The following calls belong to this message.
     pub fn received(&self, number: u64) {
         self.queue.received(number);

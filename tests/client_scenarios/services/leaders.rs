@@ -6,9 +6,9 @@ use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::programs::serve_command;
 use test_support::proxy::Link;
-use test_support::wait::wait_until;
+use test_support::wait::{outlast, wait_until};
 
-use super::scene::{Form, Scene, grants, outlast, result_of};
+use super::scene::{Form, Scene, grants, result_of};
 use crate::agent::Agent;
 
 pub fn a_leader_queues_again(form: Form) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use test_support::PATIENCE;
 use test_support::agent_programs::{clients, java, node, prepared, python};
@@ -84,12 +84,6 @@ pub fn grants(event: &str) -> BTreeMap<String, Grant> {
         grants.insert(key.to_owned(), grant);
     }
     grants
-}
-
-/// Lets a time run out.
-pub fn outlast(time: Duration) {
-    let began = Instant::now();
-    wait_until("the time has passed", || began.elapsed() >= time);
 }
 
 pub struct Scene {

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::scene::{Form, Scene, grants, outlast};
+use test_support::wait::outlast;
+
+use super::scene::{Form, Scene, grants};
 
 /// In the order of UTF-8. Java and JavaScript compare strings in UTF-16, where the second one comes first.
 pub const UNUSUAL_KEYS: [&str; 2] = ["\u{ff5e}", "\u{1f600}"];

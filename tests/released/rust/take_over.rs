@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::databases::{Database, DatabaseKind};
 use test_support::programs::isolated;
+use test_support::proxy::{Link, start_proxy};
 use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, Guard, Outcome, Unlocked};
 use ticketlock_released::setup::{Result, start, store_url, ticketlock};
@@ -91,6 +92,30 @@ async fn with_postgres() -> Result {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_etcd() -> Result {
     check(DatabaseKind::Etcd).await
+}
+
+/// The holder reaches no server after its request. Its lease is longer than a server waits for an acknowledgement.
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_final_grant() -> Result {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let url = store_url(&database).expect("a URL");
+    let mut active = start(&ticketlock(), &url);
+    until_release_is_ready(&active.endpoint).await;
+    let standby = start(&release(), &url);
+
+    let first = Client::connect(&active.endpoint).await?.lock("k").await?;
+    let (proxy, link) = start_proxy(active.endpoint.trim_start_matches("http://").parse()?).await;
+    let waiter = join_queue(&Client::connect(format!("http://{proxy}")).await?).await;
+    link.send_replace(Link::NoRequests);
+    drop(first);
+    let holder = waiter.await??;
+    assert!(holder.valid_for() > Duration::from_secs(20), "{holder:?}");
+
+    active.child.kill()?;
+    until_release_is_ready(&standby.endpoint).await;
+    let next = Client::connect(&standby.endpoint).await?.lock("k").await?;
+    assert!(!holder.is_held() && next.fencing_token() > holder.fencing_token());
+    Ok(())
 }
 
 /// A server of 0.2 would grant the keys of all partitions, so it must not start with the journal of one.

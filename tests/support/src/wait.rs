@@ -37,6 +37,11 @@ pub async fn wait_until_async<C: Checked>(what: &str, mut check: impl AsyncFnMut
     }
 }
 
+/// Lets a time run out, such as a lease or a timeout. Do not use this to wait for an event.
+pub fn outlast(time: Duration) {
+    std::thread::sleep(time);
+}
+
 /// The result of one check: a `bool`, or an `Option` of what the test waits for.
 pub trait Checked {
     type Value;

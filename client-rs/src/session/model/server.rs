@@ -66,6 +66,7 @@ impl SimulatedServer {
                     as_of,
                     event,
                     wait_details: None,
+                    is_final_grant: false,
                 },
             ));
         }
@@ -100,12 +101,18 @@ impl SimulatedServer {
         {
             self.last_token += 1;
             next.token = self.last_token;
-            next.needs_ack = true;
-            next.lease_end = now + ACK_TIMEOUT;
+            // A client has to be safe with a final grant after any silence, because the server may have been suspended.
+            let is_final = !next.needs_renew_calls && next.token.is_multiple_of(2);
+            next.needs_ack = !is_final;
+            next.lease_end = now + if is_final { next.ttl } else { ACK_TIMEOUT };
             let stream = next.stream;
             let call = next.call;
             let granted = granted(next);
+            let index = self.events.len();
             self.send_event(stream, call, granted);
+            if let Some((_, event)) = self.events.get_mut(index) {
+                event.is_final_grant = is_final;
+            }
         }
     }
 

@@ -9,7 +9,8 @@
 //!   holders, and no other ticket overtakes it, except by Q2 and Q7.
 //! - **Q2** A ticket leaves the queue when it is granted, times out, is cancelled, or loses its client. If the client
 //!   at the head is disconnected but may still return, the queue waits for it for at most `away_wait` and then skips
-//!   its ticket. A ticket that was skipped twice, or whose grant was withdrawn twice, moves to the tail.
+//!   its ticket. A ticket that was skipped twice, or whose grant was withdrawn twice, moves to the tail. The tickets of
+//!   one closed session share one `away_wait` for each key.
 //! - **Q3** Creating a ticket and connecting its stream are one step. A client that disconnects at any time leaves no
 //!   ticket behind.
 //! - **Q4** A key exists only while it has a holder, a waiter or a lock delay.
@@ -35,6 +36,9 @@
 //!   `outcome_if_detached` ends the hold with a failure, whether the holder is connected or not.
 //! - **G8** A server can store the grant of a short lease as acknowledged in advance. It still withdraws the grant by
 //!   G3, but a recovery gives it its full lease.
+//! - **G9** A grant after a wait is *final* if its session accepts that, and was heard within `ack_timeout` and within
+//!   a quarter of the lease. It is stored and kept like the grant of a free lock, so G3 does not apply. This excludes
+//!   jobs, `newest`, `min_hold`, `lock_delay`, the policy LEASE, and leases that are too long for G8.
 //!
 //! Time
 //! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves
@@ -121,7 +125,7 @@
 //! | `state/unlock_memory.rs` | the remembered unlocks by token | C4 |
 //! | `rules/misses.rs` | the records of jobs that end without a run | R6 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, C1, C2 |
-//! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5 |
+//! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5, G9 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
 //! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
 //! | `rules/stored_lease.rs` | the acknowledgements and renewals that need no commit | G8, T10 |

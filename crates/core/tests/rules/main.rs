@@ -25,6 +25,7 @@ mod revokes;
 mod script;
 mod script_arguments;
 mod script_texts;
+mod sessions;
 mod stored_leases;
 mod survey;
 mod token_unlocks;

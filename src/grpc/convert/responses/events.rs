@@ -47,6 +47,7 @@ pub(in crate::grpc) fn session_event(id: u64, as_of: u64, update: &TicketEvent, 
         id,
         as_of,
         wait_details: wait_details(update, caller),
+        is_final_grant: update.details.as_ref().is_some_and(|details| details.is_final_grant),
         event: call_event(update, caller),
     }
 }

@@ -235,6 +235,10 @@ impl Shard {
     pub(crate) fn push_ticket_event(&self, index: TicketIndex, stream: StreamId, event: Event, step: &mut Step) {
         let ticket = &self.tickets[index];
         let details = match &event {
+            Event::Granted(granted) if ticket.hold().is_final && ticket.hold().is_unannounced => Some(EffectDetails {
+                is_final_grant: true,
+                ..self.details_of_grant(&ticket.spec.key, granted).unwrap_or_default()
+            }),
             Event::Granted(granted) => self.details_of_grant(&ticket.spec.key, granted),
             Event::Queued(_) => self.details_of_wait(index),
             _ => None,

@@ -1,17 +1,18 @@
-//! Grants to waiters, skipped tickets and withdrawn grants (rules Q1, Q2, G2, G3, G5).
+//! Grants to waiters, skipped tickets and withdrawn grants (rules Q1, Q2, G2, G3, G5, G9).
 //!
 //! After its `away_wait`, a disconnected client is passed even if its own request could not be granted yet. Otherwise,
 //! a try could be granted while a waiting request is not.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use core::time::Duration;
 
 use crate::output::{Event, KeyEventKind, LeaseStart};
 use crate::record::{Change, OutcomeRecord};
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, TicketIndex};
+use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{LostReason, Mode, StreamKind, Time, Token};
+use crate::types::{LostReason, Mode, OnDisconnect, StreamKind, Time, Token};
 
 /// The event after which waiters are granted. Metrics count handoffs separately.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,6 +116,10 @@ impl Shard {
                 return (is_grantable && !is_obsolete).then_some(index);
             }
 
+            if ticket.wait.skip_at.is_none() && started < self.config.batch_max {
+                self.share_away_wait(index, now);
+            }
+
             let ticket = &mut self.tickets[index];
             match ticket.wait.skip_at {
                 None if started == 0 && ticket.wait.away_wait_left.is_zero() => {
@@ -140,6 +145,18 @@ impl Shard {
         None
     }
 
+    /// Shortens the `away_wait` of a ticket to what its closed session has left of one `away_wait` for this key (Q2).
+    fn share_away_wait(&mut self, index: TicketIndex, now: Time) {
+        let ticket = &mut *self.tickets[index];
+        let Some(session) = ticket.claims.first().and_then(|claim| claim.options.session.as_ref()) else {
+            return;
+        };
+        let end = self.keys[ticket.key]
+            .queue
+            .await_session(session, now.after(self.config.away_wait));
+        ticket.wait.away_wait_left = ticket.wait.away_wait_left.min(end.since(now));
+    }
+
     /// Makes a waiter a holder, and reports the grant to its stream and to the watchers.
     fn grant(&mut self, index: TicketIndex, cause: GrantCause, step: &mut Step) {
         let now = step.now;
@@ -163,7 +180,9 @@ impl Shard {
         let ticket = &mut self.tickets[index];
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
-        let needs_ack = is_on_session && !is_new;
+        let has_waited_on_session = is_on_session && !is_new;
+        let is_final = has_waited_on_session && ticket.may_get_final_grant(now, self.config.ack_timeout);
+        let needs_ack = has_waited_on_session && !is_final;
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
         let waited = if is_new {
             None
@@ -184,6 +203,7 @@ impl Shard {
             is_unannounced: true,
             ack_deadline: needs_ack.then_some(ack_deadline),
             is_ack_presumed: needs_ack && self.presumes_acks && ticket.may_presume_ack(),
+            is_final,
             previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
@@ -385,5 +405,23 @@ impl Shard {
             self.release_slot(self.tickets[index].key, slot, step);
         }
         hold
+    }
+}
+
+impl Ticket {
+    /// Returns true if this waiter is probably alive, and would only cost a short lease if it is not (G9).
+    fn may_get_final_grant(&self, now: Time, silence_max: Duration) -> bool {
+        let [claim] = self.claims.as_slice() else { return false };
+        let Some(session) = &claim.options.session else {
+            return false;
+        };
+        let spec = &self.spec;
+
+        // The client counts from its latest message, so its silence is missing from its first lease.
+        let lease = spec.max_hold.map_or(self.ttl, |max_hold| max_hold.min(self.ttl));
+        let was_just_heard = now.since(session.heard_at()) <= silence_max.min(lease / 4);
+        let is_renewed = spec.on_disconnect != OnDisconnect::Lease;
+        let outlasts_hold = self.job.is_some() || spec.newest || !spec.min_hold.is_zero() || !spec.lock_delay.is_zero();
+        session.accepts_final_grants() && was_just_heard && is_renewed && !outlasts_hold && self.may_presume_ack()
     }
 }

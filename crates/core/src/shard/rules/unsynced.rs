@@ -158,6 +158,7 @@ fn is_transient_claim(claim: &Claim, grace_max: Duration) -> bool {
     let harmless = RequestOptions {
         kept_by: claim.options.kept_by,
         ack_patience: claim.options.ack_patience,
+        session: claim.options.session.clone(),
         reports_detach: claim.options.reports_detach,
         enclosing: claim.options.enclosing.clone(),
         ..RequestOptions::default()

@@ -464,6 +464,8 @@ pub(crate) struct Hold {
     pub ack_deadline: Option<Time>,
     /// True if the record has called the grant acknowledged from the start (G8).
     pub is_ack_presumed: bool,
+    /// True if the grant has needed no acknowledgement, although its request had waited (G9).
+    pub is_final: bool,
     /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
     /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,

@@ -2,10 +2,12 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::{Arc, Weak};
 use core::ops::Deref;
 
 use slab::Slab;
 
+use crate::session::ClientSession;
 use crate::shard::state::ticket_list::{Link, TicketList};
 use crate::shard::state::{Ticket, TicketIndex};
 use crate::types::Time;
@@ -33,6 +35,16 @@ struct Indexes {
     orders: VecDeque<i64>,
     /// The waiters up to `last_skipped` whose clients have returned, by their places.
     returned: BTreeMap<i64, TicketIndex>,
+    /// The closed sessions for which the queue has begun to wait, by their ids.
+    awaited: BTreeMap<u64, AwaitedSession>,
+    /// The size of `awaited` at which the sessions without requests are removed.
+    awaited_max: usize,
+}
+
+#[derive(Debug)]
+struct AwaitedSession {
+    session: Weak<ClientSession>,
+    until: Time,
 }
 
 impl Deref for Queue {
@@ -85,7 +97,7 @@ impl Queue {
         if self.last_skipped.get() == Some(index) {
             self.last_skipped = Link::to(TicketList::previous(tickets, index));
         }
-        if let Some(Indexes { orders, returned }) = self.indexes.as_deref_mut() {
+        if let Some(Indexes { orders, returned, .. }) = self.indexes.as_deref_mut() {
             let place = tickets[index].place();
             returned.remove(&place);
             let position = orders.partition_point(|other| *other < place);
@@ -135,6 +147,21 @@ impl Queue {
         }
     }
 
+    /// Returns the time until which the queue waits for the tickets of a closed session (Q2). The first call for a
+    /// session sets that time to `until`.
+    pub(crate) fn await_session(&mut self, session: &Arc<ClientSession>, until: Time) -> Time {
+        let indexes = self.indexes.get_or_insert_default();
+        if indexes.awaited.len() >= indexes.awaited_max {
+            indexes.awaited.retain(|_, awaited| awaited.session.strong_count() > 0);
+            indexes.awaited_max = 2 * indexes.awaited.len();
+        }
+        let awaited = indexes.awaited.entry(session.id).or_insert_with(|| AwaitedSession {
+            session: Arc::downgrade(session),
+            until,
+        });
+        awaited.until
+    }
+
     /// Makes the queue consider a skipped waiter again. Call this when its client has returned.
     pub(crate) fn stop_skipping(&mut self, tickets: &Tickets, index: TicketIndex) {
         let place = tickets[index].place();
@@ -160,7 +187,7 @@ impl Queue {
             "a waiter is skipped too early"
         );
 
-        let Some(Indexes { orders, returned }) = self.indexes.as_deref() else {
+        let Some(Indexes { orders, returned, .. }) = self.indexes.as_deref() else {
             return;
         };
         let places = self.iter(tickets).map(|(_, ticket)| ticket.place());

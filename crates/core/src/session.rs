@@ -1,0 +1,53 @@
+//! What the rules know about the session on which a request has arrived (rules Q2, G9).
+
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::types::Time;
+
+/// One stream of a client with many requests. They all share this value, so that a message of the client need not visit
+/// the shard of each of them. Only the server writes it, and for the rules it is an input like the time.
+#[derive(Debug)]
+pub struct ClientSession {
+    pub(crate) id: u64,
+    accepts_final_grants: AtomicBool,
+    heard_at: AtomicU64,
+}
+
+impl ClientSession {
+    /// `id` must differ from that of all other sessions of the server.
+    #[must_use]
+    pub fn new(id: u64, accepts_final_grants: bool, now: Time) -> Self {
+        Self {
+            id,
+            accepts_final_grants: AtomicBool::new(accepts_final_grants),
+            heard_at: AtomicU64::new(now.0),
+        }
+    }
+
+    /// Records that a message of the client has arrived.
+    pub fn hear(&self, now: Time) {
+        // No lease depends on this time. It only decides whether a grant needs an acknowledgement.
+        self.heard_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Call this before the requests are detached one by one, because the end of one of them can grant another.
+    pub fn close(&self) {
+        self.accepts_final_grants.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn accepts_final_grants(&self) -> bool {
+        self.accepts_final_grants.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn heard_at(&self) -> Time {
+        Time(self.heard_at.load(Ordering::Relaxed))
+    }
+}
+
+impl PartialEq for ClientSession {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Eq for ClientSession {}
