@@ -19,7 +19,21 @@ import compare
 import waiting_chart
 
 WAITERS = compare.TARGET / "benches/waiters"
-LOADS = {"with work": ["-work=2ms", "-pause=10ms"], "without work": []}
+DELAY = compare.TARGET / "benches/delay"
+
+
+class Load(NamedTuple):
+    options: list[str]
+    # Added to each round trip, also to those between a server and its database.
+    delay_microseconds: int
+
+
+WORK = ["-work=2ms", "-pause=10ms"]
+LOADS = {
+    "network": Load(WORK, 1000),
+    "loopback": Load(WORK, 0),
+    "no-work": Load([], 0),
+}
 # The title and the format of each figure.
 COLUMNS = {
     "grants_per_second": ("grants per second", ",.0f"),
@@ -43,7 +57,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3, help="of each round")
     parser.add_argument(
-        "--plot", type=Path, help="draw the load with work to this SVG file"
+        "--plot", type=Path, help="draw the load over the network to this SVG file"
     )
     compare.add_program_options(parser)
     parser.set_defaults(durability=compare.IN_MEMORY, slow_disk=False)
@@ -52,28 +66,39 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
-    with contextlib.ExitStack() as servers:
-        services = start_services(servers, arguments)
-        results = {load: measure(services, load, arguments) for load in LOADS}
+    compare.build_slow_disk()
+    source = compare.ROOT / "tools/benches/delay.c"
+    subprocess.check_call(["cc", "-O2", "-pthread", "-o", DELAY, source])
 
-    for load in LOADS:
-        print(f"\nThe load {load}:\n\n{table(results[load])}")
-    if arguments.plot:
-        arguments.plot.write_text(waiting_chart.draw(medians(results["with work"])))
+    for name, load in LOADS.items():
+        with contextlib.ExitStack() as servers:
+            results = measure(start_services(servers, load, arguments), name, arguments)
+        print(f"\nThe load {name}:\n\n{table(results)}", flush=True)
+        if arguments.plot and name == "network":
+            arguments.plot.write_text(waiting_chart.draw(medians(results)))
 
 
 def start_services(
-    servers: contextlib.ExitStack, arguments: argparse.Namespace
+    servers: contextlib.ExitStack, load: Load, arguments: argparse.Namespace
 ) -> list[Service]:
+    def start(server: contextlib.AbstractContextManager[str]) -> str:
+        address = servers.enter_context(server)
+        if not load.delay_microseconds:
+            return address
+        return servers.enter_context(delayed(address, load.delay_microseconds))
+
     def ticketlock(label: str, **changes: object) -> Service:
         settings = argparse.Namespace(**(vars(arguments) | changes))
-        address = servers.enter_context(compare.ticketlock(settings))
+        address = start(compare.ticketlock(settings))
         return Service(f"Ticketlock, {label}", "ticketlock", address)
 
-    compare.build_slow_disk()
-    postgres_address = servers.enter_context(postgres(arguments.servers))
-    etcd_address = servers.enter_context(etcd(arguments.servers))
-    redis_address = servers.enter_context(compare.redis(arguments))
+    def on_database(label: str, url: str) -> Service:
+        durability = compare.SYNCED._replace(ticketlock=["--store", url])
+        return ticketlock(label, durability=durability)
+
+    postgres_address = start(postgres(arguments.servers))
+    etcd_address = start(etcd(arguments.servers))
+    redis_address = start(compare.redis(arguments))
     return [
         ticketlock("memory store (not stored)"),
         ticketlock("background sync (stored later)", durability=compare.BACKGROUND),
@@ -83,6 +108,10 @@ def start_services(
             durability=compare.SYNCED,
             slow_disk=True,
         ),
+        on_database(
+            "on PostgreSQL (stored)", f"postgres://postgres@{postgres_address}/postgres"
+        ),
+        on_database("on etcd (stored)", f"etcd://{etcd_address}"),
         Service("PostgreSQL, advisory lock (not stored)", "pgx", postgres_address),
         Service("Redis, rueidislock (not stored)", "rueidislock", redis_address),
         Service(
@@ -95,6 +124,14 @@ def start_services(
         ),
         Service("etcd, one node (stored)", "etcd", etcd_address),
     ]
+
+
+@contextlib.contextmanager
+def delayed(address: str, microseconds: int) -> Iterator[str]:
+    port = compare.free_port()
+    _, server_port = address.split(":")
+    with compare.process([DELAY, str(port), server_port, str(microseconds)]):
+        yield compare.listening(port)
 
 
 @contextlib.contextmanager
@@ -152,7 +189,7 @@ def run_round(service: Service, load: str, seconds: float) -> Figures:
     ]
     # Without variables, no library finds settings for another server.
     done = subprocess.run(
-        [WAITERS, *options, *LOADS[load]], env={}, stdout=subprocess.PIPE
+        [WAITERS, *options, *LOADS[load].options], env={}, stdout=subprocess.PIPE
     )
     if done.returncode != 0:
         sys.exit(f"waiting: the load {load} has failed for {service.label}")
