@@ -3,10 +3,12 @@
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use ticketlock_proto::v1::UnlockRequest;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::{Sleep, sleep};
 
 use crate::Error;
 use crate::net::connections::Connections;
@@ -72,6 +74,12 @@ impl Background {
         future: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
         self.handle.spawn(future).await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Returns a timer that any task can await, even if its own runtime has no timers.
+    pub(crate) fn timer(&self, duration: Duration) -> Sleep {
+        let _entered = self.handle.enter();
+        sleep(duration)
     }
 
     /// Starts a task and does not wait for it.

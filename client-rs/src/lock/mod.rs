@@ -403,20 +403,18 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
         return handle.status.grant().await;
     };
     let inner = &handle.inner;
-    let status = handle.status.clone();
     // A request that must not wait still needs time to find a server.
     let limit = if wait.is_zero() {
         inner.transport.connect_timeout
     } else {
         wait
     };
-    // The timeout runs in the client's own runtime, because the caller's runtime may not have timers.
-    let timeout = limit.saturating_add(ANSWER_TIMEOUT);
-    let waiting = async move { Ok(tokio::time::timeout(timeout, status.grant()).await) };
     // Boxed, because the future of each lock would otherwise have room for it.
-    match Box::pin(inner.background.run(waiting)).await? {
-        Ok(answer) => answer,
-        Err(_) => Err(timeout_error(handle, limit)),
+    let timeout = Box::pin(inner.background.timer(limit.saturating_add(ANSWER_TIMEOUT)));
+    tokio::select! {
+        biased;
+        answer = handle.status.grant() => answer,
+        () = timeout => Err(timeout_error(handle, limit)),
     }
 }
 

@@ -103,7 +103,7 @@ async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {
     let was_held = guard.is_held();
     let patience = async {
         caller.cancellation.cancelled().await;
-        caller.timer(UNLOCK_PATIENCE).await;
+        caller.client.background.timer(UNLOCK_PATIENCE).await;
     };
     let answer = tokio::select! {
         biased;

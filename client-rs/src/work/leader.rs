@@ -88,7 +88,7 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         tokio::select! {
             biased;
             cause = caller.gives_up() => return Err(cause.before_work()),
-            () = caller.timer(delay) => pause = PAUSE_MAX.min(pause * 2),
+            () = caller.client.background.timer(delay) => pause = PAUSE_MAX.min(pause * 2),
         }
     }
 }

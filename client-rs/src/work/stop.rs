@@ -1,10 +1,8 @@
 //! The signal that tells work to stop, and the causes that come from its caller.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::error::Interruption;
@@ -79,11 +77,5 @@ impl Caller {
             _ = is_closing.wait_for(|is_closing| *is_closing) => Interruption::Closed,
             () = self.cancellation.cancelled() => Interruption::Cancelled,
         }
-    }
-
-    /// Returns a timer of the client's runtime, because the application's may have none.
-    pub(super) fn timer(&self, duration: Duration) -> Sleep {
-        let _entered = self.client.background.handle().enter();
-        sleep(duration)
     }
 }
