@@ -159,7 +159,8 @@ func TestPausedWaiterKeepsItsTurn(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)
 	holder := must(other.Lock(background, "k", LockOptions{}))
-	paused := enqueue(background, client, "k")
+	// The grant of a job needs an acknowledgement.
+	paused := enqueueWith(background, client, "k", LockOptions{RecordRun: true})
 	enqueue(background, other, "k")
 	// Without its mutex, no part of the client can run. The wait is longer than an acknowledgement or a silent server may take.
 	client.mu.Lock()

@@ -26,6 +26,17 @@ func (t *ticket) confirm(sent, length, now time.Duration) {
 	}
 }
 
+// confirmFinalGrant records a lease that counts from the message asOf. It records none if the work would begin with too little of it:
+// if its renewal is already due, or if the lock gets no renewals.
+func (s *session) confirmFinalGrant(t *ticket, asOf uint64, length, now time.Duration) {
+	sent, isKnown := s.sentAt(asOf)
+	renewAt := after(sent, length/3)
+	if isKnown && now < renewAt && !t.options.NoAutoRenew {
+		t.confirm(sent, length, now)
+		s.roundAt = earlier(s.roundAt, renewAt)
+	}
+}
+
 func (t *ticket) isRenewed() bool { return t.phase == held && !t.options.NoAutoRenew }
 
 // mustExpire returns true if a heartbeat would renew the lock, although it has to end with its lease.
@@ -127,7 +138,15 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 		return
 	} else if result.Status != pb.RenewStatus_RENEW_STATUS_RENEWED {
 		// If there is another reason, it has arrived before as an event.
-		s.lose(t, t.expired("has ended"))
+		reason := pb.LostReason_LOST_REASON_EXPIRED
+		if t.atMaxHold {
+			reason = pb.LostReason_LOST_REASON_MAX_HOLD
+		}
+		if t.hasMissedGrant(reason, now) {
+			s.onGrantMissed(t)
+		} else {
+			s.lose(t, t.expired("has ended"))
+		}
 		return
 	}
 	if c.ttl != 0 {

@@ -160,11 +160,16 @@ type waiter struct {
 
 // enqueue returns when the request is in the queue.
 func enqueue(ctx context.Context, client *Client, key string) *waiter {
+	return enqueueWith(ctx, client, key, LockOptions{})
+}
+
+func enqueueWith(ctx context.Context, client *Client, key string, options LockOptions) *waiter {
 	w := &waiter{err: make(chan error, 1)}
 	queued := make(chan uint64, 100)
+	options.OnQueued = func(ahead uint64) { queued <- ahead }
 	go func() {
 		var err error
-		w.lock, err = client.Lock(ctx, key, LockOptions{OnQueued: func(ahead uint64) { queued <- ahead }})
+		w.lock, err = client.Lock(ctx, key, options)
 		w.err <- err
 	}()
 	receive(queued)

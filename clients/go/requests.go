@@ -113,9 +113,7 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
 	switch event.Event.(type) {
 	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
-		delete(s.attached, t.callID)
-		t.callID = 0
-		t.onStream = false
+		s.leaveStream(t)
 		if t.phase != unlocking {
 			s.onLastEvent(t, c, event, now)
 		}
@@ -129,7 +127,7 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		t.onStream = true
 		t.grantedAsOf = event.AsOf
 		t.wasInQueue = true
-		s.onGranted(t, c, body.Granted, now)
+		s.onGranted(t, c, event, now)
 	case *pb.SessionEvent_Queued:
 		t.wasServed = true
 		t.unservedSince = never
@@ -143,7 +141,8 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	}
 }
 
-func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Duration) {
+func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
+	grant := event.GetGranted()
 	length := grant.Ttl.AsDuration()
 	t.wasServed = true
 	t.unservedSince = never
@@ -168,8 +167,11 @@ func (s *session) onGranted(t *ticket, c *call, grant *pb.Granted, now time.Dura
 		// An older server only names one member.
 		t.members = []string{grant.Member}
 	}
-	// Only a grant that answers the first attempt needs no acknowledgement.
-	if c != nil && c.firstAttempt {
+	// Only a final grant, or one that answers the first attempt, needs no acknowledgement.
+	if event.IsFinalGrant {
+		s.confirmFinalGrant(t, event.AsOf, length, now)
+	} else if c != nil && c.firstAttempt {
+		t.wasFree = true
 		t.confirm(c.sent, length, now)
 	}
 	s.handOver(t, now)
@@ -196,8 +198,8 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 			s.remove(t)
 		}
 	case *pb.SessionEvent_Lost:
-		if isWaiting := t.phase == waiting || t.phase == granted; isWaiting && body.Lost.Reason == pb.LostReason_LOST_REASON_NOT_ACKED {
-			s.onGrantWithdrawn(t)
+		if t.hasMissedGrant(body.Lost.Reason, now) {
+			s.onGrantMissed(t)
 		} else {
 			s.lose(t, t.loss(body.Lost))
 		}
@@ -212,11 +214,12 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	}
 }
 
-func (s *session) onGrantWithdrawn(t *ticket) {
+func (s *session) onGrantMissed(t *ticket) {
 	if t.dependsOnArrival() {
 		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was stalled when it was granted"))
 		return
 	}
+	s.leaveStream(t)
 	t.startAgain()
 	s.add(&call{kind: lockCall, ticket: t})
 }
@@ -256,6 +259,13 @@ func (s *session) lose(t *ticket, err error) {
 func (s *session) refuse(t *ticket, err error) {
 	s.remove(t)
 	t.observer.onAnswer(err)
+}
+
+// leaveStream makes the session ignore further events of the ticket's lock call.
+func (s *session) leaveStream(t *ticket) {
+	delete(s.attached, t.callID)
+	t.callID = 0
+	t.onStream = false
 }
 
 func (s *session) remove(t *ticket) {

@@ -20,6 +20,8 @@ const (
 	testPause = 400 * time.Millisecond
 	// The minimum time between two searches for overdue requests.
 	searchPause = 500 * time.Millisecond
+	// The number of messages whose times are kept. It is enough for one message for each call in flight.
+	sentTimesMax = 1024
 )
 
 // session is the state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or goroutine.
@@ -57,6 +59,8 @@ type session struct {
 	streams                              uint64
 	lastSent, lastReceived               uint64
 	welcomed, needsHello, needsHeartbeat bool
+	// The times of the latest messages, by their numbers modulo the length.
+	sentTimes [sentTimesMax]time.Duration
 	// The time of the heartbeat that has no response yet, or never.
 	heartbeatSent time.Duration
 	// The tickets that belong to the stream, by the ids of their lock calls.
@@ -164,7 +168,8 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 	message := &pb.SessionRequest{Number: s.lastSent, Seen: s.lastReceived}
 	if s.needsHello {
 		s.needsHello = false
-		message.Hello = &pb.Hello{Owner: s.owner, Attach: s.streams, AckPatience: durationpb.New(ackPatience)}
+		message.Hello = &pb.Hello{Owner: s.owner, Attach: s.streams, AckPatience: durationpb.New(ackPatience), AcceptsFinalGrants: true}
+		s.sentTimes[s.lastSent%sentTimesMax] = now
 		return message
 	}
 	if s.needsHeartbeat {
@@ -178,8 +183,17 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 		s.lastSent--
 		return nil
 	}
+	s.sentTimes[s.lastSent%sentTimesMax] = now
 	s.roundAt = earlier(s.roundAt, now+s.roundInterval)
 	return message
+}
+
+// sentAt returns the time at which a message of the present stream was sent.
+func (s *session) sentAt(number uint64) (sent time.Duration, isKnown bool) {
+	if number == 0 || number > s.lastSent || s.lastSent-number >= sentTimesMax {
+		return 0, false
+	}
+	return s.sentTimes[number%sentTimesMax], true
 }
 
 // nextUnary returns nil if no unary call can start.

@@ -208,6 +208,55 @@ func TestSessionQueuesAgainAfterAWithdrawnGrant(t *testing.T) {
 	}
 }
 
+// grantFinally queues a request as message 2, and grants it for 9 s after a delay.
+func (m *machine) grantFinally(options LockOptions, asOf uint64, delay time.Duration) (*recorder, *pb.SessionCall) {
+	r := m.request("k", options)
+	call := m.onlyCall()
+	m.answer(call, queuedEvent())
+	m.now += delay
+	event := &pb.SessionEvent{Id: call.Id, AsOf: asOf, IsFinalGrant: true, Event: grantEvent(7, 9*second).Event}
+	m.onMessage(&pb.SessionResponse{Events: []*pb.SessionEvent{event}}, m.now)
+	return r, call
+}
+
+func TestSessionCountsAFinalGrantFromItsMessage(t *testing.T) {
+	m := newMachine(t)
+	r, call := m.grantFinally(LockOptions{MaxHold: 9 * second}, 2, second)
+	check(t, r.take()+m.summary(), "queued, answer ok")
+	check(t, r.deadline, startTime+certainPart(9*second))
+
+	m.runFor(2 * second)
+	check(t, m.summary(), "heartbeat")
+	shorter := []*pb.ShorterLease{{Id: call.Id, LeaseLeft: durationpb.New(7 * second)}}
+	m.onMessage(&pb.SessionResponse{Heartbeat: &pb.HeartbeatDone{AsOf: m.lastSent, Shorter: shorter}}, m.now)
+	check(t, r.deadline, m.now+certainPart(7*second))
+}
+
+func TestSessionRenewsAShortenedFinalGrantOrQueuesAgain(t *testing.T) {
+	for _, grant := range []struct {
+		options LockOptions
+		asOf    uint64
+		delay   time.Duration
+	}{{asOf: 2, delay: 3 * second}, {asOf: 0}, {asOf: 2, options: LockOptions{NoAutoRenew: true}}} {
+		m := newMachine(t)
+		r, call := m.grantFinally(grant.options, grant.asOf, grant.delay)
+		refusal := &pb.RenewResult{Status: pb.RenewStatus_RENEW_STATUS_NOT_HELD}
+		m.answer(m.onlyCall(), &pb.SessionEvent{Event: &pb.SessionEvent_Renew{Renew: refusal}})
+		m.answer(call, lostEvent(pb.LostReason_LOST_REASON_EXPIRED))
+		check(t, []string{r.take(), m.summary()}, []string{"queued", "lock k"})
+	}
+}
+
+func TestSessionDoesNotRepeatAFreeLockWhoseMaxHoldIsTooShort(t *testing.T) {
+	m := newMachine(t)
+	r := m.request("k", LockOptions{MaxHold: second})
+	call := m.onlyCall()
+	m.now += second
+	m.answer(call, grantEvent(7, second))
+	m.answer(call, lostEvent(pb.LostReason_LOST_REASON_MAX_HOLD))
+	check(t, r.take()+m.summary(), "answer MAX_HOLD")
+}
+
 func TestSessionQueuesAgainWithASequence(t *testing.T) {
 	m := newMachine(t)
 	r := m.request("k", LockOptions{Newest: true, Sequence: new(uint64)})

@@ -63,6 +63,8 @@ type ticket struct {
 	wasServed bool
 	// A server has reported a position or a grant for this request id.
 	wasInQueue bool
+	// The lock was granted without a wait.
+	wasFree bool
 	// The request is sent again after a pause, and not earlier because of a new stream.
 	delayed bool
 	// The run time since which the request has had no server, or never.
@@ -113,6 +115,8 @@ func (t *ticket) startAgain() {
 	t.deadline = 0
 	t.mayExist = false
 	t.wasInQueue = false
+	t.wasFree = false
+	t.atMaxHold = false
 	// An acknowledgement that was not sent yet is dropped, and gets no response.
 	t.renewing = false
 }
@@ -123,6 +127,21 @@ func (t *ticket) isWanted() bool { return t.phase <= held }
 // dependsOnArrival returns true if only its time of arrival says how new the request is. A second ticket could replace a request that
 // is really newer.
 func (t *ticket) dependsOnArrival() bool { return t.options.Newest && t.options.Sequence == nil }
+
+// hasMissedGrant returns true if this loss only means that the grant has run out before the caller got it.
+func (t *ticket) hasMissedGrant(reason pb.LostReason, now time.Duration) bool {
+	if t.phase != waiting && t.phase != granted {
+		return false
+	}
+	// A free lock whose time is shorter than a round trip would be granted and missed again and again.
+	switch reason {
+	case pb.LostReason_LOST_REASON_EXPIRED, pb.LostReason_LOST_REASON_DISCONNECTED:
+		return !t.wasFree || now < t.waitEnd
+	case pb.LostReason_LOST_REASON_MAX_HOLD:
+		return !t.wasFree
+	}
+	return reason == pb.LostReason_LOST_REASON_NOT_ACKED
+}
 
 // request returns a new message for each attempt, because gRPC may still be reading the previous one.
 func (t *ticket) request(now time.Duration) *pb.LockRequest {
