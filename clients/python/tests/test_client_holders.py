@@ -75,8 +75,9 @@ class HolderTest(AsyncTestCase):
 
     async def test_a_paused_waiter_keeps_its_turn(self) -> None:
         holder, is_queued, ahead = self.other.lock("k"), asyncio.Event(), queue.Queue()
+        # The grant of a job needs an acknowledgement.
         waiting = asyncio.ensure_future(
-            self.client.lock("k", on_queued=lambda _: is_queued.set())
+            self.client.lock("k", record_run=True, on_queued=lambda _: is_queued.set())
         )
         await is_queued.wait()
         later = threading.Thread(

@@ -121,6 +121,40 @@ class SessionTest(unittest.TestCase):
             str(loss), f"MAX_HOLD: the lock {ticket.key} has reached its max_hold"
         )
 
+    def grant_finally(self, as_of: int, delay: float) -> Any:
+        """Queues the request of message 2, and grants it for 9 s after a delay."""
+        (call,) = self.calls()
+        self.answer(call, queued={})
+        self.now += delay
+        granted = {"fencing_token": 7, "ttl": {"seconds": 9}}
+        self.answer(call, granted=granted, as_of=as_of, is_final_grant=True)
+        return call
+
+    def test_a_final_grant_counts_from_its_message(self) -> None:
+        ticket = self.request(max_hold=9)
+        call = self.grant_finally(as_of=2, delay=1)
+        self.assertEqual(self.events(ticket), ["on_queued", "on_answer"])
+        self.assertEqual(self.sent(), [])
+        self.assertAlmostEqual(ticket.deadline, self.now - 1 + 0.98 * 9)
+
+        self.run_for(2)
+        self.assertEqual([it.heartbeat for it in self.sent()], [True])
+        shorter = [{"id": call.id, "lease_left": {"seconds": 7}}]
+        self.receive(heartbeat={"as_of": self.last_sent, "shorter": shorter})
+        self.assertAlmostEqual(ticket.deadline, self.now + 0.98 * 7)
+
+    def test_a_shortened_final_grant_is_renewed_or_requested_again(self) -> None:
+        for as_of, delay, auto_renew in ((2, 3, True), (0, 0, True), (2, 0, False)):
+            self.setUp()
+            ticket = self.request(auto_renew=auto_renew)
+            call = self.grant_finally(as_of, delay)
+            (renewal,) = self.calls()
+            self.answer(renewal, renew={"status": "RENEW_STATUS_NOT_HELD"})
+            self.answer(call, lost={"reason": "LOST_REASON_EXPIRED"})
+            self.assertEqual(self.events(ticket), ["on_queued"])
+            (again,) = self.calls()
+            self.assertNotEqual(again.lock.request_id, call.lock.request_id)
+
     def test_a_withdrawn_grant_is_requested_again(self) -> None:
         for newest, expected in ((False, []), (True, ["on_answer NOT_ACKED"])):
             self.setUp()

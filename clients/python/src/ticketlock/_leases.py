@@ -57,6 +57,17 @@ class Leases:
         if length < ticket.ttl * LEASE_PART and ticket.request.HasField("max_hold"):
             ticket.expiry_reason = "MAX_HOLD"
 
+    def confirm_final_grant(
+        self, ticket: Ticket, sent: float, length: float, now: float
+    ) -> None:
+        """Records no lease if the work would begin with too little of it: if its
+        renewal is already due, or if the lock gets no renewals.
+        """
+        renew_at = sent + length / 3
+        if now < renew_at and ticket.auto_renew:
+            self.confirm(ticket, sent, length, now)
+            self.round_at = min(self.round_at, renew_at)
+
     def plan_round(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round after a third of the time that a lock has
         left.

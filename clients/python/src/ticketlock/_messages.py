@@ -68,6 +68,7 @@ class Hello(Message, Protocol):
     owner: str
     attach: int
     ack_patience: Duration
+    accepts_final_grants: bool
 
 
 class SessionCall(Message, Protocol):
@@ -162,6 +163,7 @@ class SessionEvent(Message, Protocol):
     renew: RenewResult
     error: SessionError
     wait_details: WaitDetails
+    is_final_grant: bool
 
 
 class Queued(Message, Protocol):

@@ -31,6 +31,9 @@ class Outbox:
     def __init__(self) -> None:
         # The maximum number of calls in a message, from `Welcome`.
         self.calls_max = 1
+        # The number of the last message on the stream, and the times of the latest ones.
+        self.last_sent = 0
+        self.sent_times: deque[float] = deque(maxlen=_IN_FLIGHT_MAX)
         # The calls on the stream of the session.
         self.in_flight: dict[int, Call] = {}
         # These have their own streams, so they can outlast that of the session.
@@ -72,6 +75,13 @@ class Outbox:
             return math.inf
         at, _, _ = self._delayed[0]
         return at
+
+    def sent_at(self, number: int) -> float | None:
+        """Returns the time at which a message was sent, if that is still known."""
+        age = self.last_sent - number
+        if 0 <= age < len(self.sent_times):
+            return self.sent_times[-1 - age]
+        return None
 
     def sent(self) -> list[Call]:
         return [*self.in_flight.values(), *self._unary_in_flight.values()]

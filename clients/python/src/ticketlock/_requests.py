@@ -450,8 +450,14 @@ class Requests:
         if granted.member and not ticket.members:
             # An older server only names one member.
             ticket.members = (granted.member,)
-        # Only a grant that answers the first attempt needs no acknowledgement.
-        if call and call.attempts == 1:
+        # Only a final grant, or one that answers the first attempt, needs no
+        # acknowledgement.
+        if event.is_final_grant:
+            sent = self._outbox.sent_at(event.as_of)
+            if sent is not None:
+                self._leases.confirm_final_grant(ticket, sent, length, now)
+        elif call and call.attempts == 1:
+            ticket.was_free = True
             self._leases.confirm(ticket, call.sent, length, now)
         self._hand_over(ticket, now)
 
@@ -483,7 +489,7 @@ class Requests:
         elif kind == "error" and ticket.phase is GIVEN_UP:
             return
         elif kind == "lost":
-            self._lose(ticket, ticket.loss(event.lost))
+            self._lose_or_queue_again(ticket, ticket.loss(event.lost), now)
         elif kind == "unlocked":
             self._lose(ticket, ticket.unlocked_by_other())
         elif ticket.phase is WAITING:
@@ -556,7 +562,7 @@ class Requests:
         elif result.status != _api.RENEWED:
             # If there is another reason, it has arrived before as an event.
             loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended")
-            self._lose(ticket, loss)
+            self._lose_or_queue_again(ticket, loss, now)
         else:
             if item.HasField("ttl"):
                 ticket.ttl = _api.seconds(item.ttl)
@@ -630,12 +636,20 @@ class Requests:
             self._end(ticket, ticket.observer.on_unlocked, error)
         elif ticket.phase not in (WAITING, GRANTED):
             self._remove(ticket)
-        elif error.reason != "NOT_ACKED":
+        else:
             self._end(ticket, ticket.observer.on_answer, error)
+
+    def _lose_or_queue_again(self, ticket: Ticket, error: LockLost, now: float) -> None:
+        if not ticket.has_missed_grant(error.reason, now):
+            self._lose(ticket, error)
         elif ticket.depends_on_arrival():
             text = f"the program was stalled when {ticket.key} was granted"
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
+            # After a refused renewal, the old `lock` call can still get an event.
+            self._attached.pop(ticket.call_id, None)
+            ticket.call_id = 0
+            ticket.granted_as_of = math.inf
             ticket.start_again()
             self._outbox.add(self._lock_call(ticket))
 

@@ -57,7 +57,6 @@ class Session:
         self._owner = owner
         self._store_id = b""
         self._streams = 0
-        self._last_sent = 0
         self._last_received = 0
         self._needs_hello = False
         self._needs_heartbeat = False
@@ -142,9 +141,10 @@ class Session:
         )
         if not self._needs_hello and not has_content:
             return None
-        self._last_sent += 1
+        self._outbox.last_sent += 1
+        self._outbox.sent_times.append(now)
         message: _messages.SessionRequest = _api.SessionRequest(
-            number=self._last_sent, seen=self._last_received
+            number=self._outbox.last_sent, seen=self._last_received
         )
         if self._needs_hello:
             self._needs_hello = False
@@ -152,6 +152,7 @@ class Session:
                 owner=self._owner,
                 attach=self._streams,
                 ack_patience=_api.duration(_ACK_PATIENCE_SECONDS),
+                accepts_final_grants=True,
             )
             message.hello.CopyFrom(hello)
             return message
@@ -173,7 +174,8 @@ class Session:
 
     def on_stream_opened(self) -> None:
         self._streams += 1
-        self._last_sent = 0
+        self._outbox.sent_times.clear()
+        self._outbox.last_sent = 0
         self._last_received = 0
         self._needs_hello = True
 

@@ -107,6 +107,8 @@ class Ticket:
     owed_since: float = math.inf
     # A server has reported a position or a grant for this request id.
     was_in_queue: bool = False
+    # The lock was granted without a wait.
+    was_free: bool = False
     # The request is sent again after a pause, and not earlier because of a new stream.
     is_delayed: bool = False
     token: int = 0
@@ -143,6 +145,8 @@ class Ticket:
         self.deadline = 0.0
         self.may_exist = False
         self.was_in_queue = False
+        self.was_free = False
+        self.expiry_reason = "EXPIRED"
         self.request.ClearField("attach")
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
@@ -176,6 +180,20 @@ class Ticket:
         A second ticket could replace a request that is really newer.
         """
         return self.request.newest and not self.request.HasField("sequence")
+
+    def has_missed_grant(self, reason: str, now: float) -> bool:
+        """True if this loss only means that the grant has run out before the caller
+        got it.
+        """
+        if self.phase not in (WAITING, GRANTED):
+            return False
+        # A free lock whose time is shorter than a round trip would be granted and
+        # missed again and again.
+        if reason in ("EXPIRED", "DISCONNECTED"):
+            return not self.was_free or now < self.wait_end
+        if reason == "MAX_HOLD":
+            return not self.was_free
+        return reason == "NOT_ACKED"
 
     def update_wait_details(self, wire: _messages.WaitDetails) -> bool:
         """Returns true if the details have changed."""
