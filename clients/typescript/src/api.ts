@@ -177,6 +177,7 @@ const sessionRequest = message({
       owner: [1, text],
       attach: [2, integer],
       ackPatience: [3, duration],
+      acceptsFinalGrants: [4, flag],
     }),
   ],
   heartbeat: [4, flag],
@@ -184,6 +185,7 @@ const sessionRequest = message({
 });
 const sessionEvent = message({
   id: [1, integer],
+  asOf: [2, integer],
   queued: [3, message({ position: [2, integer] })],
   granted: [
     4,
@@ -224,6 +226,7 @@ const sessionEvent = message({
     16,
     message({ freeze: [1, freeze], promotion: [2, promotion] }),
   ],
+  isFinalGrant: [17, flag],
 });
 const sessionResponse = message({
   number: [1, integer],

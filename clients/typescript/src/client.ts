@@ -461,7 +461,7 @@ export class Client {
           return lock;
         }
       } catch (error) {
-        // If the program was too busy to acknowledge its grant, it queues again.
+        // If the program was too busy to take its grant in time, it queues again.
         const wasTooBusy =
           error instanceof LockLost && error.reason === "NOT_ACKED";
         if (wasTooBusy && !dependsOnArrival(request)) {

@@ -24,6 +24,7 @@ import {
 } from "./errors.js";
 import { Leases, UNSENT } from "./leases.js";
 import { Outbox, pauseMs, type Limits } from "./outbox.js";
+import { hasMissedGrant } from "./ticket.js";
 import { Unlocks } from "./unlocks.js";
 
 /** The maximum time until the first server responds to a request. */
@@ -38,6 +39,8 @@ const SEARCH_MS = 500;
 const TEST_MS = 500;
 /** The time for which the server keeps a grant while this program is too busy to acknowledge it. The lease limits it, too. */
 const ACK_PATIENCE_MS = 15_000;
+/** The number of messages whose times are kept. It is enough for one message for each call in flight. */
+const SENT_TIMES_MAX = 1_024;
 /** Applies until a server has sent its own limits. */
 const DEFAULT_LIMITS = {
   locksMax: 10_000,
@@ -76,6 +79,8 @@ export class Session {
   /** The numbers of the latest messages on the current stream. */
   private lastSent = 0;
   private lastReceived = 0;
+  /** The times of the latest messages, by their numbers modulo the length. */
+  private readonly sentTimes = new Float64Array(SENT_TIMES_MAX);
   /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
   private quietMs = 0;
   private quietEnd = Infinity;
@@ -293,12 +298,14 @@ export class Session {
   nextMessage(now: number): SessionRequest | undefined {
     if (this.isOpen && this.lastSent === 0) {
       this.lastSent += 1;
+      this.sentTimes[this.lastSent] = now;
       return {
         number: this.lastSent,
         hello: {
           owner: this.owner,
           attach: this.streams,
           ackPatience: ACK_PATIENCE_MS,
+          acceptsFinalGrants: true,
         },
       };
     }
@@ -316,6 +323,7 @@ export class Session {
     }
     this.lastSent += 1;
     const number = this.lastSent;
+    this.sentTimes[number % SENT_TIMES_MAX] = now;
     if (hasHeartbeat) {
       this.leases.heartbeat = { number, sentAt: now };
     }
@@ -448,6 +456,8 @@ export class Session {
       queued,
       waitDetails,
       granted,
+      asOf = 0,
+      isFinalGrant,
       contended,
       revokeRequested,
       lost,
@@ -477,7 +487,8 @@ export class Session {
       return;
     }
     if (granted) {
-      this.onGranted(ticket, granted, isImmediate, now);
+      const finalAsOf = isFinalGrant ? asOf : undefined;
+      this.onGranted(ticket, granted, isImmediate, finalAsOf, now);
     } else if (queued) {
       ticket.phase = "waiting";
       this.notify(ticket, {
@@ -500,7 +511,9 @@ export class Session {
       const text = lost.by
         ? `${lost.by}: ${lost.message ?? ""}`
         : `the lock ${key} was lost`;
-      this.lose(ticket, lost.reason ?? "UNSPECIFIED", text);
+      const { reason = "UNSPECIFIED" } = lost;
+      const isMissed = hasMissedGrant(ticket, reason, now);
+      this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text);
     } else if (unlocked) {
       this.lose(
         ticket,
@@ -518,7 +531,10 @@ export class Session {
     }
   }
 
-  /** Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call. */
+  /**
+   * Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call.
+   * A final grant counts from the message `finalAsOf`.
+   */
   private onGranted(
     ticket: Ticket,
     {
@@ -531,6 +547,7 @@ export class Session {
       members,
     }: NonNullable<SessionEvent["granted"]>,
     isImmediate: boolean,
+    finalAsOf: number | undefined,
     now: number,
   ): void {
     ticket.grantedMs = ttl;
@@ -543,6 +560,11 @@ export class Session {
       // An older server only names one member.
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
+      if (finalAsOf !== undefined) {
+        this.onFinalGrant(ticket, finalAsOf, now);
+        return;
+      }
+      ticket.wasFree = isImmediate;
     }
     // If the request has waited, or the program has read the grant late, too little of the lease may be left.
     const isLate = !isImmediate || now > ticket.sentAt + ttl / 2;
@@ -551,6 +573,24 @@ export class Session {
     } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
       this.confirm(ticket, ticket.sentAt, ttl, now);
     }
+  }
+
+  /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
+  private onFinalGrant(ticket: Ticket, asOf: number, now: number): void {
+    const sentAt = this.sentAt(asOf);
+    const isFresh = sentAt !== undefined && now < sentAt + ticket.grantedMs / 3;
+    if (isFresh && ticket.request.autoRenew) {
+      this.confirm(ticket, sentAt, ticket.grantedMs, now);
+    } else {
+      this.leases.renew(ticket);
+    }
+  }
+
+  /** Returns the time at which a message of the current stream was sent, if that is still known. */
+  private sentAt(number: number): number | undefined {
+    const age = this.lastSent - number;
+    const isKnown = number > 0 && age >= 0 && age < SENT_TIMES_MAX;
+    return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : undefined;
   }
 
   /** Records a lease. The caller gets a new lock as soon as it is certainly held. */

@@ -58,6 +58,22 @@ export function dependsOnArrival({ message }: Request): boolean {
   return Boolean(message.newest) && message.sequence === undefined;
 }
 
+/** Returns true if this loss only means that the lease has run out before the caller got the lock. */
+export function hasMissedGrant(
+  ticket: Ticket,
+  reason: string,
+  now: number,
+): boolean {
+  if (ticket.phase === "held") {
+    return false;
+  }
+  // A free lock whose time is shorter than a round trip would be granted and missed again and again.
+  if (reason === "EXPIRED" || reason === "DISCONNECTED") {
+    return !ticket.wasFree || now < ticket.request.waitEnd;
+  }
+  return reason === "MAX_HOLD" && !ticket.wasFree;
+}
+
 export class Ticket {
   phase: Phase = "waiting";
   attachment: Attachment = "none";
@@ -70,6 +86,8 @@ export class Ticket {
   hasReachedServer = false;
   /** A server has reported a position or a grant. */
   wasInQueue = false;
+  /** The lock was granted without a wait. */
+  wasFree = false;
   /** The `lock` call waits for a retry. */
   isPaused = false;
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */

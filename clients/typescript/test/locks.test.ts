@@ -91,7 +91,8 @@ test("a program that is blocked for longer than all timeouts keeps its requests 
     const block = () => { console.log("blocked"); Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 6_000); };
     let others;
     const onQueued = () => { others ??= [client.tryLock("free"), client.get("k"), setImmediate(block)]; };
-    const lock = await client.lock("k", { onQueued });
+    // The grant of a job needs an acknowledgement.
+    const lock = await client.lock("k", { recordRun: true, onQueued });
     console.log("granted", lock.fencingToken, (await Promise.all(others))[0].isHeld);
     await client.close();`;
   const busy = start(t, script(url, body));
@@ -144,7 +145,11 @@ test("a program that has missed its grant queues again", async (t) => {
   };
   assert(
     await (
-      await connect(t, url).lock("k", { ttlMs: 5_000, onQueued })
+      await connect(t, url).lock("k", {
+        ttlMs: 5_000,
+        recordRun: true,
+        onQueued,
+      })
     ).release(),
   );
 });

@@ -156,6 +156,39 @@ test("a grant after a wait reaches the caller when its acknowledgement is confir
   assert.deepEqual(driver.told(), ["a granted"]);
 });
 
+test("a final grant counts from its message, and needs no call", () => {
+  const driver = new Driver();
+  const ticket = driver.request("a", { ttlMs: 30_000, maxHoldMs: 9_000 });
+  driver.answer({ queued: {} });
+  driver.wait(1_000);
+  driver.push(ticket, { ...GRANT, asOf: 2, isFinalGrant: true });
+  assert.deepEqual(
+    [driver.told(), driver.sent(), ticket.heldUntil],
+    [["a queued", "a granted"], [], 1_000 + 8_820 - 10],
+  );
+
+  driver.wait(2_000);
+  driver.answer({ renew: { status: "RENEWED", ttl: 7_000 } });
+  assert.equal(ticket.heldUntil, 4_000 + 6_860 - 10);
+});
+
+test("a shortened final grant is renewed first, and its expiry counts as a missed grant", () => {
+  for (const { asOf, delayMs, autoRenew } of [
+    { asOf: 2, delayMs: 3_000, autoRenew: true },
+    { asOf: 0, delayMs: 0, autoRenew: true },
+    { asOf: 2, delayMs: 0, autoRenew: false },
+  ]) {
+    const driver = new Driver();
+    const ticket = driver.request("a", { autoRenew });
+    driver.answer({ queued: {} });
+    driver.block(delayMs);
+    driver.push(ticket, { ...GRANT, asOf, isFinalGrant: true });
+    assert.deepEqual(driver.sent(), ["renew a"]);
+    driver.push(ticket, { lost: { reason: "EXPIRED" } });
+    assert.deepEqual(driver.told(), ["a queued", "a failed NOT_ACKED"]);
+  }
+});
+
 test("a grant that is read after its lease is renewed before the caller gets it", () => {
   const driver = new Driver();
   const ticket = driver.request("a");
