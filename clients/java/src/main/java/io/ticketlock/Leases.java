@@ -67,6 +67,17 @@ final class Leases {
     }
   }
 
+  /**
+   * Records no lease if the work could begin with too little of it: if its start is unknown, if its
+   * renewal is already due, or if the lock gets no renewals.
+   */
+  void confirmFinalGrant(Ticket ticket, long sent, long length, long now) {
+    if (sent != Clock.NEVER && now - sent < length / 3 && ticket.autoRenew) {
+      confirm(ticket, sent, length, now);
+      roundAt = Math.min(roundAt, Clock.after(sent, length / 3));
+    }
+  }
+
   /** Makes sure that there is a round after a third of the time that a lock has left. */
   void planRound(Ticket ticket, long now) {
     if (ticket.autoRenew) {

@@ -42,6 +42,12 @@ final class Outbox {
   /** A larger request names no enclosing keys, because the server may refuse its size. */
   int nestedBytesMax = Integer.MAX_VALUE;
 
+  /** The number of the last message on the stream. */
+  long lastSent;
+
+  /** The times of the latest messages, by their numbers modulo the length. */
+  private final long[] sentTimes = new long[IN_FLIGHT_MAX];
+
   /** The calls on the session's stream. */
   private final Map<Long, Call> inFlight = new HashMap<>();
 
@@ -131,6 +137,19 @@ final class Outbox {
 
   Call takeRetry() {
     return delayed.remove().call();
+  }
+
+  /** Returns the number for a message that is sent now. */
+  long startMessage(long now) {
+    lastSent++;
+    sentTimes[Math.floorMod(lastSent, IN_FLIGHT_MAX)] = now;
+    return lastSent;
+  }
+
+  /** Returns the time at which a message was sent, or {@link Clock#NEVER} if that is unknown. */
+  long sentAt(long number) {
+    boolean isKnown = number > 0 && number <= lastSent && lastSent - number < IN_FLIGHT_MAX;
+    return isKnown ? sentTimes[Math.floorMod(number, IN_FLIGHT_MAX)] : Clock.NEVER;
   }
 
   void fill(SessionRequest.Builder message, long now, Admission admission) {

@@ -326,15 +326,24 @@ final class Requests {
       endUnlock(ticket, error);
     } else if (!ticket.isWanted()) {
       remove(ticket);
-    } else if (!error.reason().equals("NOT_ACKED")) {
+    } else {
       endRequest(ticket, error);
+    }
+  }
+
+  void loseOrQueueAgain(Ticket ticket, LockLostException error, long now) {
+    if (!ticket.hasMissedGrant(error.reason(), now)) {
+      lose(ticket, error);
     } else if (ticket.dependsOnArrival()) {
       endRequest(
           ticket,
           new NotAcquiredException(
               "NOT_ACKED", "the program was stalled when " + ticket.key + " was granted"));
     } else {
+      leaveStream(ticket);
       ticket.forgetGrant();
+      ticket.wasFree = false;
+      ticket.expiryReason = "EXPIRED";
       ticket.deadline = 0;
       lock(ticket);
     }

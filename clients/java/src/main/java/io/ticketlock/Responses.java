@@ -128,8 +128,11 @@ final class Responses {
       // An older server only names one member.
       ticket.members = List.of(granted.getMember());
     }
-    // Only a grant that answers the first attempt needs no acknowledgement.
-    if (call != null && call.attempts == 1) {
+    // Only a final grant, or one that answers the first attempt, needs no acknowledgement.
+    if (event.getIsFinalGrant()) {
+      leases.confirmFinalGrant(ticket, outbox.sentAt(event.getAsOf()), length, now);
+    } else if (call != null && call.attempts == 1) {
+      ticket.wasFree = true;
       leases.confirm(ticket, call.sent, length, now);
     }
     handOver(ticket, now);
@@ -155,7 +158,7 @@ final class Responses {
     if (event.hasError() && ticket.isWanted()) {
       onLockError(ticket, call != null && call.attempts == 1, ticket.explain(error(event)), now);
     } else if (event.hasLost()) {
-      requests.lose(ticket, ticket.loss(event.getLost()));
+      requests.loseOrQueueAgain(ticket, ticket.loss(event.getLost()), now);
     } else if (event.hasUnlocked()) {
       requests.lose(ticket, ticket.unlockedByOther());
     } else if (ticket.phase == Phase.WAITING) {
@@ -231,7 +234,7 @@ final class Responses {
       }
     } else {
       // If there is another reason, it has arrived before as an event.
-      requests.lose(ticket, ticket.loss(ticket.expiryReason, "has ended"));
+      requests.loseOrQueueAgain(ticket, ticket.loss(ticket.expiryReason, "has ended"), now);
     }
     requests.answer(call, null, null);
   }

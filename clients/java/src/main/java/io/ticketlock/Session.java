@@ -76,7 +76,6 @@ final class Session {
   private final String owner;
   private ByteString storeId = ByteString.EMPTY;
   private long streams;
-  private long lastSent;
   private long lastReceived;
   private boolean needsHello;
   private boolean needsHeartbeat;
@@ -231,14 +230,15 @@ final class Session {
       return null;
     }
     SessionRequest.Builder message =
-        SessionRequest.newBuilder().setNumber(++lastSent).setSeen(lastReceived);
+        SessionRequest.newBuilder().setNumber(outbox.startMessage(now)).setSeen(lastReceived);
     if (needsHello) {
       needsHello = false;
       Hello.Builder hello =
           Hello.newBuilder()
               .setOwner(owner)
               .setAttach(streams)
-              .setAckPatience(Messages.toProto(ACK_PATIENCE));
+              .setAckPatience(Messages.toProto(ACK_PATIENCE))
+              .setAcceptsFinalGrants(true);
       return message.setHello(hello).build();
     }
     if (needsHeartbeat) {
@@ -257,7 +257,7 @@ final class Session {
 
   void onStreamOpened() {
     streams++;
-    lastSent = 0;
+    outbox.lastSent = 0;
     lastReceived = 0;
     needsHello = true;
   }

@@ -94,6 +94,9 @@ final class Ticket {
   /** A server has reported a position or a grant. */
   boolean wasInQueue;
 
+  /** The lock was granted without a wait. */
+  boolean wasFree;
+
   /** The run time since which the request has had no server. */
   long unservedSince = Clock.NEVER;
 
@@ -161,6 +164,20 @@ final class Ticket {
    */
   boolean dependsOnArrival() {
     return terms.getNewest() && !terms.hasSequence();
+  }
+
+  /** True if this loss only means that the grant has run out before the caller got it. */
+  boolean hasMissedGrant(String reason, long now) {
+    if (phase != Phase.WAITING && phase != Phase.GRANTED) {
+      return false;
+    }
+    // A free lock whose time is shorter than a round trip would be granted and missed again and
+    // again.
+    return switch (reason) {
+      case "EXPIRED", "DISCONNECTED" -> !wasFree || now < waitEnd;
+      case "MAX_HOLD" -> !wasFree;
+      default -> reason.equals("NOT_ACKED");
+    };
   }
 
   void leaveStream() {

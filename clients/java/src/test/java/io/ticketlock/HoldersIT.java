@@ -78,7 +78,8 @@ class HoldersIT extends WithServers {
     Client client = connect(address);
     Client other = connect(address);
     Lock holder = other.lock("k");
-    Future<Lock> waiting = queue(client, "k");
+    // The grant of a job needs an acknowledgement.
+    Future<Lock> waiting = queue(client, "k", new LockOptions().recordRun());
     queue(other, "k");
     String connection = other.get("k").getWaiters(0).getAddress();
     CompletableFuture<Void> pause = pause(client);

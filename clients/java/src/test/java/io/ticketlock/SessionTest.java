@@ -46,6 +46,46 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aFinalGrantCountsFromItsMessage() {
+    Ticket ticket = request("k", new LockOptions().maxHold(Duration.ofSeconds(9)));
+    SessionCall call = grantFinally(2, seconds(1));
+    assertEquals(List.of("k queued", "k answer"), events());
+    assertEquals(List.of(), sent());
+    assertEquals(START + millis(8_820), ticket.deadline);
+
+    runFor(seconds(2));
+    assertTrue(sent().get(0).getHeartbeat());
+    receive("heartbeat { as_of: 3 shorter { id: %d lease_left { seconds: 7 } } }", call.getId());
+    assertEquals(now + millis(6_860), ticket.deadline);
+  }
+
+  @Test
+  void aShortenedFinalGrantIsRenewedOrRequestedAgain() {
+    checkMissedFinalGrant(new LockOptions().autoRenew(false), 2, 0);
+    checkMissedFinalGrant(new LockOptions(), 0, 0);
+    checkMissedFinalGrant(new LockOptions(), 2, seconds(3));
+  }
+
+  private void checkMissedFinalGrant(LockOptions options, long asOf, long delay) {
+    request("k", options);
+    SessionCall call = grantFinally(asOf, delay);
+    answer(onlyCall(), "renew { status: RENEW_STATUS_NOT_HELD }");
+    answer(call, "lost { reason: LOST_REASON_EXPIRED }");
+    assertEquals(List.of("k queued"), events());
+    assertNotEquals(call.getLock().getRequestId(), onlyCall().getLock().getRequestId());
+  }
+
+  /** Queues the next request, and grants it for 9 s after a delay. */
+  private SessionCall grantFinally(long asOf, long delay) {
+    SessionCall call = onlyCall();
+    answer(call, "queued {}");
+    now += delay;
+    String grant = "granted { fencing_token: 7 ttl { seconds: 9 } }";
+    receive("events { id: %d as_of: %d is_final_grant: true %s }", call.getId(), asOf, grant);
+    return call;
+  }
+
+  @Test
   void aWithdrawnGrantIsRequestedAgainUnlessOnlyTheNewestMayWait() {
     for (LockOptions options :
         List.of(new LockOptions().newest(), new LockOptions().sequence(0), new LockOptions())) {

@@ -145,9 +145,12 @@ abstract class WithServers {
 
   /** Returns when the request is in the queue. */
   static Future<Lock> queue(Client client, String key) {
+    return queue(client, key, new LockOptions());
+  }
+
+  static Future<Lock> queue(Client client, String key, LockOptions options) {
     CompletableFuture<Long> queued = new CompletableFuture<>();
-    Future<Lock> lock =
-        inThread(() -> client.lock(key, new LockOptions().onQueued(queued::complete)));
+    Future<Lock> lock = inThread(() -> client.lock(key, options.onQueued(queued::complete)));
     queued.join();
     return lock;
   }
