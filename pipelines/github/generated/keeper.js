@@ -390,7 +390,8 @@ var sessionRequest = message({
     message({
       owner: [1, text],
       attach: [2, integer],
-      ackPatience: [3, duration]
+      ackPatience: [3, duration],
+      acceptsFinalGrants: [4, flag]
     })
   ],
   heartbeat: [4, flag],
@@ -398,6 +399,7 @@ var sessionRequest = message({
 });
 var sessionEvent = message({
   id: [1, integer],
+  asOf: [2, integer],
   queued: [3, message({ position: [2, integer] })],
   granted: [
     4,
@@ -437,7 +439,8 @@ var sessionEvent = message({
   waitDetails: [
     16,
     message({ freeze: [1, freeze], promotion: [2, promotion] })
-  ]
+  ],
+  isFinalGrant: [17, flag]
 });
 var sessionResponse = message({
   number: [1, integer],
@@ -884,6 +887,15 @@ function sleep(milliseconds, signal2) {
 function dependsOnArrival({ message: message2 }) {
   return Boolean(message2.newest) && message2.sequence === void 0;
 }
+function hasMissedGrant(ticket, reason, now) {
+  if (ticket.phase === "held") {
+    return false;
+  }
+  if (reason === "EXPIRED" || reason === "DISCONNECTED") {
+    return !ticket.wasFree || now < ticket.request.waitEnd;
+  }
+  return reason === "MAX_HOLD" && !ticket.wasFree;
+}
 var Ticket = class {
   constructor(request2, requestId, observer) {
     this.request = request2;
@@ -905,6 +917,8 @@ var Ticket = class {
   hasReachedServer = false;
   /** A server has reported a position or a grant. */
   wasInQueue = false;
+  /** The lock was granted without a wait. */
+  wasFree = false;
   /** The `lock` call waits for a retry. */
   isPaused = false;
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
@@ -4630,6 +4644,7 @@ var OWED_MS = 5e3;
 var SEARCH_MS = 500;
 var TEST_MS = 500;
 var ACK_PATIENCE_MS = 15e3;
+var SENT_TIMES_MAX = 1024;
 var DEFAULT_LIMITS = {
   locksMax: 1e4,
   waitersMax: 1e4,
@@ -4681,6 +4696,8 @@ var Session = class {
   /** The numbers of the latest messages on the current stream. */
   lastSent = 0;
   lastReceived = 0;
+  /** The times of the latest messages, by their numbers modulo the length. */
+  sentTimes = new Float64Array(SENT_TIMES_MAX);
   /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
   quietMs = 0;
   quietEnd = Infinity;
@@ -4852,12 +4869,14 @@ var Session = class {
   nextMessage(now) {
     if (this.isOpen && this.lastSent === 0) {
       this.lastSent += 1;
+      this.sentTimes[this.lastSent] = now;
       return {
         number: this.lastSent,
         hello: {
           owner: this.owner,
           attach: this.streams,
-          ackPatience: ACK_PATIENCE_MS
+          ackPatience: ACK_PATIENCE_MS,
+          acceptsFinalGrants: true
         }
       };
     }
@@ -4874,6 +4893,7 @@ var Session = class {
     }
     this.lastSent += 1;
     const number = this.lastSent;
+    this.sentTimes[number % SENT_TIMES_MAX] = now;
     if (hasHeartbeat) {
       this.leases.heartbeat = { number, sentAt: now };
     }
@@ -4982,6 +5002,8 @@ var Session = class {
     queued,
     waitDetails,
     granted,
+    asOf = 0,
+    isFinalGrant,
     contended,
     revokeRequested,
     lost,
@@ -5007,7 +5029,8 @@ var Session = class {
       return;
     }
     if (granted) {
-      this.onGranted(ticket, granted, isImmediate, now);
+      const finalAsOf = isFinalGrant ? asOf : void 0;
+      this.onGranted(ticket, granted, isImmediate, finalAsOf, now);
     } else if (queued) {
       ticket.phase = "waiting";
       this.notify(ticket, {
@@ -5028,7 +5051,9 @@ var Session = class {
       });
     } else if (lost) {
       const text2 = lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`;
-      this.lose(ticket, lost.reason ?? "UNSPECIFIED", text2);
+      const { reason = "UNSPECIFIED" } = lost;
+      const isMissed = hasMissedGrant(ticket, reason, now);
+      this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text2);
     } else if (unlocked) {
       this.lose(
         ticket,
@@ -5045,7 +5070,10 @@ var Session = class {
       this.end(ticket, { kind: "failed", error: notAcquired(key, refused2) });
     }
   }
-  /** Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call. */
+  /**
+   * Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call.
+   * A final grant counts from the message `finalAsOf`.
+   */
   onGranted(ticket, {
     fencingToken = 0,
     lowestValid = 0,
@@ -5054,7 +5082,7 @@ var Session = class {
     slot,
     member,
     members
-  }, isImmediate, now) {
+  }, isImmediate, finalAsOf, now) {
     ticket.grantedMs = ttl;
     if (ticket.phase !== "held") {
       ticket.phase = "granted";
@@ -5064,6 +5092,11 @@ var Session = class {
       ticket.slot = slot;
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
+      if (finalAsOf !== void 0) {
+        this.onFinalGrant(ticket, finalAsOf, now);
+        return;
+      }
+      ticket.wasFree = isImmediate;
     }
     const isLate = !isImmediate || now > ticket.sentAt + ttl / 2;
     if (ticket.phase === "granted" && isLate) {
@@ -5071,6 +5104,22 @@ var Session = class {
     } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
       this.confirm(ticket, ticket.sentAt, ttl, now);
     }
+  }
+  /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
+  onFinalGrant(ticket, asOf, now) {
+    const sentAt = this.sentAt(asOf);
+    const isFresh = sentAt !== void 0 && now < sentAt + ticket.grantedMs / 3;
+    if (isFresh && ticket.request.autoRenew) {
+      this.confirm(ticket, sentAt, ticket.grantedMs, now);
+    } else {
+      this.leases.renew(ticket);
+    }
+  }
+  /** Returns the time at which a message of the current stream was sent, if that is still known. */
+  sentAt(number) {
+    const age = this.lastSent - number;
+    const isKnown = number > 0 && age >= 0 && age < SENT_TIMES_MAX;
+    return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : void 0;
   }
   /** Records a lease. The caller gets a new lock as soon as it is certainly held. */
   confirm(ticket, sentAt, leaseMs, now) {
