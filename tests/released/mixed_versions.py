@@ -212,7 +212,7 @@ class MixedWith03Test(MixedVersionsTest):
         )
 
 
-class MixedWithLatestReleaseTest(MixedVersionsTest):
+class MixedWith04Test(MixedVersionsTest):
     version = "0.4"
 
     def test_the_release_opens_runs_freezes_and_pools_of_this_version(self) -> None:
@@ -246,6 +246,10 @@ class MixedWithLatestReleaseTest(MixedVersionsTest):
         stored_sync_mark.write(PRESENT, self.folder)
         output_of("tar", "-xf", "background-killed.tar.gz", cwd=self.folder)
         stored_sync_mark.check(self.folder, is_marked=True, server_program=self.old)
+
+
+class MixedWith05Test(MixedVersionsTest):
+    version = "0.5"
 
 
 class EarlyReleasesTest(unittest.TestCase):

@@ -114,8 +114,8 @@ def compare(test: unittest.TestCase, version: str, published_crates: int) -> Non
 
 
 class LatestReleaseTest(unittest.TestCase):
-    def test_the_items_of_0_4_are_kept(self) -> None:
-        compare(self, "0.4", published_crates=13)
+    def test_the_items_of_0_5_are_kept(self) -> None:
+        compare(self, "0.5", published_crates=13)
 
 
 class EarlierReleasesTest(unittest.TestCase):
@@ -127,3 +127,6 @@ class EarlierReleasesTest(unittest.TestCase):
 
     def test_the_items_of_0_3_are_kept(self) -> None:
         compare(self, "0.3", published_crates=13)
+
+    def test_the_items_of_0_4_are_kept(self) -> None:
+        compare(self, "0.4", published_crates=13)
