@@ -11,7 +11,7 @@ use super::run::Run;
 use super::stop::{Caller, Stop};
 use crate::Error;
 use crate::lock::LockBuilder;
-use crate::lock::guard::{Guard, GuardEvent, GuardEvents};
+use crate::lock::guard::{Guard, GuardEvent};
 use crate::platform::random_fraction;
 use crate::types::refusal::RefusedReason;
 
@@ -62,7 +62,7 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
     loop {
         let mut term = Term::default();
         let attempt = attempt_one(&caller, request.with_new_id(), |guard, stop| {
-            term.serve(&caller, guard.events(), stop.clone(), work(guard, stop))
+            term.serve(&caller, Arc::clone(&guard), stop.clone(), work(guard, stop))
         });
         let result = attempt.await;
         if caller.interruption().is_some() || !(term.is_revoked || is_temporary(&result)) {
@@ -127,20 +127,16 @@ struct Term {
 
 impl Term {
     /// Awaits the work, and tells it to stop if an operator asks for the lock.
-    async fn serve<T>(
-        &mut self,
-        caller: &Caller,
-        mut events: GuardEvents,
-        stop: Stop,
-        work: impl Future<Output = T>,
-    ) -> T {
+    async fn serve<T>(&mut self, caller: &Caller, guard: Arc<Guard>, stop: Stop, work: impl Future<Output = T>) -> T {
         let began = caller.client.clock.now();
+        let mut events = guard.events();
         let mut work = pin!(work);
         let result = loop {
             tokio::select! {
                 biased;
                 Some(event) = events.next() => {
-                    if let GuardEvent::ReleaseRequested(_) = event {
+                    if let GuardEvent::ReleaseRequested(request) = event {
+                        tracing::warn!(key = guard.key(), by = request.by, reason = request.message, "leader revoked");
                         self.is_revoked = true;
                         stop.request();
                     }
