@@ -50,7 +50,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 pub use test_support::agent_programs::Language;
 
 /// A timeout that is long enough for all events in these tests, even on a slow machine.
@@ -95,8 +95,13 @@ impl Agent {
         writeln!(self.commands, "{command}").expect("the agent runs");
     }
 
+    /// After SIGSTOP, this returns when all threads have stopped.
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the agent runs");
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal).expect("the agent runs");
+        if signal == Signal::STOP {
+            waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT).expect("it stops");
+        }
     }
 
     /// Sends a command, waits for an event of this kind for its name, and returns its value.
