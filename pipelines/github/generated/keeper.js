@@ -1279,8 +1279,9 @@ function checkNames(options) {
     const meant = MISTAKES.get(name);
     if (meant && !(meant in options)) {
       MISTAKES.delete(name);
+      const alternative = name.startsWith("timeout") ? ", or `signal: AbortSignal.timeout(ms)` for the whole call" : "";
       process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}`,
+        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
         { code: "TICKETLOCK_UNKNOWN_OPTION" }
       );
     }
@@ -1606,7 +1607,7 @@ var Lock = class {
     this.guards ??= /* @__PURE__ */ new Set();
     this.guards.add(guard);
     if (this.loss) {
-      guard.onLost(this.loss);
+      guard.onLost(this.loss, this.key);
     }
   }
   /** @internal */
@@ -1861,7 +1862,7 @@ var Lock = class {
     this.letProcessEnd?.();
     this.extensions?.forEach((result) => result.resolve());
     if (loss) {
-      this.guards?.forEach((guard) => guard.onLost(loss));
+      this.guards?.forEach((guard) => guard.onLost(loss, this.key));
       outsideOfScopes(() => this.controller?.abort(loss));
     }
   }
@@ -2422,6 +2423,7 @@ function toSortedKeys(keys) {
 // ../../clients/typescript/src/run.ts
 import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
 var UNLOCK_WAIT_MS = 250;
+var KEY_LENGTH_MAX = 200;
 var Run = class {
   constructor(plan) {
     this.plan = plan;
@@ -2465,7 +2467,10 @@ var Run = class {
     this.loss ??= unlockErrors.find(mayPrecedeUnlock);
     return this.conclude(result, unlockErrors);
   }
-  onLost(loss) {
+  onLost(loss, key) {
+    if (this.plan.requests.length > 1) {
+      loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
+    }
     this.loss ??= loss;
     this.tell(loss);
   }
@@ -2473,27 +2478,46 @@ var Run = class {
     outsideOfScopes(() => this.controller.abort(reason));
   }
   async acquireAll() {
-    const { client, requests, callbacks, isReentrant, cancellation } = this.plan;
+    const { requests, callbacks, cancellation } = this.plan;
     const options = { ...callbacks, signal: this.controller.signal };
     cancellation.onStop = ({ reason, error }) => {
       this.stopReason = reason;
       this.tell(error);
     };
     for (const request2 of requests) {
-      let hold = isReentrant ? findHold(client, request2.key) : void 0;
-      this.isReentry ||= hold !== void 0;
-      hold?.checkReentry(request2);
+      this.holdToJoin(request2);
+    }
+    for (const request2 of requests) {
+      let hold = this.holdToJoin(request2);
       cancellation.throwIfStopped();
       if (hold) {
         hold.reenter(request2);
       } else {
-        const lock = await this.plan.acquire(request2, options, this.scope);
+        const lock = await this.plan.acquire(request2, options, this.scope).catch((error) => {
+          throw this.withKey(error, request2.key);
+        });
         hold = new Hold(lock, request2);
         this.scope.add(hold);
       }
       this.holds.push(hold);
       hold.lock.addGuard(this);
     }
+  }
+  /** Throws if the task has a lock of this key that it cannot re-enter. */
+  holdToJoin(request2) {
+    const { client, isReentrant } = this.plan;
+    const hold = isReentrant ? findHold(client, request2.key) : void 0;
+    this.isReentry ||= hold !== void 0;
+    hold?.checkReentry(request2);
+    return hold;
+  }
+  /** The server's message does not say which of several keys it means. */
+  withKey(error, key) {
+    const isFromServer = error instanceof TicketlockError && error.constructor === TicketlockError && !this.controller.signal.aborted;
+    if (!isFromServer || this.plan.requests.length === 1) {
+      return error;
+    }
+    return new TicketlockError(error.reason, messageWithKey(error, key), error);
   }
   checkLeases() {
     for (const { lock } of this.holds) {
@@ -2545,22 +2569,23 @@ var Run = class {
   /** Returns or throws the result of a call whose work has begun. */
   conclude(result, unlockErrors) {
     const { loss, stopReason } = this;
+    const work = `the work under the lock ${this.holds[0].lock.key}`;
     if (loss) {
       const cause = result.status === "rejected" ? result.reason : loss;
       throw new WorkInterrupted(
         loss.reason,
-        `the work was interrupted: ${messageOf(loss)}`,
+        `${work} was interrupted: ${messageOf(loss)}`,
         { cause }
       );
     }
     if (result.status === "rejected") {
       const cause = result.reason;
       if (stopReason) {
-        const text2 = `the work was told to stop, and has failed: ${messageOf(cause)}`;
+        const text2 = `${work} was told to stop, and has failed: ${messageOf(cause)}`;
         throw new WorkInterrupted(stopReason, text2, { cause });
       }
       if (cause instanceof TicketlockError) {
-        const text2 = `the work has begun, but has failed: ${messageOf(cause)}`;
+        const text2 = `${work} has begun, but has failed: ${messageOf(cause)}`;
         throw new WorkInterrupted(cause.reason, text2, { cause });
       }
       throw cause;
@@ -2579,6 +2604,9 @@ var Run = class {
 function mayPrecedeUnlock(error) {
   return error instanceof LockLost && error.reason !== "EXPIRED" && error.reason !== "MAX_HOLD";
 }
+function messageWithKey(error, key) {
+  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+}
 
 // ../../clients/typescript/src/leader.ts
 var PAUSE_MIN_MS = 100;
@@ -2594,12 +2622,13 @@ var FULL_LIMITS = [
   "TOO_MANY_WAITERS"
 ];
 var Term = class extends Run {
-  isRevoked = false;
+  revocation;
   onReleaseRequested({ by, message: message2 }) {
-    this.isRevoked = true;
-    this.tell(
-      new TicketlockError("REVOKED", `${by} asks for the lock: ${message2}`)
+    this.revocation ??= new TicketlockError(
+      "REVOKED",
+      `${by} asks for the lock: ${message2}`
     );
+    this.tell(this.revocation);
   }
   /** Returns true if the leader queues again after this term, which has thrown `error` or has returned. */
   shouldRepeat(error) {
@@ -2609,7 +2638,7 @@ var Term = class extends Run {
     if (this.workMs === void 0) {
       return canSucceedLater(error);
     }
-    return this.isRevoked || this.loss !== void 0;
+    return this.revocation !== void 0 || this.loss !== void 0;
   }
 };
 async function lead(key, plan) {
@@ -2623,12 +2652,13 @@ async function lead(key, plan) {
       if (!term.shouldRepeat()) {
         return value;
       }
+      warn(key, messageOf(term.revocation));
     } catch (error) {
       if (!term.shouldRepeat(error)) {
         throw error;
       }
-      if (term.workMs !== void 0 || !hasRequestFailed) {
-        warn(key, error);
+      if (term.workMs !== void 0 || term.revocation || !hasRequestFailed) {
+        warn(key, describe(error, term.revocation));
       }
       if (error instanceof TicketlockError) {
         retryAfterMs = error.retryAfterMs ?? 0;
@@ -2661,11 +2691,19 @@ async function pause(milliseconds, cancellation) {
   await sleep(milliseconds, controller.signal);
   cancellation.throwIfStopped();
 }
-function warn(key, error) {
+function describe(error, revocation) {
+  if (revocation) {
+    const hasOnlyStopped = error === revocation || error instanceof Error && error.cause === revocation;
+    const text3 = messageOf(revocation);
+    return hasOnlyStopped ? text3 : `${text3}; then: ${describe(error)}`;
+  }
   let text2 = messageOf(error);
   if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
     text2 += `; the work has thrown: ${messageOf(error.cause)}`;
   }
+  return text2;
+}
+function warn(key, text2) {
   process.emitWarning(`the candidate for ${key} queues again: ${text2}`, {
     code: "TICKETLOCK_LEADER"
   });
@@ -3091,7 +3129,7 @@ var Dialer = class {
     try {
       socket = way === "proxy" ? await this.tunnel() : await this.connectTo(this.endpoint);
     } catch (error) {
-      this.problemsOfWays.set(way, describe(error));
+      this.problemsOfWays.set(way, describe2(error));
       throw error;
     }
     this.checkNeeded();
@@ -3148,7 +3186,7 @@ var Dialer = class {
 function otherWay(way) {
   return way === "proxy" ? "direct" : "proxy";
 }
-function describe(error) {
+function describe2(error) {
   const causes = error.errors ?? [error];
   return causes.map((cause) => cause.message.trim()).join("; ");
 }
@@ -3531,7 +3569,7 @@ var Transport = class {
     this.fail(new Error("the connection was closed"));
   };
   fail = (error) => {
-    const problems = [describe(error)];
+    const problems = [describe2(error)];
     if (this.goaway) {
       problems.push(this.goaway);
     }
@@ -5432,7 +5470,7 @@ var Client = class {
     );
   }
   async run(key, second, third) {
-    const { options, work } = toArguments(second, third);
+    const { options, work } = toRunArguments(second, third);
     const plan = this.plan(
       [toKey(key)],
       options,
@@ -5441,7 +5479,7 @@ var Client = class {
     return this.track(plan, new Run(plan).execute());
   }
   async runMany(keys, second, third) {
-    const { options, work } = toArguments(second, third);
+    const { options, work } = toRunArguments(second, third);
     const plan = this.plan(toSortedKeys(keys), options, (locks, signal2) => {
       const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
       return work(locksByKey, signal2);
@@ -5449,7 +5487,7 @@ var Client = class {
     return this.track(plan, new Run(plan).execute());
   }
   async lead(key, second, third) {
-    const { options, work } = toArguments(
+    const { options, work } = toRunArguments(
       second,
       third
     );
@@ -5690,6 +5728,16 @@ function toArguments(second, third) {
   const options = toObject("options", second);
   checkCallback("work", third || "nothing");
   return { options, work: third };
+}
+function toRunArguments(second, third) {
+  const checked2 = toArguments(second, third);
+  const tag = Object.prototype.toString.call(checked2.work);
+  if (tag.includes("GeneratorFunction")) {
+    throw new TypeError(
+      "work: the body of a generator function would not run under the lock; pass a plain or async function"
+    );
+  }
+  return checked2;
 }
 
 // src/acquire.ts
