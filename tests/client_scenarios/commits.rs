@@ -2,13 +2,13 @@
 //! hangs only fails the calls that need it.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use test_support::built::binary;
 use test_support::faulty_store::{Faults, FaultyStore};
+use test_support::programs::ticketlock_command;
 use test_support::server::{TestServer, config, start_server_over};
 use test_support::test_session::{TestSession, lock_call, unlock_call};
 use test_support::wait::wait_until;
@@ -130,7 +130,7 @@ fn a_hand_over_to_the_command_takes_one_commit() {
     let runtime = Runtime::new().expect("a runtime");
     let mut key = runtime.block_on(HeldKey::start());
     let commits_before = key.faults.commits_seen();
-    let mut command = Command::new(binary());
+    let mut command = ticketlock_command();
     command.args(["lock", "k", "--wait", "60s", "--", "echo", "working"]);
     command.env("TICKETLOCK_ENDPOINT", &key.server.endpoint);
     let mut job = command

@@ -1,11 +1,9 @@
 //! Goal: a client that misses a message neither reports what is not true, nor overtakes a newer deployment.
 
-use std::process::Command;
-
 use rustix::process::Signal;
 use serde_json::Value;
-use test_support::built::binary;
 use test_support::cli_server::ServerProcess;
+use test_support::programs::serve_command;
 use test_support::proxy::Link;
 use test_support::wait::wait_until;
 use tokio::runtime::Runtime;
@@ -64,8 +62,7 @@ pub fn a_paused_deployment_does_not_become_the_newest(language: Language) {
 }
 
 pub fn a_disconnected_deployment_does_not_become_the_newest(language: Language) {
-    let mut serve = Command::new(binary());
-    serve.args(["serve", "--store=memory:", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+    let mut serve = serve_command(&["--store=memory:"]);
     let server = ServerProcess::spawn(serve.args(["--log=error", "--grace-default=100ms"]));
     let runtime = Runtime::new().expect("a runtime");
     let (link, mut older) = runtime.block_on(start_behind_proxy(language, &server));

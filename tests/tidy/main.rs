@@ -176,10 +176,7 @@ const IN_TESTS: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        except: &[
-            "tests/client_scenarios/commits.rs",
-            "tests/client_scenarios/missed_grants.rs",
-        ],
+        except: &[],
         words: &[
             concat!("Command::", "new(binary("),
             concat!("Command::", "new(example_path("),
