@@ -149,7 +149,9 @@ class Worktree:
             "asyncio": [],
         }
         named = [module for module in tests[-1].split("::") if module in builds]
-        return [builds[client] for client in named or builds if builds[client]]
+        # The scenarios of each client use the Rust agent as a rival.
+        needed = {"rust", *named} if named else set(builds)
+        return [builds[client] for client in sorted(needed) if builds[client]]
 
     @contextlib.contextmanager
     def _start(
