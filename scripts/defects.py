@@ -376,7 +376,7 @@ DEFECTS = [
      "after(sent, certainPart(length))", "after(now, certainPart(length))",
      [*SCENARIOS, "go::a_lease_counts_from_its_request"]),
     ("rust-work-not-told", "a loss reaches the work in Rust", WORK + "attempt.rs",
-     "stop.request();", "", [*SCENARIOS, "services::rust::loss_during"]),
+     "_ = losses.first() => {}", "", [*SCENARIOS, "services::rust::loss_during"]),
     ("rust-close-unlocks-work", "a closed client in Rust keeps the lock of work that still runs", WORK + "attempt.rs",
      "options.is_released_by_work = true;", "", [*SCENARIOS, "services::rust::shutdown_during"]),
     ("rust-failed-work-succeeds", "a job whose work has failed in Rust runs again", WORK + "attempt.rs",

@@ -8,6 +8,7 @@ use test_support::PATIENCE;
 use test_support::blocked_runtime::runtime_with;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve, wait_for_lock};
+use test_support::wait::wait_until;
 use ticketlock_client::{Client, Error, Outcome, OutcomeStatus, RunError};
 use tokio::sync::oneshot;
 
@@ -85,6 +86,32 @@ fn the_end_of_the_runtime_does_not_release_the_lock_of_unfinished_work() {
 
     drop(application);
     server.block_on(expect_held(&client, "k"));
+}
+
+#[test]
+fn a_loss_a_revoke_and_close_reach_work_that_blocks_its_runtime() {
+    let server = runtime_with(1);
+    let client = server.block_on(async { connect(serve().await, "me").await });
+    let (begin, terms) = std::sync::mpsc::channel();
+    let leader = client.lock("k").lead(move |lock, stop| {
+        let begin = begin.clone();
+        async move {
+            begin.send(lock.fencing_token()).expect("the test waits");
+            wait_until("the work is told to stop", || stop.is_requested());
+            Ok::<_, Error>(())
+        }
+    });
+    let application = runtime_with(1);
+    application.spawn(leader.into_future());
+
+    for within in [Duration::ZERO, Duration::from_secs(600)] {
+        let token = terms.recv().expect("a term");
+        server
+            .block_on(client.revoke("k", token, "test", "ops", within))
+            .expect("a response");
+    }
+    terms.recv().expect("a last term");
+    server.block_on(client.close(PATIENCE)).expect("the work ends");
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! Acquires locks, awaits the work under them, releases them, and decides how the run has ended.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,23 +45,23 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, E>>>(
     let guards = Vec::from_iter(guards.into_iter().map(Arc::new));
 
     let stop = caller.new_stop();
+    let gives_up = caller.gives_up();
+    stop.request_after(caller, async move {
+        tokio::select! {
+            biased;
+            _ = losses.first() => {}
+            _ = gives_up => {}
+        }
+    });
+
     let unfinished = UnfinishedWork {
         caller,
         guards: guards.clone(),
     };
     let working = AssertUnwindSafe(async { work(guards.clone(), stop.clone()).await }).catch_unwind();
-    let mut working = pin!(enclosing.around(stop.apply_to(working)));
-    let undisturbed = tokio::select! {
-        biased;
-        _ = losses.first() => None,
-        _ = caller.gives_up() => None,
-        ended = &mut working => Some(ended),
-    };
+    let ended = enclosing.around(stop.apply_to(working)).await;
+    // This also ends the tasks that watch for the causes.
     stop.request();
-    let ended = match undisturbed {
-        Some(ended) => ended,
-        None => working.await,
-    };
     unfinished.finish();
 
     let interruption = caller.interruption();

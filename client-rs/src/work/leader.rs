@@ -1,7 +1,6 @@
 //! A leader: work that queues again whenever it has lost its lock.
 
 use std::fmt::Display;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,22 +128,26 @@ impl Term {
     /// Awaits the work, and tells it to stop if an operator asks for the lock.
     async fn serve<T>(&mut self, caller: &Caller, guard: Arc<Guard>, stop: Stop, work: impl Future<Output = T>) -> T {
         let began = caller.client.clock.now();
-        let mut events = guard.events();
-        let mut work = pin!(work);
-        let result = loop {
-            tokio::select! {
-                biased;
-                Some(event) = events.next() => {
-                    if let GuardEvent::ReleaseRequested(request) = event {
-                        tracing::warn!(key = guard.key(), by = request.by, reason = request.message, "leader revoked");
-                        self.is_revoked = true;
-                        stop.request();
-                    }
-                }
-                result = &mut work => break result,
-            }
-        };
+        stop.request_after(caller, until_revoked(Arc::clone(&guard)));
+        let result = work.await;
+        self.is_revoked = guard.status().read().release_request.is_some();
         self.length = caller.client.clock.now().saturating_sub(began);
         result
+    }
+}
+
+/// Waits until an operator asks for the lock, or the lock has ended.
+async fn until_revoked(guard: Arc<Guard>) {
+    let mut events = guard.events();
+    while let Some(event) = events.next().await {
+        if let GuardEvent::ReleaseRequested(request) = event {
+            tracing::warn!(
+                key = guard.key(),
+                by = request.by,
+                reason = request.message,
+                "leader revoked"
+            );
+            return;
+        }
     }
 }

@@ -34,6 +34,18 @@ impl Stop {
         self.0.cancel();
     }
 
+    /// Requests the stop when `cause` completes. That happens on the client's thread, so it also reaches work that never
+    /// awaits anything.
+    pub(super) fn request_after(&self, caller: &Caller, cause: impl Future<Output = ()> + Send + 'static) {
+        let stop = self.clone();
+        // The task is dropped if the client's runtime ends, and the locks are lost then.
+        let requests_on_drop = self.0.clone().drop_guard();
+        caller.client.background.spawn(async move {
+            stop.0.run_until_cancelled(cause).await;
+            drop(requests_on_drop);
+        });
+    }
+
     /// Runs `work` so that this signal also reaches the runs that it starts.
     pub(super) async fn apply_to<T>(&self, work: impl Future<Output = T>) -> T {
         CURRENT.scope(self.clone(), work).await
@@ -70,12 +82,15 @@ impl Caller {
     }
 
     /// Waits until the caller gives up.
-    pub(super) async fn gives_up(&self) -> Interruption {
+    pub(super) fn gives_up(&self) -> impl Future<Output = Interruption> + use<> {
         let mut is_closing = self.is_closing.clone();
-        tokio::select! {
-            biased;
-            _ = is_closing.wait_for(|is_closing| *is_closing) => Interruption::Closed,
-            () = self.cancellation.cancelled() => Interruption::Cancelled,
+        let cancellation = self.cancellation.clone();
+        async move {
+            tokio::select! {
+                biased;
+                _ = is_closing.wait_for(|is_closing| *is_closing) => Interruption::Closed,
+                () = cancellation.cancelled() => Interruption::Cancelled,
+            }
         }
     }
 }
