@@ -8,6 +8,7 @@ The exit status is 0 if all checks, or all named ones, have passed with the pres
 """
 
 import argparse
+import fcntl
 import hashlib
 import json
 import os
@@ -127,7 +128,6 @@ def make(check: str, log: Path) -> bool:
 
 def run(check: str) -> None:
     """Runs a check, and keeps its result. An interrupted check has none."""
-    RESULTS.mkdir(parents=True, exist_ok=True)
     result_file(check).unlink(missing_ok=True)
     log = RESULTS / f"{check}.log"
     commit = present_commit()
@@ -191,6 +191,8 @@ def report(checks: list[str]) -> set[str]:
 
     print(f"{len(passed)} of {len(checks)} checks have passed with {commit}.")
     print(f"The checks took {total_seconds / 60:.0f} minutes.")
+    if len(passed) < len(checks):
+        print(f"The logs are in {RESULTS}. To repeat a check, name it after the level.")
     return passed
 
 
@@ -213,6 +215,15 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
+def exclude_other_runs() -> None:
+    """Takes a lock that lasts until this process ends."""
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(RESULTS, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        sys.exit("another run of checks uses this clone: wait until it has ended")
+
+
 def main() -> int:
     arguments = parse_arguments()
     checks = LEVELS[arguments.level]
@@ -220,6 +231,8 @@ def main() -> int:
     if arguments.list:
         print(json.dumps(selected))
         return 0
+    if not arguments.table:
+        exclude_other_runs()
     if arguments.again:
         for check in selected:
             result_file(check).unlink(missing_ok=True)
