@@ -33,7 +33,8 @@ pub fn only_a_confirmed_lock_is_detached(language: Language) {
     let (link, mut waiter) = runtime.block_on(start_behind_proxy(language, &server));
     let mut holder = Agent::start(language, &server.endpoint);
     holder.lock("first", "k");
-    waiter.ask("lock next k 3000 - detach", "queued");
+    // The grant of a job needs an acknowledgement.
+    waiter.ask("lock next k 3000 - record_run detach", "queued");
     link.send_replace(Link::NoRequests);
     holder.unlock("first");
     let withdrawn = wait_for_history(&server, "withdrawn");
