@@ -250,6 +250,30 @@ async fn miss_a_grant(request_id: Option<[u8; 16]>) -> Result<Unlocked, Error> {
     unlocked.await.expect("joined").expect("no panic")
 }
 
+/// Goal: a request that must not wait does not join the queue when it is repeated after a missed grant.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_try_does_not_wait() {
+    let address = serve().await;
+    let (proxy, link) = start_proxy(address).await;
+    let builder = Client::builder().endpoint(proxy.to_string()).owner("late");
+    let late = builder
+        .connect_timeout(Duration::from_secs(30))
+        .connect()
+        .await
+        .expect("connected");
+    let _opens_session = late.lock("other").await.expect("free");
+    let rival = client(address, "rival").await;
+    let mut events = rival.watch("k").await.expect("a watch");
+
+    link.send_replace(Link::NoResponses);
+    let tried = tokio::spawn(late.lock("k").no_wait().max_hold(Duration::from_secs(1)).into_future());
+    until(&mut events, LockEventKind::Expired, "late").await;
+    let _held = rival.lock("k").await.expect("free");
+    link.send_replace(Link::Open);
+    let error = tried.await.expect("no panic").expect_err("held");
+    assert_eq!(error.reason(), "WOULD_WAIT");
+}
+
 /// Goal: if a lock is lost before its command has started, `ticketlock lock` waits again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_could_not_start_in_time_waits_again() {

@@ -142,17 +142,18 @@ impl LockOptions {
 
     /// Shortens a limited wait by the time since `began`, which earlier requests of the same call have used.
     pub(crate) fn count_wait_from(&mut self, began: Duration, now: Duration) {
-        if let Some(wait) = self.wait
-            && !wait.is_zero()
-        {
+        if let Some(wait) = self.wait {
             self.deadline = Some(began.saturating_add(wait));
             self.set_wait_from(now);
         }
     }
 
-    /// Shortens `wait` to what is left of it for an attempt at the time `at`. It stays above zero, because zero would
-    /// mean not to wait at all.
+    /// Shortens `wait` to what is left of it for an attempt at the time `at`. Zero means not to wait at all, so it
+    /// stays as it is, and no other time becomes zero.
     pub(crate) fn set_wait_from(&mut self, at: Duration) {
+        if self.wait == Some(Duration::ZERO) {
+            return;
+        }
         let left = |deadline: Duration| deadline.saturating_sub(at).max(Duration::from_millis(1));
         self.wait = self.deadline.map(left);
     }
