@@ -8,7 +8,7 @@ use ticketlock_client::Client;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::builder().use_environment().connect().await?;
-    let run = client.lock("reports/daily").run(async |lock, _stop| {
+    let run = client.lock("jobs/daily").run(async |lock, _stop| {
         println!("token {}", lock.fencing_token()); // Your work, which may fail with `?`.
         std::io::Result::Ok(())
     });

@@ -10,7 +10,8 @@ use ticketlock_client::{Client, RunError};
 use tokio::time::sleep;
 
 async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
-    let request = client.lock(format!("orders/{id}")).max_hold(Duration::from_secs(30));
+    let key = format!("jobs/orders/{id}");
+    let request = client.lock(key).max_hold(Duration::from_secs(30));
     let run = request.run(async |lock, _stop| {
         let step = tokio::task::spawn_blocking(move || {
             println!("begin {}", lock.fencing_token());

@@ -22,8 +22,8 @@ async fn work(lock: Arc<Guard>, stop: Stop) -> io::Result<()> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder().use_environment().connect_lazy()?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let leader = client.lock("leader/mailer").ttl(Duration::from_secs(10)).lead(work);
-    match leader.until(terminate.recv()).await {
+    let request = client.lock("jobs/leader/mailer").ttl(Duration::from_secs(10));
+    match request.lead(work).until(terminate.recv()).await {
         Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // SIGTERM has ended the wait.
         result => result?,
     }

@@ -18,11 +18,11 @@ use test_support::agent_programs::{clients, java, node, prepared, python};
 const RUN_WITH_SERVER: &str = r#"
     ip link set lo up; "$0" serve --store memory: --log error >/dev/null & trap "kill $!" EXIT
     "$@"
-    "$0" lock reports/daily -n -- true"#;
+    "$0" lock jobs/daily -n -- true"#;
 /// Runs the command again, until SIGTERM.
 const RUN_UNTIL_SIGTERM: &str = r#"
     sh -c 'echo $$; exec "$@"' sh "$@" | { read pid; read token; kill $pid || true; cat; }
-    "$0" lock reports/daily -n -- true"#;
+    "$0" lock jobs/daily -n -- true"#;
 
 fn check(program: &Command) {
     check_with(&format!("{RUN_WITH_SERVER}{RUN_UNTIL_SIGTERM}"), program);

@@ -35,4 +35,4 @@ class ModuleTest(ManualTest):
 
     def check_takes_and_releases_a_lock(self) -> None:
         self.assertRegex(self.output_of("application/application"), r"^token \d+$")
-        self.output_of("ticketlock lock reports/daily --no-wait -- true")
+        self.output_of("ticketlock lock jobs/daily --no-wait -- true")

@@ -28,4 +28,4 @@ class ReadmeTest(ModuleTest):
         program.expect(r"^token \d+$")
         program.process.send_signal(signal.SIGTERM)
         self.assertEqual(program.finish()[0], 0)
-        self.output_of("ticketlock lock reports/daily --no-wait -- true")
+        self.output_of("ticketlock lock jobs/daily --no-wait -- true")

@@ -133,7 +133,7 @@ class PoolTest(TestCase):
             sys.executable,
             "-B",
             "-c",
-            program.replace("127.0.0.1:8476", self.server.grpc),
+            program.replace("Client()", f"Client({self.server.grpc!r})"),
         ]
         self.assertIn(
             "deploying to a",

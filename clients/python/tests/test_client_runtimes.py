@@ -106,7 +106,7 @@ class RuntimeTest(TestCase):
         ):
             child.expect("token")
             self.assertEqual(
-                (child.stop(), client.get("reports/daily").holders), (143, [])
+                (child.stop(), client.get("jobs/daily").holders), (143, [])
             )
 
     def test_gevent(self) -> None:

@@ -100,7 +100,7 @@ fn check(program: impl Fn(u16) -> Command) {
         wait_until("a retry succeeds", || status_of(retried.post()) == "200");
     }
 
-    let idle = server.run(&["lock", "orders/7", "--detach", "--wait=20s"]);
+    let idle = server.run(&["lock", "jobs/orders/7", "--detach", "--wait=20s"]);
     assert!(idle.status.success(), "{idle:?}");
     let before = steps();
     for pair in Vec::from_iter(before.lines()).chunks(2) {
