@@ -144,7 +144,7 @@ impl Server {
             .map_err(ServeError::Access)?;
 
         let clock = Clock::new();
-        let telemetry = Telemetry::with_prefixes(clock, config.metrics, &options.monitored_prefixes);
+        let telemetry = Telemetry::with_options(clock, config.metrics, &options);
         let observer = Arc::clone(&telemetry);
         let started = Service::start_with(store, Arc::new(config), options, clock, ids, observer).await;
         let service = started.map_err(|error| ServiceError::from(&error))?;

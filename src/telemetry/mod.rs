@@ -25,6 +25,7 @@ use ticketlock_core::command::UnlockReply;
 use ticketlock_core::types::{Mode, RefusedReason, TicketId, Time};
 use tonic::{Code, Status};
 
+use crate::config::ServerOptions;
 use crate::service::warnings::WarningKind;
 use crate::service::{Clock, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
@@ -110,9 +111,9 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Creates all series whose labels are known, with separate ones for the keys below each prefix. If not
+    /// Creates all series whose labels are known, with separate ones for the keys below each monitored prefix. If not
     /// `is_enabled`, only the log is written.
-    pub(crate) fn with_prefixes(clock: Clock, is_enabled: bool, prefixes: &[String]) -> Arc<Self> {
+    pub(crate) fn with_options(clock: Clock, is_enabled: bool, options: &ServerOptions) -> Arc<Self> {
         let recorder = Recorder::new(is_enabled);
         recorder.create_known_series();
         let mode = |mode: &'static str| ModeSeries {
@@ -131,7 +132,7 @@ impl Telemetry {
             exclusive: mode("exclusive"),
             shared: mode("shared"),
             permits: mode("permits"),
-            prefixes: PrefixMetrics::new(&recorder, prefixes),
+            prefixes: PrefixMetrics::new(&recorder, options),
             handoff: recorder.histogram(&names::HANDOFF, &[]),
             handoffs: Handoffs::default(),
             statistics: Statistics::new(),
@@ -230,6 +231,12 @@ impl Telemetry {
         self.recorder
             .counter(&names::ACQUISITIONS, &[mode_label(mode), refused_label(reason, cause)])
             .increment(1);
+    }
+
+    /// Counts the refusal of a request that must not wait in the metrics by prefix.
+    pub(crate) fn count_refused_try(&self, key: &str, reason: RefusedReason, cause: Option<&Cause>) {
+        let is_frozen = matches!(cause, Some(Cause::Frozen(_)));
+        self.prefixes.count_refusal(key, reason, is_frozen);
     }
 
     pub fn count_unlock(&self, reply: &UnlockReply) {

@@ -82,6 +82,9 @@ metrics! {
          0 if nobody waits.";
     PREFIX_GRANTS = Counter, "ticketlock_prefix_grants_total", ["prefix"],
         "Grants for each of the monitored-prefixes. All remaining keys count as other.";
+    PREFIX_REFUSALS = Counter, "ticketlock_prefix_refusals_total", ["prefix", "reason"],
+        "Requests that ended without a grant, except for errors and skipped jobs, by prefix and reason: wait_timeout, \
+         cancelled, disconnected, would_wait, revoked, deadlock, frozen, permanent.";
     PREFIX_WAIT = Histogram(SLOW_SECONDS), "ticketlock_prefix_wait_seconds", ["prefix"],
         "Time in the queue before a grant, by prefix. Grants without a wait are not included.";
     PREFIX_HOLD = Histogram(SLOW_SECONDS), "ticketlock_prefix_hold_seconds", ["prefix"],

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::job::Run;
 use ticketlock_core::output::{EffectDetails, KeyEvent, KeyEventKind};
-use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, TicketId, Time};
+use ticketlock_core::types::{LockSpec, LostReason, OutcomeStatus, RefusedReason, TicketId, Time};
 use tracing::{debug, error, info, warn};
 
 use super::histograms::gauge_value_of_size;
@@ -31,7 +31,7 @@ impl Observer for Telemetry {
     fn key_changed_at(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
         let cause = details.and_then(|details| details.cause.as_deref());
         if self.is_enabled {
-            self.count_key_event(shard, key_event, cause, arrived);
+            self.count_key_event(shard, key_event, details, arrived);
         }
         self.statistics.key_changed(key_event, || EndDetails::of(details));
         if let Some(details) = details {
@@ -48,6 +48,10 @@ impl Observer for Telemetry {
         if is_logged {
             log_key_event(key_event, cause);
         }
+    }
+
+    fn would_wait(&self, key: &str, cause: Option<&Cause>) {
+        self.count_refused_try(key, RefusedReason::WouldWait, cause);
     }
 
     fn run_ended(&self, run: &Run) {
@@ -206,7 +210,7 @@ impl Telemetry {
         }
     }
 
-    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, cause: Option<&Cause>, arrived: Time) {
+    fn count_key_event(&self, shard: u32, key_event: &KeyEvent, details: Option<&EffectDetails>, arrived: Time) {
         let series = self.mode_series(key_event.spec.mode);
         let prefix = self.prefixes.series_of(&key_event.spec.key);
         match &key_event.kind {
@@ -237,7 +241,12 @@ impl Telemetry {
                     .increment(1);
                 self.handoffs.remove(shard, key_event.ticket);
             }
-            KeyEventKind::Left { reason, .. } => self.count_refusal_because(key_event.spec.mode, *reason, cause),
+            KeyEventKind::Left { reason, .. } => {
+                let cause = details.and_then(|details| details.cause.as_deref());
+                let is_frozen = details.is_some_and(|details| details.freeze.is_some());
+                self.count_refusal_because(key_event.spec.mode, *reason, cause);
+                self.prefixes.count_refusal(&key_event.spec.key, *reason, is_frozen);
+            }
             KeyEventKind::Withdrawn => {
                 self.handoffs.remove(shard, key_event.ticket);
             }

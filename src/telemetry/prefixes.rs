@@ -1,8 +1,10 @@
 //! The metrics by prefix. A key counts for the longest monitored prefix with which it begins, or else for `other`.
 
 use metrics::{Counter, Gauge, Histogram};
+use ticketlock_core::types::RefusedReason;
 
 use super::histograms::gauge_value;
+use super::labels::refused_label;
 use super::names;
 use super::prefix_tree::PrefixTree;
 use super::recorder::Recorder;
@@ -10,11 +12,22 @@ use crate::config::ServerOptions;
 use crate::service::Service;
 use crate::service::census::Census;
 
+/// The reasons that count as refusals. With the others, a job is skipped, or a retry comes after its request's end.
+const REFUSALS: [RefusedReason; 6] = [
+    RefusedReason::WaitTimeout,
+    RefusedReason::Cancelled,
+    RefusedReason::Disconnected,
+    RefusedReason::WouldWait,
+    RefusedReason::Revoked,
+    RefusedReason::Deadlock,
+];
+
 pub(super) struct PrefixMetrics {
     /// Finds positions in `monitored`.
     tree: PrefixTree,
     monitored: Vec<PrefixSeries>,
     other: PrefixSeries,
+    options: ServerOptions,
 }
 
 /// The metrics that exist separately for each prefix.
@@ -22,6 +35,9 @@ pub(super) struct PrefixSeries {
     pub grants: Counter,
     pub wait: Histogram,
     pub hold: Histogram,
+    refusals: [(RefusedReason, Counter); REFUSALS.len()],
+    frozen_refusals: Counter,
+    permanent_refusals: Counter,
     holders: Gauge,
     waiters: Gauge,
     frozen_waiters: Gauge,
@@ -31,9 +47,9 @@ pub(super) struct PrefixSeries {
 }
 
 impl PrefixMetrics {
-    pub(super) fn new(recorder: &Recorder, prefixes: &[String]) -> Self {
+    pub(super) fn new(recorder: &Recorder, options: &ServerOptions) -> Self {
         // Two groups with the same label would overwrite each other's gauges.
-        let mut prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
+        let mut prefixes: Vec<&str> = options.monitored_prefixes.iter().map(String::as_str).collect();
         prefixes.retain(|prefix| *prefix != ServerOptions::OTHER_PREFIX);
         prefixes.sort_unstable();
         prefixes.dedup();
@@ -45,6 +61,7 @@ impl PrefixMetrics {
                 .map(|prefix| PrefixSeries::new(recorder, prefix))
                 .collect(),
             other: PrefixSeries::new(recorder, ServerOptions::OTHER_PREFIX),
+            options: options.clone(),
         }
     }
 
@@ -52,6 +69,23 @@ impl PrefixMetrics {
     pub(super) fn series_of(&self, key: &str) -> &PrefixSeries {
         let monitored = self.tree.find(key).and_then(|position| self.monitored.get(position));
         monitored.unwrap_or(&self.other)
+    }
+
+    /// Counts a request that has ended without a grant. That is expected of frozen keys and of the keys of leaders, so
+    /// they get labels that an alert can leave out.
+    pub(super) fn count_refusal(&self, key: &str, reason: RefusedReason, is_frozen: bool) {
+        let series = self.series_of(key);
+        let Some((_, of_reason)) = series.refusals.iter().find(|(counted, _)| *counted == reason) else {
+            return;
+        };
+
+        if is_frozen {
+            series.frozen_refusals.increment(1);
+        } else if self.options.is_permanent(key) {
+            series.permanent_refusals.increment(1);
+        } else {
+            of_reason.increment(1);
+        }
     }
 
     /// Sets the gauges to the present state of the service, and returns the total of all prefixes.
@@ -73,10 +107,14 @@ impl PrefixMetrics {
 impl PrefixSeries {
     fn new(recorder: &Recorder, prefix: &str) -> Self {
         let labels = &[prefix];
+        let refusals = |reason: &str| recorder.counter(&names::PREFIX_REFUSALS, &[prefix, reason]);
         Self {
             grants: recorder.counter(&names::PREFIX_GRANTS, labels),
             wait: recorder.histogram(&names::PREFIX_WAIT, labels),
             hold: recorder.histogram(&names::PREFIX_HOLD, labels),
+            refusals: REFUSALS.map(|reason| (reason, refusals(refused_label(reason, None)))),
+            frozen_refusals: refusals("frozen"),
+            permanent_refusals: refusals("permanent"),
             holders: recorder.gauge(&names::PREFIX_HOLDERS, labels),
             waiters: recorder.gauge(&names::PREFIX_WAITERS, labels),
             frozen_waiters: recorder.gauge(&names::PREFIX_FROZEN_WAITERS, labels),

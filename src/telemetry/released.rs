@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ticketlock_core::types::{Mode, RefusedReason};
 
 use super::{RefusedCall, Telemetry};
+use crate::config::ServerOptions;
 use crate::status::ErrorReason;
 use crate::system::clock::Clock;
 
@@ -12,7 +13,7 @@ impl Telemetry {
     /// Creates all series whose labels are known, with the value zero. If not `is_enabled`, only the log is written.
     #[must_use]
     pub fn new(clock: Clock, is_enabled: bool) -> Arc<Self> {
-        Self::with_prefixes(clock, is_enabled, &[])
+        Self::with_options(clock, is_enabled, &ServerOptions::default())
     }
 
     /// Logs a rejected request, unless there are too many of them.

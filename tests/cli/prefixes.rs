@@ -1,7 +1,9 @@
 //! Goal: the metrics by prefix say who waits and why, and the server refuses a list that it cannot report.
 
+use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::programs::serve_command;
+use test_support::wait::wait_until;
 
 use crate::jobs::{check, metric, start};
 use crate::running::Running;
@@ -53,6 +55,41 @@ fn a_holder_is_only_blamed_if_others_wait_for_it() {
         let mut prefixes = vec!["alone", "stuck", "manual", "frozen", "leader", "other"];
         prefixes.retain(|prefix| of_prefix(&server, name, prefix) > 0.0);
         assert_eq!(prefixes.join(" "), expected, "{name}");
+    }
+}
+
+#[test]
+fn refusals_of_frozen_keys_and_of_leaders_have_their_own_reasons() {
+    let server = start(&["--monitored-prefixes=a/", "--permanent-prefixes=a/leader"]);
+    let refusals = |reason: &str| {
+        let series = format!(r#"ticketlock_prefix_refusals_total{{prefix="a/",reason="{reason}"}}"#);
+        metric(&server, &series)
+    };
+    for key in ["a/held", "a/leader"] {
+        check(&server, &format!("lock {key} --detach --ttl 10m"), 0);
+    }
+    check(&server, "lock a/frozen --once done true", 0);
+    check(&server, "freeze a/frozen --for 1h --reason test", 0);
+
+    check(&server, "lock a/frozen --once done true", 0);
+    for key in ["a/held", "a/leader", "a/frozen"] {
+        check(&server, &format!("lock {key} --no-wait true"), 75);
+        check(&server, &format!("lock {key} --wait 2s true"), 75);
+        let waiter = Running::waiting(&server, key, "true");
+        waiter.signal(Signal::TERM);
+        waiter.finish();
+    }
+
+    for (reason, count) in [
+        ("frozen", 3.0),
+        ("permanent", 3.0),
+        ("would_wait", 1.0),
+        ("wait_timeout", 1.0),
+        ("cancelled", 1.0),
+        ("disconnected", 0.0),
+    ] {
+        wait_until(reason, || refusals(reason) >= count);
+        assert_eq!(refusals(reason), count, "{reason}");
     }
 }
 

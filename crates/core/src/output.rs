@@ -126,13 +126,6 @@ impl Step {
         self.details.push_back(NumberedDetails { effect_number, details });
     }
 
-    /// Adds the cause of a refusal to the latest effect, if it has one.
-    pub(crate) fn add_cause(&mut self, cause: Option<&Arc<Cause>>) {
-        if let Some(cause) = cause {
-            self.add_details(EffectDetails::of_cause(cause));
-        }
-    }
-
     /// Adds the change that records the end of a request, together with its cause if it has one.
     #[inline]
     pub(crate) fn push_end(&mut self, change: Change, cause: Option<&Arc<Cause>>) {
@@ -204,7 +197,8 @@ pub struct EffectDetails {
     pub member: Option<Arc<str>>,
     /// For a grant on a key with a pool: the names of the members (M1).
     pub members: Vec<Arc<str>>,
-    /// For a request that waits, must not wait, or has waited too long: the freeze of its key (F1).
+    /// For a request that waits, must not wait, or has waited too long, and for the published end of a wait: the freeze
+    /// of its key (F1).
     pub freeze: Option<ActiveFreeze>,
     /// For a waiter: the latest promotion since it has joined the queue, which can be its own (Q7).
     pub promotion: Option<Arc<Promotion>>,

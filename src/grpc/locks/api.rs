@@ -135,10 +135,11 @@ impl LockApi {
         let caller = caller_of(&request);
         let mut request = requests::try_lock_with_options(request.into_inner(), &self.service.limits())?;
         self.identify(&connection, &caller, &mut request)?;
-        let mode = request.spec.mode;
+        let spec = Arc::clone(&request.spec);
         let tried = self.service.try_lock_with_options(request).await?;
         if let TryReply::Refused { reason, .. } = tried.reply {
-            self.telemetry.count_refusal_because(mode, reason, tried.cause());
+            self.telemetry.count_refusal_because(spec.mode, reason, tried.cause());
+            self.telemetry.count_refused_try(&spec.key, reason, tried.cause());
         }
         Ok(v1::TryLockResponse {
             store_id: self.service.store_id().to_vec(),

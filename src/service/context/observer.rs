@@ -55,6 +55,11 @@ pub trait Observer: Send + Sync + 'static {
         self.key_changed_with_details(shard, key_event, details);
     }
 
+    /// The request of a stream was refused because it must not wait. That is no change of its key.
+    fn would_wait(&self, key: &str, cause: Option<&Cause>) {
+        let _ = (key, cause);
+    }
+
     /// The hold of a job has ended. This is not called for keys below the permanent prefixes, whose holders are meant
     /// to be stopped.
     fn run_ended(&self, run: &Run) {

@@ -4,7 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use ticketlock_core::command::Reply;
-use ticketlock_core::output::{Effect, EffectDetails};
+use ticketlock_core::output::{Effect, EffectDetails, Event};
+use ticketlock_core::types::RefusedReason;
 
 use super::commit_queue::{AfterCommit, CommitQueue, QueuedStep};
 use super::event_queue::{StreamItem, TicketEvent};
@@ -42,6 +43,12 @@ impl Shard {
                     let Some(subscriber) = subscribers.get_mut(&stream) else {
                         return;
                     };
+                    if let Event::Refused { reason, .. } = &event
+                        && *reason == RefusedReason::WouldWait
+                    {
+                        let cause = details.and_then(|details| details.cause.as_deref());
+                        self.context.observer.would_wait(&subscriber.spec.key, cause);
+                    }
                     let details = details.map(|details| Box::new(details.clone()));
                     let is_last = subscriber.send(self.number, TicketEvent { ticket, event, details });
                     if is_last {

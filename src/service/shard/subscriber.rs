@@ -15,7 +15,7 @@ use crate::status::ApiError;
 
 pub(super) struct Subscriber {
     stream: Stream,
-    spec: Arc<LockSpec>,
+    pub(super) spec: Arc<LockSpec>,
     events: EventOptions,
     options: RequestOptions,
     queue: Arc<EventQueue>,

@@ -182,6 +182,17 @@ impl Shard {
         }
     }
 
+    /// Adds the cause to the end of a wait that was published last, and the freeze that has held the ticket back.
+    pub(crate) fn add_details_of_ended_wait(&self, index: TicketIndex, cause: Option<&Arc<Cause>>, step: &mut Step) {
+        let ticket = &self.tickets[index];
+        let freeze = self.freeze_of(&ticket.spec.key).filter(|_| ticket.promotion.is_none());
+        if cause.is_some() || freeze.is_some() {
+            let mut details = cause.map(EffectDetails::of_cause).unwrap_or_default();
+            details.freeze = freeze.cloned();
+            step.add_details(details);
+        }
+    }
+
     fn details_of_refusal(&self, cause: &Arc<Cause>) -> EffectDetails {
         let mut details = EffectDetails::of_cause(cause);
         if let Cause::Frozen(freeze) = &**cause {

@@ -370,7 +370,7 @@ impl Shard {
 
         self.keys[key].queue.remove(&mut self.tickets, index);
         self.publish(index, KeyEventKind::Left { reason, by }, step);
-        step.add_cause(cause);
+        self.add_details_of_ended_wait(index, cause, step);
 
         let end = TicketEnd {
             lasted: step.now.since(self.tickets[index].wait.since),
