@@ -372,6 +372,8 @@ tests:
         values: "0x20 1x60"
       - series: 'ticketlock_warning{job="ticketlock", instance="certificate_expired", kind="certificate_expired"}'
         values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="reload_failed", kind="reload_failed"}'
+        values: "0x20 1x60"
       - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="slow_commits"}'
         values: "0x54 1x5 0x20"
       - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="cannot_take_over"}'
@@ -389,7 +391,49 @@ tests:
           - {labels: '{alertname="TicketlockStandbyCannotTakeOver", instance="cannot_take_over"}', value: 1}
           - {labels: '{alertname="TicketlockCertificateExpiring", instance="certificate_expiring"}', value: 1}
           - {labels: '{alertname="TicketlockCertificateExpired", instance="certificate_expired"}', value: 1}
+          - {labels: '{alertname="TicketlockReloadFailed", instance="reload_failed"}', value: 1}
           - {labels: '{alertname="TicketlockGrantsPaused", instance="paused"}', value: 1}
+  - name: only a lasting share of many timeouts raises an alert
+    interval: 1m
+    input_series:
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="timeouts", reason="wait_timeout"}'
+        values: "0+8x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="timeouts"}'
+        values: "0+2x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="deadlines", reason="cancelled"}'
+        values: "0+8x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="deadlines"}'
+        values: "0x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="small share", reason="wait_timeout"}'
+        values: "0+19x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="small share"}'
+        values: "0+81x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="few", reason="wait_timeout"}'
+        values: "0+1x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="few"}'
+        values: "0x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="burst", reason="wait_timeout"}'
+        values: "0x8 500 1000x20"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="burst"}'
+        values: "0+2x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="tries", reason="would_wait"}'
+        values: "0+8x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="tries"}'
+        values: "0x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="frozen", reason="frozen"}'
+        values: "0+8x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="frozen"}'
+        values: "0x30"
+      - series: 'ticketlock_prefix_refusals_total{job="ticketlock", prefix="leaders", reason="permanent"}'
+        values: "0+8x30"
+      - series: 'ticketlock_prefix_grants_total{job="ticketlock", prefix="leaders"}'
+        values: "0x30"
+    promql_expr_test:
+      - expr: count by (prefix) (last_over_time(ALERTS{alertname="TicketlockTimeouts", alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{prefix="timeouts"}', value: 1}
+          - {labels: '{prefix="deadlines"}', value: 1}
   - name: no server is monitored
     interval: 15s
     input_series:

@@ -73,6 +73,14 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} has expired"
           description: "Clients cannot connect. Replace its files, and the server loads them within seconds."
+      - alert: TicketlockReloadFailed
+        expr: max by (job, instance) (ticketlock_warning{kind="reload_failed"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its changed access file or certificate"
+          description: "It keeps the earlier version, so a removed access token still works. Its log names the file and the problem."
       - alert: TicketlockGrantsPaused
         expr: max by (job, instance) (ticketlock_grants_paused_seconds) > 0
         labels:
@@ -129,6 +137,18 @@ groups:
         annotations:
           summary: "A client of {{ $labels.instance }} has been waiting for a lock for more than an hour"
           description: "`ticketlock ls` shows which locks have waiters, and who holds them."
+      # A client whose own deadline ends cancels or disconnects. Try-locks, frozen keys and permanent-prefixes have other reasons.
+      # One timeout for four grants is a share of 20 %.
+      - alert: TicketlockTimeouts
+        expr: >-
+          sum by (job, prefix) (increase(ticketlock_prefix_refusals_total{reason=~"wait_timeout|cancelled|disconnected"}[5m])) >= 10
+          > sum by (job, prefix) (increase(ticketlock_prefix_grants_total[5m])) / 4
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 20% of the requests for the prefix {{ $labels.prefix }} time out"
+          description: "Clients give up before they get their locks. `ticketlock ls` shows which locks have waiters, and who holds them."
       - alert: TicketlockNotReady
         expr: min by (job, instance) (ticketlock_ready and ticketlock_active == 1) < 1
         for: 1m
