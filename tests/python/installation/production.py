@@ -234,7 +234,8 @@ class ProductionTest(HostsTest):
             self.monitor.type("cat /etc/prometheus/prometheus.yml")
         )
         self.assertEqual(
-            source["jsonData"]["timeInterval"], settings["global"]["scrape_interval"]
+            source["jsonData"]["timeInterval"],
+            settings["scrape_configs"][0]["scrape_interval"],
         )
         dashboard = json.loads(
             self.monitor.type(f"cat {provider['options']['path']}/*.json")
