@@ -52,6 +52,21 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run ${{ matrix.stage }}
 
+  demo:
+    needs: format
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      COMPOSE_FILE: grafana/docker-compose.yml
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker compose up --detach
+      - run: scripts/check-demo.sh
+      - if: failure()
+        run: docker compose logs
+
   release:
     if: github.ref_type == 'tag'
     needs: test

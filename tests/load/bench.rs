@@ -26,7 +26,7 @@ fn check_every_workload(options: &[&str]) {
     let server = ServerProcess::start();
     wait_until("the server answers", || server.run(&["health"]).status.success());
 
-    for workload in ["pairs", "hot", "handoff", "waiters", "mixed"] {
+    for workload in ["pairs", "hot", "handoff", "waiters", "mixed", "busy"] {
         let report = bench(&server, &[&[workload], options].concat());
         assert_eq!(report["errors"], 0, "{report}");
         let phases = report["phases"].as_array().expect("phases");

@@ -1,7 +1,7 @@
 apiVersion: 1
 datasources:
-  - name: Prometheus
-    uid: prometheus
+  - name: Ticketlock
+    uid: ticketlock
     type: prometheus
     access: proxy
     url: http://prometheus:9090

@@ -45,8 +45,8 @@ pub struct BenchArgs {
     /// Open one gRPC stream per lock, instead of a single stream per connection.
     #[arg(long)]
     pub plain: bool,
-    /// Duration of the measurement. Before it, `pairs`, `hot` and `mixed` run for a tenth of this time to warm up.
-    /// `waiters` ignores this option, and ends when all clients have had the lock.
+    /// Duration of the measurement. Before it, `pairs`, `hot`, `mixed` and `busy` run for a tenth of this time to warm
+    /// up. `waiters` ignores this option, and ends when all clients have had the lock.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_positive)]
     pub duration: Duration,
     /// Operations per second, of all workers together. Default: as many as possible. `handoff` and `waiters` ignore
@@ -73,6 +73,9 @@ pub enum Workload {
     Waiters,
     /// Like `pairs`, but one in ten operations uses a key that all workers share.
     Mixed,
+    /// Like `hot`, but a hold lasts for a random time of up to 100 ms, and a worker gives up after waiting as long. The
+    /// result only counts the granted requests.
+    Busy,
 }
 
 pub async fn run(mut args: BenchArgs) -> anyhow::Result<ExitCode> {

@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use ticketlock_client::{Client, Error, Outcome};
+use ticketlock::service::IdSource;
+use ticketlock_client::{Client, Error, Outcome, RefusedReason};
 
 use super::measure::{BenchResult, Latencies, PhaseResult, Stopwatch, new_latencies, record_latency};
 use super::{BenchArgs, Workload};
@@ -16,9 +17,14 @@ use super::{BenchArgs, Workload};
 /// Pause between two hand-offs, so that the server is idle when the next one starts.
 const HANDOFF_PAUSE: Duration = Duration::from_millis(30);
 
+/// The longest hold and the longest wait of [`Workload::Busy`].
+const BUSY_MS_MAX: u64 = 100;
+
 pub async fn run(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopwatch) -> anyhow::Result<BenchResult> {
     match args.workload {
-        Workload::Pairs | Workload::Hot | Workload::Mixed => run_lock_unlock(args, clients, stopwatch).await,
+        Workload::Pairs | Workload::Hot | Workload::Mixed | Workload::Busy => {
+            run_lock_unlock(args, clients, stopwatch).await
+        }
         Workload::Handoff => run_handoff(args, clients, stopwatch).await,
         Workload::Waiters => run_waiters(args, clients, stopwatch).await,
     }
@@ -127,6 +133,13 @@ impl Worker {
                 // immediately enters the queue again.
                 Workload::Hot => self.client.lock(&shared_key).await.map(drop),
                 Workload::Mixed if round % 10 == 0 => lock_and_unlock(&self.client, &shared_key).await,
+                Workload::Busy => match hold_for_random_time(&self.client, &shared_key).await {
+                    Err(Error::NotAcquired {
+                        reason: RefusedReason::WaitTimeout,
+                        ..
+                    }) => continue,
+                    result => result,
+                },
                 _ => lock_and_unlock(&self.client, &own_key).await,
             };
 
@@ -146,6 +159,13 @@ impl Worker {
 
 async fn lock_and_unlock(client: &Client, key: &str) -> Result<(), Error> {
     let guard = client.lock(key).await?;
+    guard.unlock(Outcome::default()).await?;
+    Ok(())
+}
+
+async fn hold_for_random_time(client: &Client, key: &str) -> Result<(), Error> {
+    let guard = client.lock(key).wait(Duration::from_millis(BUSY_MS_MAX)).await?;
+    sleep(Duration::from_millis(IdSource::system().draw() % BUSY_MS_MAX)).await;
     guard.unlock(Outcome::default()).await?;
     Ok(())
 }
