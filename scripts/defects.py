@@ -306,7 +306,7 @@ DEFECTS = [
     ("cancelled-waiter-stays", "a signal for the supervisor ends the wait", "src/cli/supervisor/relay.rs",
      "let _ = kill_process(parent, signal);", "let _ = (kill_process, parent, signal);", [*COMMAND, "cancellations::a_signal"]),
     ("clean-up-cut-short", "with --tree, a cancelled job can finish its clean-up", "src/cli/supervisor/mod.rs",
-     "time + CLEAN_UP_TIME <= now", "time <= now + CLEAN_UP_TIME", [*COMMAND, "cancellations::tree_waits"]),
+     "start.saturating_add(clean_up_time)", "start.saturating_sub(clean_up_time)", [*COMMAND, "cancellations::tree_waits"]),
     ("python-forgets-once", "a job in Python does not run after its success", "clients/python/src/ticketlock/_options.py",
      "            once=once,\n", "            once=once and f\"{once}{id(self)}\",\n", JOURNEYS),
     ("journey-last-first", "requests are granted in the order of the queue", RULES + "rules/lock.rs",

@@ -113,7 +113,10 @@ async fn run_in_partition(command: Command, settings: Settings) -> anyhow::Resul
 async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve(serve) => serve::run(*serve, settings).await,
-        Command::Lock(lock) => lock::run(lock, settings.is_default("endpoint")).await,
+        Command::Lock(mut lock) => {
+            lock.is_grace_stated = !settings.is_default("grace");
+            lock::run(lock, settings.is_default("endpoint")).await
+        }
         Command::Renew(renew) => by_number::renew(renew).await,
         Command::Unlock(unlock) => by_number::unlock(unlock).await,
         Command::ForceUnlock(force) => by_number::force_unlock(force).await,

@@ -15,6 +15,8 @@ use crate::jobs::{check, show};
 /// A shell that SIGTERM ends at once. Its child cleans up with a further process, which needs a line of input.
 const SLOW_CLEAN_UP: &str =
     r#"sh -c 'trap "echo cleaning; head -n 1 && echo saved; exit" TERM; echo ready; read line'; true"#;
+/// A shell that SIGTERM ends at once. Its child ignores that signal.
+const ENDLESS_CLEAN_UP: &str = r#"sh -c 'trap "" TERM; echo ready; exec sleep 600'; true"#;
 
 #[test]
 fn a_signal_for_the_supervisor_ends_the_wait() {
@@ -30,14 +32,20 @@ fn a_signal_for_the_supervisor_ends_the_wait() {
 
 #[test]
 fn tree_waits_for_a_slow_clean_up() {
-    side_by_side(["wrapper", "group"], |target| {
+    // A third of the lease is 4 s, and the default of `--grace` is 5 s. Neither limits the clean-up.
+    let cases = [
+        ("wrapper", "--verbose"),
+        ("group", "--verbose"),
+        ("wrapper", "--grace=5m"),
+    ];
+    side_by_side(cases, |(target, option)| {
         let server = ServerProcess::start();
-        let mut job = LockJob::start(&server, &["--tree", "--grace=100ms", "-c", SLOW_CLEAN_UP], "ready");
+        let mut job = LockJob::start(&server, &["--tree", "--ttl=12s", option, "-c", SLOW_CLEAN_UP], "ready");
         job.wait_for_supervisor();
         job.signal(target, Signal::TERM);
         job.expect("cleaning");
 
-        server.expect_locked_for("k", "2s");
+        server.expect_locked_for("k", "6s");
         writeln!(job.child.stdin.as_ref().expect("piped")).expect("the job runs");
         job.expect("saved");
         assert_eq!(job.child.wait().expect("it ends").code(), Some(143));
@@ -45,10 +53,23 @@ fn tree_waits_for_a_slow_clean_up() {
 }
 
 #[test]
+fn a_stated_grace_ends_a_clean_up() {
+    // The last one equals the default.
+    side_by_side(["--grace=0s", "--grace=300ms", "--grace=5s"], |grace| {
+        let server = ServerProcess::start();
+        let mut job = LockJob::start(&server, &["--tree", grace, "-c", ENDLESS_CLEAN_UP], "ready");
+        job.signal("wrapper", Signal::TERM);
+
+        let status = wait_until("the job has ended", || job.child.try_wait().expect("a status"));
+        assert_eq!(status.code(), Some(143), "{grace}");
+        check(&server, "lock k --no-wait true", 0);
+    });
+}
+
+#[test]
 fn a_clean_up_ends_with_its_lock() {
     let server = ServerProcess::start();
-    let script = r#"sh -c 'trap "" TERM; echo ready; exec sleep 600'; true"#;
-    let mut job = LockJob::start(&server, &["--tree", "--grace=100ms", "-c", script], "ready");
+    let mut job = LockJob::start(&server, &["--tree", "--on-lost=kill", "-c", ENDLESS_CLEAN_UP], "ready");
     job.signal("group", Signal::TERM);
     server.expect_locked_for("k", "1s");
 

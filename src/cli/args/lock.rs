@@ -169,12 +169,15 @@ pub struct LockArgs {
     /// With `--on-lost term`: the time between that signal and SIGKILL, at most a third of the TTL.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub grace: Duration,
+    /// True if `grace` is the user's choice, and not the default.
+    #[arg(skip)]
+    pub is_grace_stated: bool,
     /// Signal for the command if an operator asks for the lock with `ticketlock revoke`. Without this option, only a
     /// message is printed.
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Keep the lock until all processes that the command started have ended, including those in the background.
-    /// If the command is told to stop, they get up to 10 minutes to clean up.
+    /// If the command is told to stop, they get your whole `--grace` to clean up, or 10 minutes without that option.
     #[arg(long)]
     pub tree: bool,
     /// Exit status if somebody else has the lock, it is frozen, or a newer request takes its place. Other causes still

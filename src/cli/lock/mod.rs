@@ -139,6 +139,7 @@ fn job(client: &Client, guard: &Guard, args: &LockArgs) -> Job {
         },
         margin: KILL_MARGIN.min(guard.ttl() / 10),
         waits_for_descendants: args.tree,
+        clean_up_limit: args.is_grace_stated.then_some(args.grace),
     }
 }
 

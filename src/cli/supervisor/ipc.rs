@@ -78,6 +78,9 @@ pub struct Job {
     pub margin: Duration,
     /// True if the lock is needed until the last descendant has ended (`--tree`).
     pub waits_for_descendants: bool,
+    /// With `--tree`: the time after which the processes that a stopped command has left behind are killed, if the user
+    /// has stated one. It can exceed `grace`, because the lease is renewed meanwhile.
+    pub clean_up_limit: Option<Duration>,
 }
 
 /// Sends a message as its length and JSON. Fails if the socket is full, so that a stopped process does not block the

@@ -45,7 +45,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const READ_TIME: Duration = Duration::from_millis(20);
 
 /// Bound: with `--tree`, the processes that a stopped command has left behind keep the lock for this time, to clean up.
-/// GitLab's shell executor waits as long for a cancelled job.
+/// GitLab's shell executor waits as long for a cancelled job. [`Job::clean_up_limit`] replaces it.
 const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
 /// Two reports of a signal within this time can be about the same signal.
 const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
@@ -323,8 +323,13 @@ impl Supervisor<'_> {
                 self.end_processes_by(self.lease_end.unwrap_or(now).saturating_sub(self.job.margin));
             }
 
-            if self.clean_up_start.is_some_and(|time| time + CLEAN_UP_TIME <= now) {
-                self.end_processes_by(now + self.job.grace);
+            let clean_up_time = self.job.clean_up_limit.unwrap_or(CLEAN_UP_TIME);
+            let clean_up_end = self.clean_up_start.map(|start| start.saturating_add(clean_up_time));
+            if clean_up_end.is_some_and(|end| end <= now) {
+                match self.job.clean_up_limit {
+                    Some(_) => self.kill_at = Some(now),
+                    None => self.end_processes_by(now + self.job.grace),
+                }
             }
             if self.unresolved_signals == 0 && self.ask_at.is_some_and(|time| time <= now) {
                 if let Some(start) = self.clean_up_start {
@@ -349,7 +354,8 @@ impl Supervisor<'_> {
 
             // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is
             // an event.
-            let deadlines = [self.kill_at.or(expiring_at), self.ask_at];
+            let clean_up_end = clean_up_end.filter(|end| *end > now);
+            let deadlines = [self.kill_at.or(expiring_at), self.ask_at, clean_up_end];
             let pause = match deadlines.into_iter().flatten().min() {
                 Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
                 None => CHECK_EVERY,
