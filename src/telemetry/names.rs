@@ -168,7 +168,7 @@ metrics! {
         "1 if all shards respond and the server accepts requests, otherwise 0.";
     WARNING = Gauge, "ticketlock_warning", ["kind"],
         "1 while a warning applies, otherwise 0, by kind: hanging_commit, slow_commits, cannot_take_over, \
-         certificate_expired, certificate_expiring, grants_paused.";
+         certificate_expired, certificate_expiring, grants_paused, reload_failed.";
     CERTIFICATE_EXPIRY = Gauge, "ticketlock_certificate_expiry_timestamp_seconds", [],
         "Earliest time at which a certificate in tls-cert expires. Missing without TLS.";
     ACTIVE = Gauge, "ticketlock_active", [],
