@@ -290,7 +290,7 @@ crate() {
 test_packages() {
   # The plugins and libraries for gRPC are for the stubs in docs/reference/grpc.md.
   need ip:iproute2 iptables:iptables strace:strace faketime:faketime curl:curl jq:jq openssl:openssl pgrep:procps git:git \
-    chromium:chromium certutil:libnss3-tools python3:python3 mvn:maven default-jdk-headless golang-go \
+    wget:wget chromium:chromium certutil:libnss3-tools python3:python3 mvn:maven default-jdk-headless golang-go \
     protobuf-compiler grpc_cpp_plugin:protobuf-compiler-grpc protobuf-compiler-grpc-java-plugin protoc-gen-go protoc-gen-go-grpc \
     libprotobuf-dev libgrpc-java libprotobuf-java libguava-java libgeronimo-annotation-1.3-spec-java
 }
@@ -404,6 +404,7 @@ case $goal in
   pipelines)
     # GitHub runs the action with Node.js 24, and gitlab-ci-local does not start with Debian's version.
     conda pipelines act=0.2.87 actionlint=1.7.12 nodejs=24.16.0
+    conda compose docker-compose=5.5.1
     need git:git ip:iproute2 openssl:openssl rsync:rsync
     node_toolchain
     node_packages tests/pipelines

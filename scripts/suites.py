@@ -67,23 +67,28 @@ RANDOM = {
     "sessions": "--lib session::model::",
     "deadlocks": "--test api deadlock::",
 }
+READMES = "tests/python/manual/test_readmes.py"
 PYTHON = Suite(
     needs=["python"],
     rust=["client_scenarios"],
-    rust_tests=["*python::*", "*::asyncio::*", "*_in_python_*", "*::asgi"],
-    python=["clients/python/tests/test_*.py", "tests/python/test_client.py"],
+    rust_tests=["*python::*", "*::asyncio::*"],
+    python=[
+        "clients/python/tests/test_*.py",
+        "tests/python/test_client.py",
+        f"{READMES}::PythonTest",
+    ],
 )
 TYPESCRIPT = Suite(
     needs=["typescript"],
     rust=["client_scenarios"],
-    rust_tests=["*typescript::*", "*_in_typescript_*", "*::node_*", "*_node_alive"],
-    python=["clients/typescript/test/test_*.py"],
+    rust_tests=["*typescript::*", "*::node_*", "*_node_alive"],
+    python=["clients/typescript/test/test_*.py", f"{READMES}::TypeScriptTest"],
 )
 JAVA = Suite(
     needs=["java"],
     rust=["client_scenarios"],
-    rust_tests=["*java::*", "*_in_java_*", "*::jdk_http_server"],
-    python=["clients/java/tests/test_*.py"],
+    rust_tests=["*java::*"],
+    python=["clients/java/tests/test_*.py", f"{READMES}::JavaTest"],
 )
 
 SUITES = {
@@ -123,13 +128,14 @@ SUITES = {
             "sessions": "--lib session::",
         },
         rust=["client_scenarios"],
-        rust_tests=["rust::*", "*::rust::*", "*::axum"],
+        rust_tests=["rust::*", "*::rust::*"],
+        python=[f"{READMES}::RustTest"],
     ),
     "go": Suite(
         needs=["go"],
         rust=["client_scenarios"],
-        rust_tests=["go::*", "*::go::*", "*_in_go_*", "*::net_http"],
-        python=["clients/go/tests/test_*.py"],
+        rust_tests=["go::*", "*::go::*"],
+        python=["clients/go/tests/test_*.py", f"{READMES}::GoTest"],
     ),
     "python": PYTHON,
     "typescript": TYPESCRIPT,
@@ -171,10 +177,15 @@ SUITES = {
         needs=["pipelines"],
         python=[
             "tests/pipelines/action.py",
+            "tests/pipelines/compose.py",
             "tests/pipelines/template.py",
             "tests/pipelines/same_meaning.py",
         ],
-        path=[TOOLS / "pipelines/bin", ROOT / "tests/pipelines/node_modules/.bin"],
+        path=[
+            TOOLS / "pipelines/bin",
+            TOOLS / "compose/bin",
+            ROOT / "tests/pipelines/node_modules/.bin",
+        ],
         # In a network of their own, the emulators cannot download anything or look for updates. A user namespace would not need
         # root, but `su` does not work in one.
         wrapper=["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh"],
@@ -230,11 +241,13 @@ WAITING = [
     "test_clock",
     "test_cluster",
     "test_cron",
+    "test_docker",
     "test_incidents",
     "test_leader",
     "test_operators",
     "test_page_*",
     "test_partition",
     "test_pause",
+    "test_readmes",
     "test_terminal",
 ]

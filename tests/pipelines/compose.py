@@ -1,0 +1,26 @@
+"""Docker Compose accepts our files, and can start the demo without its load. Reading them needs no engine."""
+
+import json
+import unittest
+
+from support.commands import run
+from support.paths import ROOT
+
+
+def services(folder: str, *selected: str) -> set[str]:
+    """Returns the services that `docker compose up` starts with these arguments."""
+    done = run(
+        "docker-compose", "config", "--format=json", *selected, cwd=ROOT / folder
+    )
+    assert not done.stderr, done.stderr
+    return set(json.loads(done.stdout)["services"])
+
+
+class ComposeTest(unittest.TestCase):
+    def test_the_load_of_the_demo_can_be_left_out(self) -> None:
+        servers = {"ticketlock", "prometheus", "grafana"}
+        self.assertEqual(services("grafana"), servers | {"busy", "calm", "job"})
+        self.assertEqual(services("grafana", "grafana"), servers)
+
+    def test_the_cluster_example_is_valid(self) -> None:
+        self.assertIn("ticketlock2", services("examples/cluster"))

@@ -1,0 +1,75 @@
+"""Runs the commands of our image without an engine: in a root folder with only the program, and with the Dockerfile's settings."""
+
+import ctypes
+import json
+import re
+from pathlib import Path
+
+from processes import binary
+
+from support.commands import run
+from support.paths import ROOT
+
+CLONE_NEWNET = 0x4000_0000
+
+
+def instructions(pattern: str) -> list[str]:
+    """Returns the rest of each line of the Dockerfile that begins with the pattern."""
+    return re.findall(rf"(?m)^{pattern} (.*)", (ROOT / "Dockerfile").read_text())
+
+
+VARIABLES = instructions("ENV")
+(USER,) = instructions("USER")
+DEFAULT_ARGUMENTS = json.loads(*instructions("CMD"))
+PROGRAM, *HEALTH = json.loads(*instructions("HEALTHCHECK .* CMD"))
+
+
+def install_program(root: Path) -> None:
+    program = binary("TICKETLOCK_BIN")
+    libraries = re.findall(r"/\S+", run("ldd", program).stdout)
+    run("cp", "--parents", *libraries, root)
+    run("install", "-D", program, f"{root}{PROGRAM}")
+
+
+def enter_new_network() -> None:
+    """Gives this thread and its later children a network of their own, in which the usual ports are free."""
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "this test needs root"
+    run("ip", "link", "set", "lo", "up")
+
+
+def with_mounts(*mounts: str) -> list[str]:
+    """Returns the start of a command that alone sees these mounts. Each one has the arguments for `mount`."""
+    script = "".join(f"mount {mount}; " for mount in mounts) + 'exec "$@"'
+    return ["unshare", "--mount", "sh", "-ec", script, "sh"]
+
+
+class Image:
+    """Its containers are read-only, run as the image's user, and find each of `hosts` at the loopback address."""
+
+    def __init__(self, folder: Path, hosts: list[str]) -> None:
+        self.volumes = folder / "volumes"
+        self.root = folder / "root"
+        for name in "data", "dev", "etc", "proc":
+            (self.root / name).mkdir(parents=True)
+        install_program(self.root)
+        (self.root / "dev/null").touch()
+        (self.root / "etc/passwd").write_text(f"ticketlock:x:{USER}::/nonexistent:\n")
+        self.hosts = self.root / "etc/hosts"
+        self.hosts.write_text(f"127.0.0.1 localhost {' '.join(hosts)}\n")
+
+    def command(self, volume: str, **variables: str) -> list[str]:
+        """Returns the entry point of a container, to which the caller adds the arguments."""
+        data = self.volumes / volume
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        run("chown", USER, data)
+
+        mounts = with_mounts(
+            f"--bind --read-only {self.root} {self.root}",
+            f"--bind {data} {self.root}/data",
+            f"--bind /dev/null {self.root}/dev/null",
+            f"--types proc proc {self.root}/proc",
+        )
+        assignments = [f"{name}={value}" for name, value in variables.items()]
+        environment = ["env", "-i", "HOME=/nonexistent", *VARIABLES, *assignments]
+        chroot = ["/usr/sbin/chroot", f"--userspec={USER}", str(self.root)]
+        return [*mounts, *environment, *chroot, PROGRAM]
