@@ -28,6 +28,10 @@ use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
 /// The second call does not exist, and the load balancers of AWS expect to be told so.
 const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
+const REFLECTION_CALLS: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
 
 const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
 const OPERATOR_CALLS: [&str; 3] = [
@@ -210,7 +214,7 @@ impl<S> ObservedService<S> {
 }
 
 /// Identifies the sender of a request. Apart from the calls for locks and operators, which check the permission for
-/// their key, only health checks are allowed.
+/// their key, only health checks are allowed, and reflection with a valid token.
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
     // Pages of other servers must not use a server that only the machine of the browser can reach.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
@@ -224,6 +228,14 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let authorization = authorization.map(|value| str::from_utf8(value.as_bytes()).unwrap_or_default());
     let caller = access.authenticate(authorization)?;
     let path = request.uri().path();
+    if rpc == Rpc::Other && REFLECTION_CALLS.contains(&path) {
+        if caller.identity().is_none() {
+            let text = "reflection needs an access token on this server; send the header `authorization: Bearer TOKEN`";
+            return Err(Failure::new(ErrorReason::PermissionDenied, text));
+        }
+        return Ok(caller);
+    }
+
     let is_for_operators = || OPERATOR_CALLS.iter().any(|service| path.starts_with(service));
     if rpc == Rpc::Other && !is_for_operators() && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
         let text = "this call is not allowed if the server has an access file";

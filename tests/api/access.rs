@@ -192,14 +192,35 @@ async fn every_call_checks_its_permission() {
             }
         }
     }
-    let reflection =
-        tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient::new(server.channel().await)
-            .server_reflection_info(tokio_stream::empty())
-            .await;
-    assert_eq!(
-        reflection.err().map(|status| status.code()),
-        Some(Code::PermissionDenied)
-    );
+}
+
+/// Goal: both versions of reflection accept each valid token, and nothing else.
+#[tokio::test]
+async fn reflection_needs_a_valid_token() {
+    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+    use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient as AlphaClient;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("access.toml");
+    write_access(&path, &["deploy"]);
+    let server = start_server(config(|config| config.access = Some(path))).await;
+    let mut current = ServerReflectionClient::new(server.channel().await);
+    let mut alpha = AlphaClient::new(server.channel().await);
+
+    for (identity, refusal) in [
+        (Some("deploy"), None),
+        (Some("unknown"), Some(Code::Unauthenticated)),
+        (Some("old"), Some(Code::Unauthenticated)),
+        (None, Some(Code::PermissionDenied)),
+    ] {
+        let request = with_token(identity, tokio_stream::empty());
+        let error = current.server_reflection_info(request).await.err();
+        assert_eq!(error.map(|status| status.code()), refusal, "{identity:?}");
+
+        let request = with_token(identity, tokio_stream::empty());
+        let error = alpha.server_reflection_info(request).await.err();
+        assert_eq!(error.map(|status| status.code()), refusal, "{identity:?}");
+    }
 }
 
 /// Goal: refused HTTP requests are read completely. Some versions of curl lose responses that arrive before they have sent everything.

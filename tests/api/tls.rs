@@ -12,6 +12,7 @@ use test_support::server::{TestServer, config, start_server, wait_for_lock};
 use test_support::wait::wait_until_async;
 use ticketlock::config::TlsFiles;
 use ticketlock_client::{Client, ClientTls, Error, Outcome};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// A certificate authority, whose files are in a directory.
 struct Authority {
@@ -101,6 +102,27 @@ async fn both_sides_are_authenticated() {
         .await
         .expect_err("a foreign certificate");
     connect(&server, with_certificate(&authority)).await.expect("connected");
+}
+
+/// Goal: a request in plain HTTP is told to use https, even if it has a long body.
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_http_is_told_to_use_https() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Authority::create(dir.path()).serve(None).await;
+    let address = server.endpoint.trim_start_matches("https://");
+    let body = " ".repeat(500_000);
+    let post = format!("POST /v1/lock HTTP/1.1\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+
+    for request in ["GET / HTTP/1.0\r\n\r\n", &post] {
+        let mut stream = tokio::net::TcpStream::connect(address).await.expect("connected");
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("a response");
+
+        let (head, text) = response.split_once("\r\n\r\n").expect("a body");
+        assert!(head.starts_with("HTTP/1.1 400 "), "{response}");
+        assert!(text.contains("use https"), "{response}");
+    }
 }
 
 /// Goal: the lock of a killed client is free at once, as without TLS, and not only after its lease.

@@ -5,6 +5,7 @@ pub mod body_limits;
 pub mod connection;
 pub(super) mod deadline;
 mod listen;
+mod plain_http;
 pub(super) mod proxy_headers;
 pub(super) mod session_body_limit;
 pub mod tls;

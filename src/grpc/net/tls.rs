@@ -15,7 +15,7 @@ use rustls::pki_types::pem::Error;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use ticketlock_input::{pem, shown_path};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
@@ -23,6 +23,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
 
 use super::connection::{RequestConnection, TrackedIo};
+use super::plain_http;
 use crate::config::TlsFiles;
 use crate::service::Clock;
 use crate::sync::Mutex;
@@ -50,6 +51,7 @@ pub struct Tls {
     /// The files as they were before they were first loaded.
     watched: WatchedFiles,
     current: Mutex<LoadedFiles>,
+    reload_problem: Mutex<Option<String>>,
 }
 
 /// The content of valid files.
@@ -72,6 +74,7 @@ impl Tls {
             current: Mutex::new(load_files(&files)?),
             files,
             watched,
+            reload_problem: Mutex::default(),
         })
     }
 
@@ -87,10 +90,16 @@ impl Tls {
                     tracing::info!("new connections use the new certificate");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new certificate is ignored, and the earlier one stays in use")
+                    tracing::error!(%error, "the new certificate is ignored, and the earlier one stays in use");
+                    *self.reload_problem.lock() = Some(error.to_string());
                 }
             }
         }
+    }
+
+    /// Returns why the latest change could not be loaded, unless a later one was.
+    pub(in crate::grpc) fn reload_problem(&self) -> Option<String> {
+        self.reload_problem.lock().clone()
     }
 
     /// Reads the files again.
@@ -101,6 +110,7 @@ impl Tls {
     /// Uses what [`Self::read`] has returned for new connections.
     pub(in crate::grpc) fn replace(&self, loaded: LoadedFiles) {
         *self.current.lock() = loaded;
+        *self.reload_problem.lock() = None;
     }
 
     /// Returns when the certificate in use expires, in seconds since 1970.
@@ -113,12 +123,28 @@ impl Tls {
         let RequestConnection(client) = io.connect_info();
         let acceptor = TlsAcceptor::from(Arc::clone(&self.current.lock().config));
         let mut accepted = Err(io::ErrorKind::TimedOut.into());
-        let accept = async { accepted = acceptor.accept(io).await };
+        let accept = async { accepted = handshake(acceptor, io).await };
         clock.run_until(clock.now().after(HANDSHAKE_TIMEOUT), accept).await;
         accepted
             .inspect_err(|error| tracing::debug!(%error, client = %client.address(), "TLS handshake failed"))
             .ok()
     }
+}
+
+/// Begins TLS, or tells a client of plain HTTP what it has to change.
+async fn handshake(acceptor: TlsAcceptor, mut io: TrackedIo) -> io::Result<TlsStream<TrackedIo>> {
+    let mut start = [0; plain_http::START_BYTES];
+    io.read_exact(&mut start).await?;
+    if plain_http::is_request(start) {
+        plain_http::refuse(io).await?;
+        return Err(io::Error::other("the client uses http instead of https"));
+    }
+
+    // The bytes that were read above belong to the first record of TLS.
+    let mut passed_on = Ok(0);
+    let accepting = acceptor.accept_with(io, |tls| passed_on = tls.read_tls(&mut start.as_slice()));
+    passed_on?;
+    accepting.await
 }
 
 #[expect(
