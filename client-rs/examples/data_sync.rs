@@ -28,12 +28,13 @@ async fn main() -> ExitCode {
 
 async fn synchronise() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let endpoint = args.next().unwrap_or_else(|| "http://127.0.0.1:8476".to_owned());
+    let endpoint = args.next();
     let source = args.next().unwrap_or_else(|| "source.txt".to_owned());
     let copy = args.next().unwrap_or_else(|| "copy.txt".to_owned());
 
-    let client = Client::connect(endpoint).await?;
-    let guard = client.lock("sync/copy").await?;
+    let builder = Client::builder().use_environment().endpoints(endpoint);
+    let client = builder.connect().await?;
+    let guard = client.lock("jobs/copy").await?;
     let previous = guard.previous_outcome().clone();
     if previous.status == OutcomeStatus::Success {
         println!("done already: {}", previous.note);

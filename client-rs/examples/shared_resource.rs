@@ -30,13 +30,14 @@ async fn main() -> ExitCode {
 
 async fn increment_repeatedly() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let endpoint = args.next().unwrap_or_else(|| "http://127.0.0.1:8476".to_owned());
+    let endpoint = args.next();
     let file = args.next().unwrap_or_else(|| "counter.txt".to_owned());
     let times: u32 = args.next().unwrap_or_else(|| "10".to_owned()).parse()?;
     let counter = Counter { file: file.into() };
-    let client = Client::connect(endpoint).await?;
+    let builder = Client::builder().use_environment().endpoints(endpoint);
+    let client = builder.connect().await?;
     for _ in 0..times {
-        let guard = client.lock("files/counter").ttl(Duration::from_secs(10)).await?;
+        let guard = client.lock("jobs/counter").ttl(Duration::from_secs(10)).await?;
         let token = guard.fencing_token();
         match counter.increment(token) {
             Ok(count) => println!("{count} with token {token}"),

@@ -28,13 +28,14 @@ async fn main() -> ExitCode {
 
 async fn schedule() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let endpoint = args.next().unwrap_or_else(|| "http://127.0.0.1:8476".to_owned());
+    let endpoint = args.next();
     let period_ms: u64 = args.next().unwrap_or_else(|| "2000".to_owned()).parse()?;
     let runs: u32 = args.next().unwrap_or_else(|| "3".to_owned()).parse()?;
     if !(100..=3_600_000).contains(&period_ms) {
         return Err(format!("PERIOD_MS: {period_ms} is not within 100 to 3600000").into());
     }
-    let client = Client::connect(endpoint).await?;
+    let builder = Client::builder().use_environment().endpoints(endpoint);
+    let client = builder.connect().await?;
     for _ in 0..runs {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let now_ms = u64::try_from(now.as_millis())?;
@@ -50,7 +51,7 @@ const DELAY_MAX: u32 = 10;
 
 /// Does a run, unless another node has already locked it.
 async fn run_once(client: &Client, run: u64, period: Duration) -> Result<(), Error> {
-    let request = client.lock(format!("tasks/report/{run}")).ttl(period * DELAY_MAX);
+    let request = client.lock(format!("jobs/report/{run}")).ttl(period * DELAY_MAX);
     let guard = match request.on_disconnect(OnDisconnect::Lease).no_wait().await {
         Ok(guard) => guard,
         Err(error) if error.reason() == "WOULD_WAIT" => {

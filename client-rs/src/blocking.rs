@@ -5,7 +5,7 @@
 //! use std::time::Duration;
 //! use ticketlock_client::{Outcome, blocking::Client};
 //!
-//! let client = Client::connect("http://127.0.0.1:8476")?;
+//! let client = Client::build(ticketlock_client::Client::builder().use_environment())?;
 //! let guard = client.lock("jobs/nightly", |lock| lock.wait(Duration::from_secs(60)))?;
 //! println!("held with token {}", guard.fencing_token());
 //! guard.unlock(Outcome::success())?;

@@ -52,7 +52,7 @@ async fn a_shared_resource_loses_nothing_and_refuses_old_tokens() {
     assert!(message.contains(&format!("is older than {}", u64::MAX)), "{message}");
     assert_eq!(refused.status.code(), Some(1));
     assert_eq!(fs::read_to_string(&file).expect("the file exists"), newest);
-    let lock = server.client.get("files/counter").await.expect("the server responds");
+    let lock = server.client.get("jobs/counter").await.expect("the server responds");
     assert!(lock.holders.is_empty(), "the program must unlock after an error");
 }
 
@@ -74,9 +74,9 @@ async fn data_is_synchronised_once() {
     fs::write(&source, "the original content").expect("the file is readable and writable");
     let args = [source.as_str(), copy.as_str()];
 
-    let before = server.client.lock("sync/copy").await.expect("the lock is free");
+    let before = server.client.lock("jobs/copy").await.expect("the lock is free");
     let mut processes = [(); 3].map(|()| server.start_example("data_sync", &args));
-    server.wait_for_lock("sync/copy", |lock| lock.waiters.len() == 3).await;
+    server.wait_for_lock("jobs/copy", |lock| lock.waiters.len() == 3).await;
     before
         .unlock(Outcome::failure("tried"))
         .await
