@@ -104,7 +104,11 @@ impl std::fmt::Display for Failure {
             (true, false) => f.write_str(&self.message),
             (false, true) => f.write_str(&self.reason),
             (false, false) => write!(f, "{}: {}", self.reason, self.message),
+        }?;
+        if let Some(remedy) = self.token_remedy() {
+            write!(f, ". {remedy}")?;
         }
+        Ok(())
     }
 }
 
@@ -290,6 +294,21 @@ impl Error {
 }
 
 impl Failure {
+    /// Says what to change if the access token is refused or missing.
+    fn token_remedy(&self) -> Option<&'static str> {
+        match self.reason.as_str() {
+            "UNAUTHENTICATED" => {
+                Some("Check the access token, or get a new one with `ticketlock invite` and `ticketlock join`")
+            }
+            // Released servers only tell by these words that a call had no access token.
+            "PERMISSION_DENIED" if self.message.ends_with("clients without a token are anonymous") => Some(
+                "Get an access token with `ticketlock invite` and `ticketlock join`, \
+                 or name its file (token_file or TICKETLOCK_TOKEN_FILE)",
+            ),
+            _ => None,
+        }
+    }
+
     /// Returns true if the error comes from the network or a proxy. Their codes mean nothing, and only the server sends
     /// a reason.
     fn is_transport(&self) -> bool {

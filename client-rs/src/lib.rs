@@ -11,7 +11,7 @@
 //! # async fn write_page(_page: u32, _token: u64) -> std::io::Result<()> { Ok(()) }
 //! async fn report() -> Result<(), Box<dyn std::error::Error>> {
 //!     let client = Client::builder().use_environment().connect().await?;
-//!     let run = client.lock("reports/daily").wait(Duration::from_secs(600)).run(async |lock, stop| {
+//!     let run = client.lock("jobs/daily").wait(Duration::from_secs(600)).run(async |lock, stop| {
 //!         for page in 0..100 {
 //!             if stop.is_requested() {
 //!                 return Err(std::io::Error::other("the report is incomplete"));
@@ -59,7 +59,7 @@ mod types;
 mod work;
 
 pub use calls::history::{History, HistoryGaps, HistoryQuery};
-pub use calls::operator::{ManualHold, PendingRevoke};
+pub use calls::operator::{ExtendedHold, ForeignHold, ManualHold, PendingRevoke, ReleasedHold};
 pub use calls::{Backup, Watch};
 pub use client::Client;
 pub use client::builder::ClientBuilder;

@@ -319,7 +319,9 @@ func (c *connection) read(l *link) error {
 		return err
 	}
 	stream, err := server.Session(c.settings.withHeaders(l.streamCtx, token))
-	if err != nil {
+	if err != nil && !isTLS(l.endpoint) && !l.peer.hasSettings.Load() {
+		return fmt.Errorf("%s: %s; %s", route.authority, status.Convert(err).Message(), useHTTPS)
+	} else if err != nil {
 		return err
 	}
 	// gRPC has waited for the settings of the peer. If the session occupies the only stream, other calls need a socket of their own.

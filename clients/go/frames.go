@@ -1,6 +1,6 @@
 package ticketlock
 
-// This file reads two facts from the incoming frames of HTTP/2, because gRPC does not report them.
+// This file reads some facts from the incoming frames of HTTP/2, because gRPC does not report them.
 
 import (
 	"context"
@@ -24,6 +24,8 @@ const (
 
 // peer is what the server or proxy has said on the sockets of a link.
 type peer struct {
+	// It has sent its settings, so it speaks HTTP/2.
+	hasSettings atomic.Bool
 	// A socket can only have one stream at a time.
 	allowsOneStream atomic.Bool
 	// The code and text of the latest GOAWAY that had an error or a text. gRPC drops them for the calls that the peer has not accepted.
@@ -33,6 +35,7 @@ type peer struct {
 func (p *peer) onFrame(kind http2.FrameType, payload []byte) {
 	switch {
 	case kind == http2.FrameSettings:
+		p.hasSettings.Store(true)
 		for ; len(payload) >= settingBytes; payload = payload[settingBytes:] {
 			if http2.SettingID(binary.BigEndian.Uint16(payload)) == http2.SettingMaxConcurrentStreams {
 				p.allowsOneStream.Store(binary.BigEndian.Uint32(payload[2:]) == 1)
@@ -57,7 +60,7 @@ type watchedSecurity struct {
 func (s watchedSecurity) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	socket, info, err := s.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, withHandshakeRemedy(err)
 	}
 	return &watchedSocket{Conn: socket, peer: s.peer}, info, nil
 }

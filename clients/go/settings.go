@@ -53,7 +53,7 @@ func newSettings(ctx context.Context, options ClientOptions) (*settings, error) 
 	}
 	urls := splitEndpoints(orVariable(options.Endpoints, "TICKETLOCK_ENDPOINT"))
 	if len(urls) == 0 {
-		urls = []string{"http://127.0.0.1:8476"}
+		urls = []string{fallbackEndpoint()}
 	}
 	var endpoints []string
 	seen := map[string]bool{}
@@ -232,7 +232,7 @@ func readToken(file string) (string, error) {
 	}
 	token, err := cleanToken(string(content), setting)
 	if err == nil && token == "" {
-		err = errors.New(setting + ": the file is empty; write the output of `ticketlock new-token` to it")
+		err = errors.New(setting + ": the file is empty; use the client.token that `ticketlock join` writes")
 	}
 	return token, err
 }
@@ -241,7 +241,7 @@ func cleanToken(text, setting string) (string, error) {
 	// Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
 	token := wrapping.ReplaceAllString(strings.ReplaceAll(text, "\x00", ""), "")
 	if !printable.MatchString(token) {
-		return "", errors.New(setting + ": the token has several lines or invalid characters; use the output of `ticketlock new-token`")
+		return "", errors.New(setting + ": the token has several lines or invalid characters; use the one that `ticketlock join` saves")
 	}
 	return token, nil
 }

@@ -22,11 +22,8 @@ pub async fn way_out(mut command: Command, refusal: &Error) -> Option<String> {
             return Some(format!("Try: ticketlock pool ls {prefix}"));
         }
         (Command::Backup(backup), _) => return leave_standby(&backup.connection.server).await,
-        (Command::Lock(lock), _)
-            if refusal.reason() == "PERMISSION_DENIED" && !lock.connection.server.credentials.has_token() =>
-        {
-            return Some("Get an access token with `ticketlock invite` and `ticketlock join`".to_owned());
-        }
+        // The error itself says how to get an access token.
+        (Command::Lock(_), _) if refusal.reason() == "PERMISSION_DENIED" => return None,
         _ => {}
     }
 

@@ -168,7 +168,11 @@ async fn probe(name: String, endpoints: String, settings: Settings) {
 }
 
 async fn lock_once(key: &str, endpoints: &str, settings: &Settings) -> AgentResult<()> {
-    let builder = builder_with(settings)?.endpoints(endpoints.split(','));
+    let mut builder = builder_with(settings)?;
+    // As for the other clients, a list without an entry stands for the default.
+    if endpoints != "," {
+        builder = builder.endpoints(endpoints.split(','));
+    }
     eprintln!("{builder:?}");
     let client = builder.connect().await?;
     let guard = client.lock(key).await?;

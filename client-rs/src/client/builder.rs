@@ -25,7 +25,7 @@ use crate::net::proxy::ProxySettings;
 use crate::net::tls::{ClientTls, Encryption};
 use crate::net::token::{ClientToken, TokenSource};
 use crate::net::token_function::TokenFunction;
-use crate::net::{environment, headers};
+use crate::net::{environment, fallback, headers};
 use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
 use crate::session::Session;
 
@@ -390,7 +390,8 @@ impl ClientBuilder {
         }
 
         if self.endpoints.is_empty() {
-            self.endpoints.push("http://127.0.0.1:8476".to_owned());
+            self.endpoints.push(fallback::ENDPOINT.to_owned());
+            fallback::warn_of_unused_server(self.uses_environment);
         }
         let owner = self.owner.take().unwrap_or_else(|| default_owner(self.random.as_ref()));
         check_owner(&owner)?;

@@ -8,6 +8,7 @@ pub(crate) mod channel;
 pub(crate) mod connections;
 pub(crate) mod connector;
 pub(crate) mod environment;
+pub(crate) mod fallback;
 pub(crate) mod headers;
 pub(crate) mod probe;
 pub(crate) mod proxy;

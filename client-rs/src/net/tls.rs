@@ -202,8 +202,44 @@ impl Encryption {
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = TlsConnector::from(self.config()?);
-        let stream = connector.connect(name, io).await.map_err(add_advice)?;
-        Ok(Box::new(stream))
+        let stream = connector.connect(name, io).await;
+        Ok(Box::new(stream.map_err(|error| self.add_advice(error))?))
+    }
+
+    /// Replaces the usual errors of a handshake by messages that tell the user what to change.
+    fn add_advice(&self, error: io::Error) -> io::Error {
+        let problem = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidMessage(_)) => return io::Error::other("the server does not use TLS: try http"),
+            Some(rustls::Error::InvalidCertificate(problem)) => problem,
+            _ => return error,
+        };
+        let message = match problem {
+            // The signature is wrong if another authority has the same name, such as `localhost`.
+            CertificateError::UnknownIssuer
+            | CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                format!("invalid peer certificate: UnknownIssuer. {}", self.how_to_trust())
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                format!("{error}. Run `ticketlock init --renew` on the server, or check the clock of this machine")
+            }
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                format!("{error}. Check the clocks of this machine and of the server")
+            }
+            _ => return error,
+        };
+        io::Error::other(message)
+    }
+
+    /// Names the setting from which this client has its authorities.
+    fn how_to_trust(&self) -> &'static str {
+        if self.own.is_some() {
+            "Add its certificate authority to your own TLS settings"
+        } else if self.files.ca_file.is_none() && !self.files.ca_certificates.is_empty() {
+            "The server has another authority than the given one; if that is from an invitation, ask for a new one"
+        } else {
+            "Name the file of its certificate authority (ca or TICKETLOCK_CA), which `ticketlock join` saves"
+        }
     }
 
     /// Returns the settings for a new connection. A certificate and its key are not replaced at the same instant, so
@@ -232,20 +268,4 @@ impl Encryption {
 fn for_http2(mut config: ClientConfig) -> Arc<ClientConfig> {
     config.alpn_protocols = vec![b"h2".to_vec()];
     Arc::new(config)
-}
-
-/// Replaces the usual errors of a handshake by messages that tell the user what to change.
-fn add_advice(error: io::Error) -> io::Error {
-    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidMessage(_)) => io::Error::other("the server does not use TLS: try http"),
-        // The signature is wrong if another authority has the same name, such as `localhost`.
-        Some(rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer
-            | CertificateError::BadSignature
-            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-        )) => io::Error::other(
-            "invalid peer certificate: UnknownIssuer. Name the file of its certificate authority (--ca)",
-        ),
-        _ => error,
-    }
 }

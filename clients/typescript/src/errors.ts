@@ -3,6 +3,7 @@
 import { inspect } from "node:util";
 
 import { toRecord, type Refused, type SessionEvent } from "./api.js";
+import { tokenRemedy } from "./remedies.js";
 
 /** The names of the status codes of gRPC, by their numbers. */
 const CODES = [
@@ -155,7 +156,8 @@ export function fromStatus({
   // A status without a reason comes from a proxy or the network, whatever its code.
   const kind =
     !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
-  return new kind(reason || name, message, {
+  const remedy = tokenRemedy(reason, message);
+  return new kind(reason || name, remedy ? `${message}; ${remedy}` : message, {
     metadata: toRecord(metadata),
     retryAfterMs: retryAfter,
   });

@@ -249,7 +249,10 @@ export class Lock {
   }
 
   /**
-   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
+   * Like `handOver`, but only blocks until the message is sent. The end of the process waits for the response. Each takes at most 5 s.
+   *
+   * The message is sent in the background if no server is connected, if threads are forbidden, or if the client's certificate is in your
+   * own `secureContext`. If the process ends without a response, the lock may not count as detached.
    */
   detach(): number {
     this.startDetach();

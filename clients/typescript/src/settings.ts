@@ -7,6 +7,7 @@ import { resolve } from "node:path";
 import * as tls from "node:tls";
 
 import { createContext } from "./contexts.js";
+import { fallbackEndpoint } from "./fallback.js";
 
 /** A test compares the version with that in package.json, which a bundle lacks. */
 export const USER_AGENT = "ticketlock-typescript/0.5.0";
@@ -61,7 +62,7 @@ export function listEndpoints(endpoints?: string | string[] | null): string[] {
   if (inherited.length > 0) {
     return inherited;
   }
-  return ["http://127.0.0.1:8476"];
+  return [fallbackEndpoint()];
 }
 
 function splitEndpoints(endpoints: string | string[]): string[] {
@@ -286,7 +287,7 @@ function readToken(file: string): string {
   const token = cleanToken(read(file, setting).toString("latin1"), setting);
   if (!token) {
     throw new TypeError(
-      `${setting}: the file is empty; write the output of \`ticketlock new-token\` to it`,
+      `${setting}: the file is empty; use the client.token that \`ticketlock join\` writes`,
     );
   }
   return token;
@@ -302,7 +303,7 @@ export function cleanToken(text: string, setting: string): string {
     );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the token has several lines or invalid characters; use the output of \`ticketlock new-token\``,
+      `${setting}: the token has several lines or invalid characters; use the one that \`ticketlock join\` saves`,
     );
   }
   return token;

@@ -261,7 +261,17 @@ function otherWay(way: Way): Way {
 export function describe(error: Error): string {
   // If a name has several addresses, there is one error for each.
   const causes: Error[] = (error as AggregateError).errors ?? [error];
-  return causes.map((cause) => cause.message.trim()).join("; ");
+  return causes.map(describeCause).join("; ");
+}
+
+function describeCause(
+  cause: NodeJS.ErrnoException & { reason?: string },
+): string {
+  // The message of OpenSSL surrounds its reason with addresses and the names of source files.
+  if (String(cause.code).startsWith("ERR_SSL_") && cause.reason) {
+    return `TLS: ${cause.reason}`;
+  }
+  return cause.message.trim();
 }
 
 /** Returns HOST:PORT, also for a default port. */

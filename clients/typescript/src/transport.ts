@@ -27,6 +27,7 @@ import {
   Unavailable,
   type TicketlockError,
 } from "./errors.js";
+import { handshakeRemedy, USE_HTTPS } from "./remedies.js";
 import { USER_AGENT } from "./settings.js";
 import { authorityOf, describe, Dialer, type Network } from "./sockets.js";
 import { Writer } from "./wire.js";
@@ -333,11 +334,23 @@ export class Transport {
 
   private readonly fail = (error: Error): void => {
     const problems = [describe(error)];
-    if (this.goaway) {
-      problems.push(this.goaway);
+    const explanation = this.goaway ?? this.remedyFor(error);
+    if (explanation) {
+      problems.push(explanation);
     }
     this.close(this.unavailable(problems.join("; ")));
   };
+
+  /** Only a peer that was reached, but has never spoken HTTP/2, needs a remedy. */
+  private remedyFor(error: Error): string | undefined {
+    if (this.hasSettings) {
+      return undefined;
+    }
+    if (this.endpoint.protocol === "https:") {
+      return handshakeRemedy(error);
+    }
+    return this.http2 ? USE_HTTPS : undefined;
+  }
 
   private unavailable(problem: string): Unavailable {
     return new Unavailable("UNAVAILABLE", `${this.endpoint.host}: ${problem}`);

@@ -11,6 +11,7 @@ import hpack
 from processes import Server, binary
 from proxies.stream_relay import HEADER_BYTES, HEADERS, PREFACE
 from support.certificates import create_certificate
+from support.clocks import with_wall_clock
 from support.commands import run
 
 from settings.user_files import SAVED
@@ -52,6 +53,8 @@ SERVER_OPTIONS = {
     "tls": "--tls-cert server.pem --tls-key server.key",
     "access": "--tls-cert server.pem --tls-key server.key --access access.toml",
     "mutual": "--tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem",
+    "expired": "--tls-cert expired.pem --tls-key expired.key",
+    "future": "--tls-cert future.pem --tls-key future.key",
 }
 
 
@@ -76,21 +79,28 @@ def enter_own_network(folder: Path) -> None:
 
 def write_credentials(folder: Path) -> str:
     """Creates the certificates and token files in all their forms. Returns the token."""
-    for name in ("ca", "other"):
+    (folder / "earlier").mkdir()
+    for name in ("ca", "other", "earlier/ca"):
         files = [folder / f"{name}.pem", folder / f"{name}.key"]
         create_certificate(*files, hosts="", is_authority=True)
     subjects = [f"DNS:{name}" for name in CERTIFIED_NAMES]
     subjects += [f"IP:{address}" for address in CERTIFIED_ADDRESSES]
-    for name in ("server", "client"):
+    clocks = {"expired": with_wall_clock("-40d"), "future": with_wall_clock("+2d")}
+    for name in ("server", "client", *clocks):
         files = [folder / f"{name}.pem", folder / f"{name}.key"]
-        create_certificate(*files, hosts=",".join(subjects), issuer=folder / "ca.pem")
+        create_certificate(
+            *files,
+            hosts=",".join(subjects),
+            issuer=folder / "ca.pem",
+            prefix=clocks.get(name, ()),
+        )
 
     (folder / "access.toml").write_text(
-        '[[rule]]\nidentity = "*"\nallow = ["acquire"]\n'
+        '[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n'
     )
-    new_token = [binary("TICKETLOCK_BIN"), "new-token", "ann", "--access=access.toml"]
-    token = run(*new_token, cwd=folder).stdout.strip()
-    (folder / "token").write_text(f"{token}\n")
+    token = write_token(folder / "token", "ann", "access.toml")
+    write_token(folder / "powerless", "bob", "access.toml")
+    write_token(folder / "removed", "ann", "earlier/access.toml")
     (folder / "empty").touch()
     authorities = [(folder / name).read_text() for name in ("other.pem", "ca.pem")]
     (folder / "bundle.pem").write_text("# An authority\n".join(["", *authorities]))
@@ -98,6 +108,13 @@ def write_credentials(folder: Path) -> str:
         (folder / form).mkdir()
         for name in ("token", "ca.pem", "client.pem", "client.key"):
             (folder / form / name).write_bytes(save((folder / name).read_text()))
+    return token
+
+
+def write_token(file: Path, identity: str, access_file: str) -> str:
+    command = [binary("TICKETLOCK_BIN"), "new-token", identity, "--access", access_file]
+    token = run(*command, cwd=file.parent).stdout.strip()
+    file.write_text(f"{token}\n")
     return token
 
 

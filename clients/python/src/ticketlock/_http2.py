@@ -213,10 +213,7 @@ class Http2:
             length_and_kind, flags, stream = _HEADER.unpack_from(data, start)
             length, kind = divmod(length_and_kind, 256)
             if length > _FRAME_BYTES:
-                raise ConnectionError(
-                    "the response is not HTTP/2; "
-                    "check the port, and whether the server uses http or https"
-                )
+                raise ConnectionError("the response is not HTTP/2; check the port")
             end = start + _HEADER.size + length
             if len(data) < end:
                 break

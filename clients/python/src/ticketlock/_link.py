@@ -7,7 +7,7 @@ import socket
 import ssl
 from typing import Protocol
 
-from ticketlock import _sockets
+from ticketlock import _remedies, _sockets
 from ticketlock._grpc import Channel
 from ticketlock._loops import Loop, Wire
 from ticketlock._servers import Servers
@@ -78,6 +78,8 @@ class Link:
         text = f"{self.endpoint.netloc}: {cause}"
         if self.channel and self.channel.http.goaway:
             text += f" ({self.channel.http.goaway})"
+        elif remedy := self._remedy(cause):
+            text += f"; {remedy}"
         return Unavailable("UNAVAILABLE", text)
 
     def on_data(self, data: bytes) -> None:
@@ -103,6 +105,14 @@ class Link:
         if not self._is_closed:
             cause = error or "the connection was closed"
             self._owner.on_link_broken(self, self.error(cause))
+
+    def _remedy(self, cause: object) -> str | None:
+        """Only a peer that was reached, but has never spoken HTTP/2, needs one."""
+        if not self.channel or self._has_worked:
+            return None
+        if isinstance(cause, ssl.SSLError):
+            return _remedies.for_handshake(cause)
+        return _remedies.USE_HTTPS if self.endpoint.scheme == "http" else None
 
     def _connect(self) -> None:
         """Runs in a thread of its own."""

@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import certifi
 
-from ticketlock import _headers
+from ticketlock import _fallback, _headers
 
 File = str | Path | None
 Token = str | bytes | None
@@ -75,7 +75,7 @@ class Settings:
         listed = (
             _split(urls or "")
             or _split(_variable("TICKETLOCK_ENDPOINT"))
-            or ["http://127.0.0.1:8476"]
+            or [_fallback.endpoint()]
         )
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
         # For each endpoint, whether the next connection tries the proxy first.
@@ -292,7 +292,7 @@ def _read_token(file: Path) -> str:
     if not token:
         raise ValueError(
             f"{setting}: the file is empty; "
-            "write the output of `ticketlock new-token` to it"
+            "use the client.token that `ticketlock join` writes"
         )
     return token
 
@@ -310,7 +310,7 @@ def clean_token(text: str, setting: str) -> str:
     if not (token.isascii() and token.isprintable()):
         raise ValueError(
             f"{setting}: the token has several lines or invalid characters; "
-            "use the output of `ticketlock new-token`"
+            "use the one that `ticketlock join` saves"
         )
     return token
 

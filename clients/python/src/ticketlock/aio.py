@@ -1,7 +1,7 @@
 """The asyncio client.
 
 async with ticketlock.aio.Client() as client:
-    async with client.lock("reports/daily") as lock:
+    async with client.lock("jobs/daily") as lock:
         ...  # Send lock.fencing_token with each write.
 """
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ticketlock import _api
+from ticketlock import _api, _remedies
 
 
 class Error(Exception):
@@ -61,6 +61,7 @@ class WorkUnconfirmed(Error):
 
 def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
     """Converts an error of the server. The codes are DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE."""
+    message = _remedies.with_token_remedy(details.reason, message)
     return (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)
 
 

@@ -28,7 +28,7 @@ import java.util.concurrent.ExecutionException;
  *
  * <pre>{@code
  * try (var client = new Client()) {
- *     var report = client.run("reports/daily", lock -> writeReport(lock.fencingToken()));
+ *     var report = client.run("jobs/daily", lock -> writeReport(lock.fencingToken()));
  * }
  * }</pre>
  */

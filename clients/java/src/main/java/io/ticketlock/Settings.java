@@ -65,7 +65,7 @@ final class Settings {
       endpoints = parseList(ClientOptions.variable("TICKETLOCK_ENDPOINT"));
     }
     if (endpoints.isEmpty()) {
-      return List.of(Endpoint.parse("http://127.0.0.1:8476"));
+      return List.of(Fallback.endpoint(LOG));
     }
     return endpoints;
   }

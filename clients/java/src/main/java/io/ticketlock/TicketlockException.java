@@ -92,6 +92,11 @@ public class TicketlockException extends RuntimeException {
     return copyAs((name, message) -> new TicketlockException(name, message + suffix));
   }
 
+  /** Returns a copy of the error of a connection that also says what to change. */
+  TicketlockException withRemedy(String remedy) {
+    return copyAs((name, message) -> new UnavailableException(name, message + "; " + remedy));
+  }
+
   boolean isExhausted() {
     return isExhausted;
   }
@@ -123,10 +128,11 @@ public class TicketlockException extends RuntimeException {
           case UNAVAILABLE, DEADLINE_EXCEEDED, INTERNAL -> true;
           default -> false;
         };
+    String text = Remedies.withTokenRemedy(error.getReason(), error.getMessage());
     TicketlockException result =
         isTransient
-            ? new UnavailableException(error.getReason(), error.getMessage())
-            : new TicketlockException(error.getReason(), error.getMessage());
+            ? new UnavailableException(error.getReason(), text)
+            : new TicketlockException(error.getReason(), text);
     result.metadata = Map.copyOf(error.getMetadataMap());
     result.isExhausted =
         error.getCode() == Status.Code.RESOURCE_EXHAUSTED.value()

@@ -78,7 +78,7 @@ final class Token {
         clean(new String(ClientOptions.read(file, setting), StandardCharsets.ISO_8859_1), setting);
     if (token.isEmpty()) {
       throw new IllegalArgumentException(
-          setting + ": the file is empty; write the output of `ticketlock new-token` to it");
+          setting + ": the file is empty; use the client.token that `ticketlock join` writes");
     }
     return token;
   }
@@ -89,8 +89,8 @@ final class Token {
     if (!token.matches("[ -~]*")) {
       throw new IllegalArgumentException(
           setting
-              + ": the token has several lines or invalid characters; use the output of `ticketlock"
-              + " new-token`");
+              + ": the token has several lines or invalid characters; use the one that `ticketlock"
+              + " join` saves");
     }
     return token;
   }

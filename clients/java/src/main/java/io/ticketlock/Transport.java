@@ -10,6 +10,8 @@ import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
+import io.grpc.netty.shaded.io.netty.channel.ChannelHandlerContext;
+import io.grpc.netty.shaded.io.netty.channel.ChannelInboundHandlerAdapter;
 import io.grpc.netty.shaded.io.netty.channel.ChannelOption;
 import io.grpc.netty.shaded.io.netty.channel.socket.nio.NioSocketChannel;
 import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2ConnectionHandler;
@@ -72,6 +74,9 @@ final class Transport {
   private final AtomicReference<NioSocketChannel> firstSocket = new AtomicReference<>();
 
   private volatile boolean hasSeveralSockets;
+
+  /** A socket has connected to the endpoint, or a proxy has opened a tunnel to it. */
+  private volatile boolean hasReachedPeer;
 
   /** See {@link #channelForCalls}. */
   private ManagedChannel secondChannel;
@@ -137,7 +142,9 @@ final class Transport {
           @Override
           public void onClose(Status status, Metadata trailers) {
             boolean isUnreachable = !isConnected && status.getCause() instanceof SocketException;
-            report(() -> listener.onEnded(error(status, trailers), isUnreachable));
+            TicketlockException error =
+                isConnected ? error(status, trailers) : connectError(status, trailers);
+            report(() -> listener.onEnded(error, isUnreachable));
           }
         },
         headers.with(token));
@@ -201,12 +208,27 @@ final class Transport {
     if (!isFirst) {
       hasSeveralSockets = true;
     }
-    if (!route.isDirect()) {
-      socket
-          .pipeline()
-          .addLast(new Tunnel(endpoint, route, () -> report(listener::onTunnelOpened)));
+    if (route.isDirect()) {
+      socket.pipeline().addLast(new ConnectWatch());
+    } else {
+      socket.pipeline().addLast(new Tunnel(endpoint, route, this::onTunnelOpened));
     }
     return socket;
+  }
+
+  private void onTunnelOpened() {
+    hasReachedPeer = true;
+    report(listener::onTunnelOpened);
+  }
+
+  /** Converts the status of a session that has never become ready. */
+  private TicketlockException connectError(Status status, Metadata trailers) {
+    TicketlockException error = error(status, trailers);
+    // A status without a cause can come from a peer that speaks HTTP/2, for example with GOAWAY.
+    if (hasReachedPeer && status.getCause() != null) {
+      return Remedies.explainHandshake(error, endpoint);
+    }
+    return error;
   }
 
   /**
@@ -299,5 +321,14 @@ final class Transport {
 
   private static TicketlockException error(Status status, Metadata trailers) {
     return TicketlockException.fromGrpc(status.isOk() ? ENDED_EARLY : status, trailers);
+  }
+
+  /** Notices that a socket has connected, which gRPC does not report. */
+  private final class ConnectWatch extends ChannelInboundHandlerAdapter {
+    @Override
+    public void channelActive(ChannelHandlerContext context) {
+      hasReachedPeer = true;
+      context.fireChannelActive();
+    }
   }
 }

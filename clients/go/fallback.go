@@ -1,0 +1,90 @@
+package ticketlock
+
+// This file has the server of a client without an endpoint. Locks on a local server do not exclude those on the team's server, so the
+// client warns if the machine was set up for another one.
+
+import (
+	"log"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+)
+
+const (
+	localEndpoint     = "http://127.0.0.1:8476"
+	variablesBytesMax = 64 << 10
+)
+
+var (
+	localServer        = regexp.MustCompile(`^(http://)?(127\.0\.0\.1|localhost):8476/?$`)
+	endpointAssignment = regexp.MustCompile(`(?m)^[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)`)
+	warnedOfFallback   atomic.Bool
+)
+
+// fallbackEndpoint returns the default endpoint. A process warns at most once.
+func fallbackEndpoint() string {
+	if unused := describeUnusedServer(); unused != "" && !warnedOfFallback.Swap(true) {
+		log.Printf("ticketlock: TICKETLOCK_ENDPOINT is not set, so the client uses %s, although %s", localEndpoint, unused)
+	}
+	return localEndpoint
+}
+
+func describeUnusedServer() string {
+	if strings.TrimSpace(os.Getenv("TICKETLOCK_INVITATION")) != "" {
+		return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env"
+	}
+	for _, folder := range foldersOfJoin() {
+		if file := filepath.Join(folder, "client.env"); namesOtherServer(file) {
+			return file + " names another server; load the variables of that file"
+		}
+	}
+	return ""
+}
+
+func foldersOfJoin() []string {
+	var folders []string
+	if home, err := os.UserHomeDir(); err == nil {
+		folders = append(folders, filepath.Join(home, ".config", "ticketlock"))
+	}
+	if os.Geteuid() != 0 {
+		folders = append(folders, foldersOfAccount()...)
+	}
+	return append(folders, "/etc/ticketlock")
+}
+
+// foldersOfAccount recognises the folder of this account by the access token, which others cannot open. Asking os/user for the name
+// would link programs to the C library.
+func foldersOfAccount() []string {
+	var folders []string
+	// The only error is an invalid pattern.
+	tokens, _ := filepath.Glob("/etc/ticketlock/users/*/client.token")
+	for _, token := range tokens {
+		if file, err := os.Open(token); err == nil {
+			_ = file.Close()
+			folders = append(folders, filepath.Dir(token))
+		}
+	}
+	return folders
+}
+
+func namesOtherServer(file string) bool {
+	// Opening a named pipe would block.
+	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || info.Size() > variablesBytesMax {
+		return false
+	}
+	content, err := os.ReadFile(file)
+	if err != nil {
+		return false
+	}
+
+	// UTF-16 adds zeros.
+	text := strings.ReplaceAll(string(content), "\x00", "")
+	for _, assignment := range endpointAssignment.FindAllStringSubmatch(text, -1) {
+		if !localServer.MatchString(assignment[1]) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,50 @@
+package ticketlock
+
+// This file says what to change after the usual mistakes with TLS and access tokens.
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+const (
+	useHTTPS = "if the server uses TLS, use https in the endpoint"
+	// Released servers only tell by these words that a call had no access token.
+	anonymousSuffix = "clients without a token are anonymous"
+)
+
+func withHandshakeRemedy(err error) error {
+	var refusal x509.CertificateInvalidError
+	isOutsideValidity := errors.As(err, &refusal) && refusal.Reason == x509.Expired
+
+	var remedy string
+	switch {
+	case errors.As(err, &tls.RecordHeaderError{}):
+		remedy = "if the server has no TLS, use http in the endpoint"
+	case errors.As(err, &x509.UnknownAuthorityError{}), errors.As(err, &x509.SystemRootsError{}):
+		remedy = "name the file of the server's authority in CA (TICKETLOCK_CA) or in your own TLS settings, " +
+			"or run `ticketlock join`, and load its client.env"
+	case isOutsideValidity && refusal.Cert != nil && time.Now().Before(refusal.Cert.NotBefore):
+		remedy = "check the clocks of this machine and of the server"
+	case isOutsideValidity:
+		remedy = "run `ticketlock init --renew` on the server, or check the clock of this machine"
+	default:
+		return err
+	}
+	return fmt.Errorf("%w; %s", err, remedy)
+}
+
+// withTokenRemedy completes the server's message if the access token is refused or missing.
+func withTokenRemedy(reason, message string) string {
+	if reason == "UNAUTHENTICATED" {
+		return message + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock join`"
+	}
+	if reason == "PERMISSION_DENIED" && strings.HasSuffix(message, anonymousSuffix) {
+		return message + "; name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env"
+	}
+	return message
+}

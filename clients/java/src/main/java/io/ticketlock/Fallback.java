@@ -1,0 +1,74 @@
+package io.ticketlock;
+
+import java.io.File;
+import java.io.FileInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.regex.Pattern;
+
+/**
+ * The server of a client without an endpoint. Locks on a local server do not exclude those on the
+ * team's server, so the client warns if the machine was set up for another one.
+ */
+final class Fallback {
+  private static final Endpoint ENDPOINT = Endpoint.parse("http://127.0.0.1:8476");
+  private static final String SAME_SERVER = "(http://)?(127\\.0\\.0\\.1|localhost):8476/?";
+  private static final Pattern ASSIGNMENT =
+      Pattern.compile("(?md)^[^#\\w\\n]*(?:export +)?TICKETLOCK_ENDPOINT=[\"']?([^\\s\"']+)");
+  private static final int FILE_BYTES_MAX = 64 << 10;
+  private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
+
+  private Fallback() {}
+
+  /** Returns the default endpoint. A process warns at most once. */
+  static Endpoint endpoint(System.Logger log) {
+    String unused = describeUnusedServer();
+    if (!unused.isEmpty() && !HAS_WARNED.getAndSet(true)) {
+      String choice = "TICKETLOCK_ENDPOINT is not set, so the client uses " + ENDPOINT;
+      log.log(System.Logger.Level.WARNING, choice + ", although " + unused);
+    }
+    return ENDPOINT;
+  }
+
+  private static String describeUnusedServer() {
+    if (!ClientOptions.variable("TICKETLOCK_INVITATION").isEmpty()) {
+      return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load"
+          + " its client.env";
+    }
+    for (String folder : foldersOfJoin()) {
+      File file = new File(folder, "client.env");
+      if (namesOtherServer(file)) {
+        return file + " names another server; load the variables of that file";
+      }
+    }
+    return "";
+  }
+
+  private static List<String> foldersOfJoin() {
+    // The command follows the variable, which Java's property ignores.
+    String home = System.getenv().getOrDefault("HOME", System.getProperty("user.home"));
+    String account = System.getProperty("user.name");
+    return List.of(
+        home + "/.config/ticketlock", "/etc/ticketlock/users/" + account, "/etc/ticketlock");
+  }
+
+  private static boolean namesOtherServer(File file) {
+    // Opening a named pipe would block.
+    if (!file.isFile()) {
+      return false;
+    }
+    try (InputStream stream = new FileInputStream(file)) {
+      String text = new String(stream.readNBytes(FILE_BYTES_MAX), StandardCharsets.ISO_8859_1);
+      // UTF-16 adds zeros.
+      return ASSIGNMENT
+          .matcher(text.replace("\0", ""))
+          .results()
+          .anyMatch(assignment -> !assignment.group(1).matches(SAME_SERVER));
+    } catch (IOException unreadable) {
+      return false;
+    }
+  }
+}

@@ -1,0 +1,79 @@
+package io.ticketlock;
+
+import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2Exception;
+import io.grpc.netty.shaded.io.netty.handler.ssl.NotSslRecordException;
+import java.security.cert.CertPathBuilderException;
+import java.security.cert.CertPathValidatorException;
+import java.security.cert.CertPathValidatorException.BasicReason;
+import java.security.cert.CertificateExpiredException;
+import java.security.cert.CertificateNotYetValidException;
+import java.security.cert.PKIXReason;
+
+/** Says what to change after the usual mistakes with TLS and access tokens. */
+final class Remedies {
+  private static final String USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+  private static final String USE_HTTP = "if the server has no TLS, use http in the endpoint";
+
+  /** Released servers only tell by these words that a call had no access token. */
+  private static final String ANONYMOUS = "clients without a token are anonymous";
+
+  private Remedies() {}
+
+  /** Completes the server's message if the access token is refused or missing. */
+  static String withTokenRemedy(String reason, String message) {
+    if (reason.equals("UNAUTHENTICATED")) {
+      return message
+          + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock"
+          + " join`";
+    }
+    if (reason.equals("PERMISSION_DENIED") && message.endsWith(ANONYMOUS)) {
+      return message
+          + "; name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`,"
+          + " and load its client.env";
+    }
+    return message;
+  }
+
+  /** Explains the error of a peer that was reached, but has never spoken HTTP/2. */
+  static TicketlockException explainHandshake(TicketlockException error, Endpoint endpoint) {
+    for (Throwable cause = error.getCause(); cause != null; cause = cause.getCause()) {
+      // These two causes are left out, because they only have a dump of the bytes.
+      if (cause instanceof NotSslRecordException) {
+        return new UnavailableException(error.reason(), "the response is not TLS; " + USE_HTTP);
+      }
+      if (cause instanceof Http2Exception && !endpoint.isEncrypted()) {
+        return new UnavailableException(
+            error.reason(), "the response is not HTTP/2; check the port; " + USE_HTTPS);
+      }
+      String remedy = forCertificate(cause);
+      if (remedy != null) {
+        return error.withRemedy(remedy);
+      }
+    }
+    return endpoint.isEncrypted() ? error : error.withRemedy(USE_HTTPS);
+  }
+
+  /** Returns null if the cause has no known remedy. */
+  private static String forCertificate(Throwable cause) {
+    if (cause instanceof CertificateNotYetValidException) {
+      return "check the clocks of this machine and of the server";
+    }
+    if (cause instanceof CertificateExpiredException) {
+      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+    }
+    if (isUnknownAuthority(cause)) {
+      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS"
+          + " settings, or run `ticketlock join`, and load its client.env";
+    }
+    return null;
+  }
+
+  private static boolean isUnknownAuthority(Throwable cause) {
+    // Java only gets to the validation if a trusted authority has the name of the issuer.
+    if (cause instanceof CertPathValidatorException refusal) {
+      return refusal.getReason() == PKIXReason.NO_TRUST_ANCHOR
+          || refusal.getReason() == BasicReason.INVALID_SIGNATURE;
+    }
+    return cause instanceof CertPathBuilderException;
+  }
+}

@@ -1,0 +1,71 @@
+"""The server of a client without an endpoint.
+
+Locks on a local server do not exclude those on the team's server. So the client warns
+if the machine was set up for another one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+import threading
+
+_ENDPOINT = "http://127.0.0.1:8476"
+_SAME_SERVER = re.compile(rb"(http://)?(127\.0\.0\.1|localhost):8476/?")
+_ASSIGNMENT = re.compile(
+    rb"""(?m)^[^#\w\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)"""
+)
+_FILE_BYTES_MAX = 64 * 1024
+# The first warning takes this lock for ever.
+_warned = threading.Lock()
+
+
+def endpoint() -> str:
+    """Returns the default endpoint. A process warns at most once."""
+    unused = _describe_unused_server()
+    if unused and _warned.acquire(blocking=False):
+        logging.getLogger("ticketlock").warning(
+            "TICKETLOCK_ENDPOINT is not set, so the client uses %s, although %s",
+            _ENDPOINT,
+            unused,
+        )
+    return _ENDPOINT
+
+
+def _describe_unused_server() -> str | None:
+    if os.environ.get("TICKETLOCK_INVITATION", "").strip():
+        return (
+            "TICKETLOCK_INVITATION names another server; "
+            "give it to `ticketlock join`, and load its client.env"
+        )
+    for folder in _folders_of_join():
+        file = f"{folder}/client.env"
+        if _names_other_server(file):
+            return f"{file} names another server; load the variables of that file"
+    return None
+
+
+def _folders_of_join() -> list[str]:
+    folders = [os.path.expanduser("~/.config/ticketlock")]
+    # Windows lacks this module, and the user of a container can lack a name.
+    with contextlib.suppress(ImportError, KeyError):
+        import pwd
+
+        folders.append(f"/etc/ticketlock/users/{pwd.getpwuid(os.geteuid()).pw_name}")
+    return [*folders, "/etc/ticketlock"]
+
+
+def _names_other_server(file: str) -> bool:
+    # Opening a named pipe would block.
+    if not os.path.isfile(file):
+        return False
+    try:
+        with open(file, "rb") as stream:
+            content = stream.read(_FILE_BYTES_MAX)
+    except OSError:
+        return False
+    # UTF-16 adds zeros.
+    values = _ASSIGNMENT.findall(content.replace(b"\0", b""))
+    return any(not _SAME_SERVER.fullmatch(value) for value in values)

@@ -1,0 +1,52 @@
+"""Says what to change after the usual mistakes with TLS and access tokens."""
+
+from __future__ import annotations
+
+import ssl
+
+USE_HTTPS = "if the server uses TLS, use https in the endpoint"
+
+# Results of OpenSSL's check of a certificate, from x509_vfy.h.
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+# The issuer is missing or not trusted, or only has the name of a trusted one.
+_UNKNOWN_AUTHORITY = (2, 7, 18, 19, 20, 21)
+# OpenSSL's reasons for a response that is not TLS. They depend on its version.
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+# Released servers only tell by these words that a call had no access token.
+_ANONYMOUS = "clients without a token are anonymous"
+
+
+def for_handshake(error: ssl.SSLError) -> str | None:
+    # The errors of truststore can lack both attributes.
+    if getattr(error, "reason", None) in _NOT_TLS:
+        return "if the server has no TLS, use http in the endpoint"
+    code = getattr(error, "verify_code", None)
+    if code == _NOT_YET_VALID:
+        return "check the clocks of this machine and of the server"
+    if code == _EXPIRED:
+        return (
+            "run `ticketlock init --renew` on the server, "
+            "or check the clock of this machine"
+        )
+    if code in _UNKNOWN_AUTHORITY:
+        return (
+            "name the file of the server's authority in ca (TICKETLOCK_CA) or in your "
+            "own TLS settings, or run `ticketlock join`, and load its client.env"
+        )
+    return None
+
+
+def with_token_remedy(reason: str, message: str) -> str:
+    """Completes the server's message if the access token is refused or missing."""
+    if reason == "UNAUTHENTICATED":
+        return (
+            f"{message}; check the access token, "
+            "or get a new one with `ticketlock invite` and `ticketlock join`"
+        )
+    if reason == "PERMISSION_DENIED" and message.endswith(_ANONYMOUS):
+        return (
+            f"{message}; name the file of an access token in TICKETLOCK_TOKEN_FILE, "
+            "or run `ticketlock join`, and load its client.env"
+        )
+    return message

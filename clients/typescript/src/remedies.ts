@@ -1,0 +1,44 @@
+// Says what to change after the usual mistakes with TLS and access tokens.
+
+export const USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+
+/** Released servers only tell by these words that a call had no access token. */
+const ANONYMOUS = "clients without a token are anonymous";
+
+export function handshakeRemedy({
+  code,
+}: NodeJS.ErrnoException): string | undefined {
+  switch (code) {
+    case "ERR_SSL_WRONG_VERSION_NUMBER":
+    case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
+      return "if the server has no TLS, use http in the endpoint";
+    case "CERT_NOT_YET_VALID":
+      return "check the clocks of this machine and of the server";
+    case "CERT_HAS_EXPIRED":
+      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+    // The signature is wrong if a trusted authority has the same name as that of the server.
+    case "CERT_SIGNATURE_FAILURE":
+    case "DEPTH_ZERO_SELF_SIGNED_CERT":
+    case "SELF_SIGNED_CERT_IN_CHAIN":
+    case "UNABLE_TO_GET_ISSUER_CERT":
+    case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
+    case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
+      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
+    default:
+      return undefined;
+  }
+}
+
+/** Returns the remedy for an error of the server, if the access token is refused or missing. */
+export function tokenRemedy(
+  reason: string | undefined,
+  message: string,
+): string | undefined {
+  if (reason === "UNAUTHENTICATED") {
+    return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
+  }
+  if (reason === "PERMISSION_DENIED" && message.endsWith(ANONYMOUS)) {
+    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
+  }
+  return undefined;
+}

@@ -1,0 +1,114 @@
+"""Goal: a library without an endpoint uses the local server, and warns once if the machine was set up for another one."""
+
+import asyncio
+import os
+import shutil
+import tempfile
+import unittest
+from pathlib import Path
+from subprocess import PIPE
+
+from agents.clients import PROGRAMS, PYTHON_CLIENT
+from processes import Server
+from support.commands import run
+
+from settings.site import enter_own_network
+from settings.test_client_settings import AgentProgram
+
+LIBRARIES = ["Python", "TypeScript", "Java", "Go", "Rust"]
+JOINED = "TICKETLOCK_ENDPOINT=https://locks.test:8476\nTICKETLOCK_CA=/missing\n"
+MACHINE_FILE = Path("/etc/ticketlock/client.env")
+ACCOUNT_FILE = Path("/etc/ticketlock/users/nobody/client.env")
+# The program becomes this user, and owns root's files, but has none of root's privileges.
+AS_NOBODY = ["unshare", "--user", "--map-user=nobody"]
+
+
+def write(file: Path, text: str, encoding: str = "utf-8") -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text, encoding)
+
+
+class FallbackTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        enter_own_network(folder)
+        # The tests only change a copy of /etc.
+        shutil.copytree("/etc", folder / "etc", symlinks=True)
+        run("mount", "--bind", folder / "etc", "/etc")
+        cls.enterClassContext(Server(listen="127.0.0.1:8476"))
+
+    def setUp(self) -> None:
+        shutil.rmtree(MACHINE_FILE.parent, ignore_errors=True)
+        self.home = self.enterContext(tempfile.TemporaryDirectory())
+        self.user_file = Path(self.home, ".config/ticketlock/client.env")
+
+    def test_the_file_of_the_user_comes_first_also_after_an_editor(self) -> None:
+        edited = 'export TICKETLOCK_ENDPOINT="https://locks.test:8476"\r\n'
+        write(self.user_file, edited, "utf-16")
+        write(MACHINE_FILE, JOINED)
+        self.check(self.user_file)
+
+    def test_the_file_of_an_account_without_a_home(self) -> None:
+        write(ACCOUNT_FILE, JOINED, "utf-8-sig")
+        write(ACCOUNT_FILE.with_name("client.token"), "token")
+        write(MACHINE_FILE, JOINED)
+        self.check(ACCOUNT_FILE, HOME="/nonexistent")
+
+    def test_the_file_of_the_machine_behind_a_forbidden_one(self) -> None:
+        write(self.user_file, JOINED)
+        self.user_file.chmod(0)
+        write(MACHINE_FILE, f"# A comment.\n{JOINED}")
+        self.check(MACHINE_FILE)
+
+    def test_an_invitation(self) -> None:
+        self.check("TICKETLOCK_INVITATION", TICKETLOCK_INVITATION="tli1_secret")
+
+    def test_files_that_name_no_other_server(self) -> None:
+        write(self.user_file, f"# {JOINED}TICKETLOCK_ENDPOINT=localhost:8476\r\n")
+        MACHINE_FILE.parent.mkdir()
+        os.mkfifo(MACHINE_FILE)
+        self.check(None, TICKETLOCK_INVITATION="")
+
+    def test_a_program_that_has_chosen_the_local_server(self) -> None:
+        write(self.user_file, JOINED)
+        self.check(None, TICKETLOCK_ENDPOINT="http://127.0.0.1:8476")
+
+    def check(self, source: Path | str | None, **variables: str) -> None:
+        """Expects one warning that names the source, or none without one."""
+        for library in LIBRARIES:
+            with self.subTest(library):
+                output = asyncio.run(self.lock_with_two_clients(library, variables))
+                warnings = output.count("the client uses http://127.0.0.1:8476")
+                self.assertEqual(warnings, 1 if source else 0, output)
+                self.assertNotIn("tli1_", output)
+                if source:
+                    self.assertIn(f"although {source} names another server", output)
+
+    async def lock_with_two_clients(
+        self, library: str, variables: dict[str, str]
+    ) -> str:
+        environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": self.home,
+            "PYTHONPATH": str(PYTHON_CLIENT),
+            "PYTHONDONTWRITEBYTECODE": "1",
+            **variables,
+        }
+        process = await asyncio.create_subprocess_exec(
+            *AS_NOBODY,
+            *PROGRAMS[library],
+            env=environment,
+            stdin=PIPE,
+            stdout=PIPE,
+            stderr=PIPE,
+        )
+        # A comma is a list without entries.
+        endpoints = variables.get("TICKETLOCK_ENDPOINT", ",")
+        agent = AgentProgram(process)
+        try:
+            for name in ("first", "second"):
+                self.assertIsNone(await agent.request("probe", name, endpoints))
+        finally:
+            output = await agent.stop()
+        return output
