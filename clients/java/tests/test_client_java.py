@@ -7,6 +7,7 @@ import tempfile
 import unittest
 from xml.etree import ElementTree
 
+from manual.examples import blocks
 from processes import Server
 from proxies.site import is_ready
 from support.commands import run
@@ -34,6 +35,24 @@ class VersionTest(unittest.TestCase):
         source = (client / "src/main/java/io/ticketlock/Settings.java").read_text()
         user_agents = re.findall(r'USER_AGENT = "(.*)";', source)
         self.assertEqual(user_agents, [f"ticketlock-java/{version}"])
+
+
+class FlagsTest(unittest.TestCase):
+    def test_the_jvm_prints_no_warning_with_the_flags_of_the_readme(self) -> None:
+        readme = "clients/java/README.md"
+        (flags,) = re.findall(r"your program with `(.*?)`", (ROOT / readme).read_text())
+        version = int(re.findall(r"\d+", run("java", "--version").stdout)[0])
+        options = flags.split() if version >= 24 else []
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        program = pathlib.Path(folder, "Example.java")
+        program.write_text(blocks(readme, "java")[0])
+        environment = os.environ | {
+            "TICKETLOCK_ENDPOINT": self.enterContext(Server()).grpc
+        }
+
+        done = run("java", *options, f"@{BUILD}/options", program, env=environment)
+        self.assertRegex(done.stdout, r"^token \d+")
+        self.assertNotRegex(done.stderr, "Unsafe|native.access")
 
 
 class JavaTest(unittest.TestCase):
