@@ -1,6 +1,6 @@
 //! Goal: while requests for new locks wait for a slow store, holders can renew and unlock.
 
-use test_support::calls::{proto_duration, request};
+use test_support::calls::proto_duration;
 use test_support::test_session::{TestSession, lock_call, renew_call, unlock_call};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -51,19 +51,36 @@ async fn a_heartbeat_overtakes_requests_that_wait_for_the_store() {
     let mut session = TestSession::open(&mut server.locks().await, "a", 0).await;
     session.send_calls([(1, lock_call("k"))]);
     session.next_grant(1).await;
-    let shards = server.service.shards();
-    assert_ne!(shards.shard_of("k"), shards.shard_of("stuck"));
-    faults.hold_commits(shards.shard_of("stuck"));
-    // Its refusal wakes the session, as the commits of a slow store would.
-    let timing_out = v1::LockRequest {
-        wait_timeout: proto_duration(1, 0),
-        ..request("k", "")
-    };
-    session.send_calls([(2, Call::Lock(timing_out))]);
-    session.send_calls((3..900).map(|id| (id, lock_call("stuck"))));
+    faults.hold_all_commits();
+    session.send_calls((2..900).map(|id| (id, lock_call("stuck"))));
     session.send_heartbeat();
     assert!(session.next_heartbeat_done().await.not_renewed.is_empty());
     faults.release_all_commits();
+}
+
+#[tokio::test]
+async fn a_heartbeat_overtakes_reads_that_wait_for_the_store() {
+    let get = v1::GetLockRequest {
+        key: "k".into(),
+        ..v1::GetLockRequest::default()
+    };
+    for read in [Call::Get(get), Call::List(v1::ListLocksRequest::default())] {
+        let (server, faults) = start_server_with_faults(|_| {}).await;
+        let mut session = TestSession::open(&mut server.locks().await, "a", 0).await;
+        session.send_calls([(1, lock_call("k"))]);
+        session.next_grant(1).await;
+
+        faults.hold_all_commits();
+        session.send_calls([(2, lock_call("k"))]);
+        session.send_calls((3..900).map(|id| (id, read.clone())));
+        session.send_heartbeat();
+        assert!(session.next_heartbeat_done().await.not_renewed.is_empty());
+        let (_, _, Event::Error(error)) = session.next_event().await else {
+            panic!("only the reads beyond the limit are answered");
+        };
+        assert_eq!(error.reason, "SHARD_BUSY");
+        faults.release_all_commits();
+    }
 }
 
 /// Neither a request of another lock nor the session's own unlock delays a renewal, and the unlock stays unknown (G1).

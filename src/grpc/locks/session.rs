@@ -34,6 +34,8 @@ const STEPS_PER_TURN: usize = 128;
 const TURN_MAX: Duration = Duration::from_millis(1);
 /// A session is behind its client if it had no chance to read all requests for this time.
 const BEHIND_AFTER: Duration = Duration::from_millis(250);
+/// A session with locks and unread requests checks this often whether it may go on.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 type NextResponse = Poll<Option<Result<v1::SessionResponse, Status>>>;
 
@@ -45,6 +47,7 @@ pub struct SessionResponses {
     steps: usize,
     /// The time since which requests may be waiting, or `NEVER` if all were read.
     unread_since: Time,
+    recheck: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
     /// The last message or an error was sent.
     has_ended: bool,
 }
@@ -65,6 +68,7 @@ impl SessionResponses {
             protocol: Protocol::new(session, service, telemetry, stream, caller),
             steps: 0,
             unread_since: Time::NEVER,
+            recheck: None,
             has_ended: false,
         }
     }
@@ -79,8 +83,7 @@ impl SessionResponses {
         let is_behind = now > self.unread_since.after(BEHIND_AFTER);
         self.unread_since = self.unread_since.min(now);
 
-        while self.steps < STEPS_PER_TURN && protocol.buffer.is_below_limit() && !protocol.session.must_wait(is_behind)
-        {
+        while self.steps < STEPS_PER_TURN && protocol.buffer.is_below_limit() && !protocol.must_wait(is_behind) {
             // Reading the clock takes time, too, so only every eighth step does it.
             if self.steps % 8 == 7 && clock.now() > turn_end {
                 self.steps = STEPS_PER_TURN;
@@ -108,12 +111,26 @@ impl SessionResponses {
 
     /// Lets other tasks run, and continues afterwards if there is more to do. The HTTP/2 library does not do this after
     /// a message: it asks for the next one at once.
-    fn end_turn(&mut self, context: &Context<'_>) -> NextResponse {
+    fn end_turn(&mut self, context: &mut Context<'_>) -> NextResponse {
         if self.steps >= STEPS_PER_TURN || self.protocol.session.has_heartbeat() {
             yield_turn(context);
+        } else if self.unread_since != Time::NEVER && self.protocol.session.holding() > 0 {
+            self.wake_for_recheck(context);
         }
         self.steps = 0;
         Poll::Pending
+    }
+
+    /// A heartbeat may be among the unread requests. While the store hangs, no event wakes the session.
+    fn wake_for_recheck(&mut self, context: &mut Context<'_>) {
+        let clock = self.protocol.service.clock();
+        let timer = self
+            .recheck
+            .get_or_insert_with(|| Box::pin(async move { clock.sleep(RECHECK_INTERVAL).await }));
+        if timer.as_mut().poll(context).is_ready() {
+            self.recheck = None;
+            context.waker().wake_by_ref();
+        }
     }
 
     /// Ends the session, with the status of an error if there is one.

@@ -29,6 +29,9 @@ use crate::telemetry::{SessionCall, Telemetry};
 const MESSAGE_BYTES: usize = 64 * 1024;
 /// The maximum capacity of `Protocol::items` that is kept between two messages.
 const ITEMS_CAPACITY_MAX: usize = 64;
+/// A session with locks waits this long for room for another read. A client leaves a server that is silent for two
+/// seconds.
+const READ_WAIT_MAX: Duration = Duration::from_millis(600);
 
 /// The state of a session between its requests and its responses.
 pub(super) struct Protocol {
@@ -40,6 +43,9 @@ pub(super) struct Protocol {
     pub stream: CountedStream,
     /// The scope of the list that is being read. A session reads one at a time.
     list_scope: Option<v1::PartitionScope>,
+    latest_read: Time,
+    /// Earlier reads wait for the store. Further ones are refused, so that the heartbeats behind them are read.
+    are_reads_stuck: bool,
     /// Set by the first message, which contains `Hello`.
     identity: Option<SessionIdentity>,
     /// New events and replies, each with the id of its call. Reused, to avoid an allocation per message.
@@ -83,6 +89,8 @@ impl Protocol {
             caller,
             stream,
             list_scope: None,
+            latest_read: Time::NEVER,
+            are_reads_stuck: false,
             identity: None,
             items: Vec::new(),
             measured: None,
@@ -106,6 +114,11 @@ impl Protocol {
             access.clear();
         }
         self.check_access(context)
+    }
+
+    /// True if the next call or message has to wait until earlier calls are answered.
+    pub(super) fn must_wait(&self, is_behind: bool) -> bool {
+        self.session.is_full_of_calls(is_behind) || (self.session.is_full_of_reads() && !self.are_reads_stuck)
     }
 
     /// Handles everything in a message except its calls. An error ends the session.
@@ -225,10 +238,13 @@ impl Protocol {
                 }
             }
 
+            Some(Call::Get(_) | Call::List(_)) if self.are_reads_stuck => return Err(ApiError::StoreOverloaded),
+
             Some(Call::Get(request)) => {
                 let waiters = calls::admit_get(&self.service, &self.caller, request, limits)?;
                 let stated = calls::owner_of_get(&self.caller, request, limits)?;
                 let owner = stated.as_ref().unwrap_or(&identity.owner);
+                self.latest_read = self.service.clock().now();
                 self.session.get(id, &request.key, waiters, owner);
             }
 
@@ -246,6 +262,7 @@ impl Protocol {
                 // Bound: waiters per page. So the page may be shorter than requested.
                 let keys_max = (WAITERS_PER_READ / waiters_limit.max(1)).max(1);
                 let page_size = page_size.min(keys_max);
+                self.latest_read = self.service.clock().now();
                 self.list_scope = scope::of_prefix(&self.service, &prefix);
                 self.session
                     .list(id, prefix, after.map(Arc::from), page_size, waiters_limit);
@@ -289,6 +306,12 @@ impl Protocol {
         items.clear();
         items.shrink_to(ITEMS_CAPACITY_MAX);
         self.items = items;
+
+        // Order: the finished replies are taken, so it is the store that is late, and not the client.
+        self.are_reads_stuck = self.session.is_full_of_reads()
+            && self.session.holding() > 0
+            && self.service.clock().now() > self.latest_read.after(READ_WAIT_MAX);
+
         match polled {
             Poll::Ready(Err(error)) => Err(error),
             _ if self.session.is_drained() && self.buffer.is_empty() => Err(ApiError::Draining),

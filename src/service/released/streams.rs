@@ -114,7 +114,7 @@ impl Session {
     /// then.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.must_wait(false)
+        self.is_full_of_calls(false) || self.is_full_of_reads()
     }
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events of the lock contain the number

@@ -112,16 +112,21 @@ impl Session {
         self.locks.len() - self.holding
     }
 
-    /// True if so many calls wait for their commit or their reply that no further one should be executed. The limit is
-    /// higher if the session holds locks and `is_behind` with the messages of its client. Otherwise its heartbeats
-    /// would wait behind all requests for new locks that it has not read yet.
-    pub(crate) fn must_wait(&self, is_behind: bool) -> bool {
+    /// True if so many calls wait for their commit that no further one should be executed. The limit is higher if the
+    /// session holds locks and `is_behind` with the messages of its client. Otherwise its heartbeats would wait behind
+    /// all requests for new locks that it has not read yet.
+    pub(crate) fn is_full_of_calls(&self, is_behind: bool) -> bool {
         let limit = if is_behind && self.holding > 0 {
             CATCHING_UP_MAX
         } else {
             UNANSWERED_MAX
         };
-        self.unanswered >= limit || self.queue.prepared() >= PREPARED_MAX
+        self.unanswered >= limit
+    }
+
+    /// True if the replies to earlier reads leave no room for another one.
+    pub(crate) fn is_full_of_reads(&self) -> bool {
+        self.queue.prepared() >= PREPARED_MAX
     }
 
     /// True if this call has requested a lock that has not ended yet.
