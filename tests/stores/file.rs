@@ -204,6 +204,35 @@ async fn an_outdated_database_is_refused() {
     assert!(refused.contains("journal.db is missing"), "{refused}");
 }
 
+/// Goal: the log has a limit, even if each server crashes before it has written that much.
+#[tokio::test]
+async fn crashes_do_not_let_the_log_grow() {
+    let mut dir = tempfile::tempdir().expect("a directory");
+    for _ in 0..12 {
+        let store = open(dir.path()).await.expect("intact");
+        let (epoch, records) = acquire(&store, 0).await;
+        let large = Change::PutOutcome(OutcomeRecord {
+            key: "key".into(),
+            outcome: Outcome {
+                status: OutcomeStatus::Failure,
+                note: "x".repeat(1_000),
+            },
+            last_ticket: records.mark,
+        });
+        assert_eq!(commit(&store, 0, epoch, vec![large; 1_000]).await, Ok(()));
+
+        let crashed = tempfile::tempdir().expect("a directory");
+        for name in [LOG, DATABASE] {
+            fs::copy(dir.path().join(name), crashed.path().join(name)).expect("copied");
+        }
+        drop(store);
+        dir = crashed;
+    }
+
+    let log_bytes = fs::metadata(dir.path().join(LOG)).expect("a log").len();
+    assert!(log_bytes < 8 * 1024 * 1024, "{log_bytes}");
+}
+
 /// Goal: a log whose last entry was never confirmed is written again, because the entry may only be in the cache after a failed sync.
 /// `tests/python/test_disk.py` has the failed sync and the power loss.
 #[tokio::test]

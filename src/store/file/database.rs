@@ -26,6 +26,8 @@ const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The same for a store that syncs in the background, where each move interrupts many entries. Bound: the data that is
 /// not synced.
 const UNSYNCED_LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// A larger log is cut to this size when it begins again. Overwriting a file is faster than extending it.
+const KEPT_LOG_BYTES_MAX: u64 = 2 * UNSYNCED_LOG_BYTES_MAX;
 /// A sync begins in the background after this much was written, so that little is left for one that requests wait for.
 const EARLY_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 /// The additional space that an entry needs in the log, which consists of whole pages.
@@ -102,7 +104,21 @@ impl FileDriver {
         if unsynced_lease_max.is_some() {
             self.sync_thread = Some(SyncThread::start(&self.log).map_err(failed)?);
         }
+
+        // After a crash, SQLite continues the log of the previous server.
+        let log_bytes = self.log.file.metadata().map_err(failed)?.len();
+        self.log_bytes.store(log_bytes, Ordering::Relaxed);
+        if log_bytes >= self.log_bytes_max() {
+            self.checkpoint()?;
+        }
         Ok(self)
+    }
+
+    fn log_bytes_max(&self) -> u64 {
+        match self.unsynced_lease_max() {
+            Some(_) => UNSYNCED_LOG_BYTES_MAX,
+            None => LOG_BYTES_MAX,
+        }
     }
 
     /// Makes sure that the disk has everything that SQLite has read from the log.
@@ -168,11 +184,7 @@ impl FileDriver {
 
         let added = entry.len() as u64 + PAGE_BYTES;
         let log_bytes = self.log_bytes.fetch_add(added, Ordering::Relaxed) + added;
-        let log_bytes_max = match self.unsynced_lease_max() {
-            Some(_) => UNSYNCED_LOG_BYTES_MAX,
-            None => LOG_BYTES_MAX,
-        };
-        let is_log_large = log_bytes >= log_bytes_max;
+        let is_log_large = log_bytes >= self.log_bytes_max();
         let is_early_sync_due = log_bytes / EARLY_SYNC_BYTES > (log_bytes - added) / EARLY_SYNC_BYTES;
         if needs_sync || is_log_large || self.log.has_failed() {
             self.sync_log()?;
@@ -371,6 +383,7 @@ fn open_connection(path: &std::path::Path) -> rusqlite::Result<Connection> {
         "pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = normal; \
          pragma fullfsync = on; pragma wal_autocheckpoint = 0",
     )?;
+    connection.pragma_update(None, "journal_size_limit", KEPT_LOG_BYTES_MAX)?;
     Ok(connection)
 }
 
