@@ -42,19 +42,8 @@ impl Directory {
         check_owner(path).map_err(failed)?;
 
         let open = |file: &str| private_file().truncate(false).open(path.join(file)).map_err(failed);
-        let mut lock = open("lock")?;
-        if let Err(error) = rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            if error != rustix::io::Errno::WOULDBLOCK {
-                return Err(failed(error.into()));
-            }
-            let mut pid = String::new();
-            // The other process may not have written its id yet.
-            let _ = lock.read_to_string(&mut pid);
-            return Err(OpenError::InUse {
-                dir: path.display().to_string(),
-                pid: pid.trim().trim_start_matches("process ").to_owned(),
-            });
-        }
+        let lock = open("lock")?;
+        take_lock(&lock, path)?;
 
         // It always has the same length, because a full disk may have no space for a longer one.
         let pid = format!("{:<10}\n", std::process::id());
@@ -176,6 +165,23 @@ impl Directory {
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
+}
+
+/// Locks the file `lock` of the directory `path`, or says which process has done so.
+pub(super) fn take_lock(mut lock: &File, path: &Path) -> Result<(), OpenError> {
+    if let Err(error) = rustix::fs::flock(lock, FlockOperation::NonBlockingLockExclusive) {
+        if error != rustix::io::Errno::WOULDBLOCK {
+            return Err(io_error(path, error.into()));
+        }
+        let mut pid = String::new();
+        // The other process may not have written its id yet.
+        let _ = lock.read_to_string(&mut pid);
+        return Err(OpenError::InUse {
+            dir: path.display().to_string(),
+            pid: pid.trim().trim_start_matches("process ").to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Allocates a piece of space at `end`, without changing the size of the file.

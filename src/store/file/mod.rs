@@ -8,6 +8,7 @@ mod directory;
 mod error;
 mod location;
 mod log_sync;
+mod private_copy;
 mod witness;
 
 use std::io;
@@ -107,7 +108,10 @@ pub async fn inspect(dir: &Path) -> Result<JournalContent, OpenError> {
         let error = io::Error::new(io::ErrorKind::NotFound, "it does not contain a store");
         return Err(io_error(dir, error));
     }
-    let driver = FileDriver::open(Directory::lock(dir)?, Vec::new).map_err(|error| open_error(dir, error))?;
+
+    let copy = private_copy::copy_for_root(dir)?;
+    let directory = Directory::lock(copy.as_ref().map_or(dir, |copy| copy.path()))?;
+    let driver = FileDriver::open(directory, Vec::new).map_err(|error| open_error(dir, error))?;
     JournalContent::read(&driver)
         .await
         .map_err(|error| open_error(dir, error))

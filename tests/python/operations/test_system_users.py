@@ -81,7 +81,9 @@ class SystemUsersTest(unittest.TestCase):
                 owner = f"user {user}" if user else "root"
                 output = self.check(0, f"restore backup file:{store}")
                 self.assertIn(f"belongs to {owner}", output)
+                self.assertIn('holds "web"', self.check(0, f"inspect {store}"))
                 self.serve(user, store)
+                self.assertIn("in use", self.check(0, f"inspect {store}", 1))
                 self.assertIn("repair", self.check(user, "show web"))
 
     def test_a_restore_gives_no_existing_files_away(self) -> None:
