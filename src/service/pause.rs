@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use ticketlock_core::types::Time;
+use futures_util::future::try_join_all;
 
 use super::Service;
 use super::shard::Priority;
+use crate::status::ApiError;
 use crate::store::Role;
 use crate::sync::watch;
 
-/// The interval at which the shards are checked for tickets in doubt, after the pause.
+/// The interval at which the server checks for the end of the pause, and then for tickets in doubt.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Service {
@@ -24,6 +25,25 @@ impl Service {
         (!left.is_zero()).then_some(left)
     }
 
+    /// Ends the pause for an operator who has stopped the forgotten holders. Returns its rest, if there was one.
+    pub(crate) async fn end_pause(&self) -> Result<Option<Duration>, ApiError> {
+        self.require_active()?;
+        let left = self.paused_for();
+        if left.is_some() {
+            let stored = self.store().end_pause_after_rollback().await;
+            stored.map_err(|error| ApiError::from(&error))?;
+            if let Some(pause) = &mut *self.shards.context.pause.lock() {
+                pause.end = self.clock().now();
+            }
+        }
+        // Without a pause, this proves that the server is still active (J1).
+        let has_doubts = self.resume_grants().await?;
+        if left.is_some() && !has_doubts {
+            self.end_doubt();
+        }
+        Ok(left)
+    }
+
     /// Follows the pause after a crash. Until nothing is in doubt any more, a restart begins it again.
     pub(super) async fn follow_pause(self) {
         let context = &self.shards.context;
@@ -32,7 +52,7 @@ impl Service {
             duration = ?pause.bound,
             "the store was not stopped cleanly and may have forgotten locks, so nothing is granted until their leases have ended"
         );
-        self.end_doubt_after(pause.end).await;
+        self.end_doubt_after_pause().await;
     }
 
     /// Follows the pause with which each active period on a shared store can begin.
@@ -41,11 +61,14 @@ impl Service {
         loop {
             let follow = async {
                 if let Some(duration) = self.store().pause_after_rollback() {
-                    tracing::warn!(
-                        ?duration,
-                        "nothing is granted until the leases of all forgotten locks have ended"
-                    );
-                    self.end_doubt_after(self.clock().now().after(duration)).await;
+                    if !duration.is_zero() {
+                        tracing::warn!(
+                            ?duration,
+                            "nothing is granted until the leases of all forgotten locks have ended. If you have stopped \
+                             their holders, `ticketlock end-pause` ends this pause"
+                        );
+                    }
+                    self.end_doubt_after_pause().await;
                 }
                 std::future::pending::<()>().await;
             };
@@ -59,10 +82,17 @@ impl Service {
     }
 
     /// Tells the store when the pause is over, and nothing is in doubt any more.
-    async fn end_doubt_after(&self, pause_end: Time) {
+    async fn end_doubt_after_pause(&self) {
         let context = &self.shards.context;
-        context.clock.sleep_until(pause_end).await;
-        tracing::info!("the leases of all forgotten locks have ended, so locks are granted again");
+        // An operator can end the pause at any time, and disconnect before that call has reached the shards.
+        while self.paused_for().is_some() || self.resume_grants().await.is_err() {
+            if context.is_closed() {
+                return;
+            }
+            context.clock.sleep(CHECK_INTERVAL).await;
+        }
+        tracing::info!("the pause is over, so locks are granted again");
+
         for shard in self.shards.iter() {
             while shard.read_and_wait(Priority::High, |rules, _| rules.has_doubts()).await != Ok(false) {
                 if context.is_closed() {
@@ -71,7 +101,26 @@ impl Service {
                 context.clock.sleep(CHECK_INTERVAL).await;
             }
         }
-        *context.pause.lock() = None;
-        context.store.end_doubt();
+        self.end_doubt();
+    }
+
+    /// Tells all shards that the pause is over. Returns true if any of them still has doubts.
+    async fn resume_grants(&self) -> Result<bool, ApiError> {
+        let changes = self.shards.iter().map(|shard| {
+            shard.change_and_wait(|rules, now, steps| {
+                // The shard may have been loaded again after a further rollback.
+                if self.paused_for().is_none() {
+                    rules.end_pause(now, steps);
+                }
+                rules.has_doubts()
+            })
+        });
+        let doubts = try_join_all(Vec::from_iter(changes)).await?;
+        Ok(doubts.contains(&true))
+    }
+
+    fn end_doubt(&self) {
+        *self.shards.context.pause.lock() = None;
+        self.store().end_doubt();
     }
 }

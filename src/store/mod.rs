@@ -197,6 +197,12 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Sets that time to zero, also for the next server. The records stay in doubt.
+    #[doc(hidden)]
+    fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Records that the lost commits have no effect any more. Until then, the store also reports them when it is opened
     /// again.
     #[doc(hidden)]

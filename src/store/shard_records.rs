@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use ticketlock_core::cause::Cause;
 use ticketlock_core::record::{
-    Change, DelayRecord, EndRecord, Extra, HolderState, OutcomeRecord, Records, TicketExtras, TicketRecord,
+    Change, DelayRecord, EndRecord, Extra, HolderState, OutcomeRecord, Records, TicketEnd, TicketExtras, TicketRecord,
 };
 use ticketlock_core::types::{TicketId, Token};
 
@@ -70,6 +71,8 @@ pub(super) struct ShardRecords<Tag> {
     ends: BTreeMap<u64, Tagged<EndRecord, Tag>>,
     outcomes: BTreeMap<Arc<str>, Tagged<OutcomeRecord, Tag>>,
     delays: BTreeMap<Token, Tagged<DelayRecord, Tag>>,
+    /// For the `delays` whose hold has ended in these records: the `lock_delay` that applied to that end.
+    applied_lock_delays: BTreeMap<Token, Duration>,
     /// The extras with a record of their own, by its number.
     extras: BTreeMap<u64, Tagged<Extra, Tag>>,
     /// The number of freezes and pools among them.
@@ -138,6 +141,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             ends: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             delays: BTreeMap::new(),
+            applied_lock_delays: BTreeMap::new(),
             extras: BTreeMap::new(),
             definitions: 0,
             further_members: 0,
@@ -182,6 +186,24 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
 
     pub(super) fn delay_tags(&self) -> impl Iterator<Item = (&DelayRecord, &Tag)> {
         self.delays.values().map(|stored| (&stored.record, &stored.tag))
+    }
+
+    /// Returns the part of a delay in which its lost holder may still be at work. The rest only comes from `min_hold`
+    /// (T5). If the end of the hold is unknown, as after a restore, that part is the whole delay.
+    pub(super) fn without_min_hold(&self, delay: &DelayRecord) -> Duration {
+        let applied = self.applied_lock_delays.get(&delay.token);
+        applied.map_or(delay.duration, |applied| delay.duration.min(*applied))
+    }
+
+    /// Order: the rules write the delay of a hold before they delete its ticket.
+    fn note_lock_delay(&mut self, ended: &TicketRecord, end: &TicketEnd) {
+        if let Some(hold) = &ended.hold
+            && self.delays.contains_key(&hold.token)
+        {
+            let is_lost = end.reason.is_some();
+            let applied = if is_lost { ended.spec.lock_delay } else { Duration::ZERO };
+            self.applied_lock_delays.insert(hold.token, applied);
+        }
     }
 
     pub(super) fn extras(&self) -> impl Iterator<Item = &Extra> {
@@ -292,6 +314,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
                     };
                 };
                 shrink_if_sparse(&mut self.tickets);
+                self.note_lock_delay(&record, &end);
 
                 if self.past.len() >= PAST_TICKETS_MAX {
                     let forgotten = self.past.pop_front().map(|ended| ended.past.unix_seconds);
@@ -318,7 +341,10 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
             }
             Change::DeleteEnd(number) => Applied::deleted(self.ends.remove(&number)),
             Change::DeleteOutcome(key) => Applied::deleted(self.outcomes.remove(&key)),
-            Change::DeleteDelay(token) => Applied::deleted(self.delays.remove(&token)),
+            Change::DeleteDelay(token) => {
+                self.applied_lock_delays.remove(&token);
+                Applied::deleted(self.delays.remove(&token))
+            }
         }
     }
 

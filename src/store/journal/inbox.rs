@@ -32,6 +32,12 @@ pub(super) enum WriterRequest {
     /// Asks for an entry, even if it contains no changes.
     Heartbeat,
     EndDoubt,
+    /// Ends the pause after a rollback for an operator.
+    EndPause {
+        /// [`Inbox::rollbacks`] at the time of the request. The operator cannot know the holders of a later one.
+        rollbacks: u64,
+        reply: oneshot::Sender<Result<(), StoreError>>,
+    },
 }
 
 /// What a query wants to know about the history.

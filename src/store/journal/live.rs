@@ -462,11 +462,12 @@ impl LiveRecords {
         tickets
     }
 
-    pub(super) fn delays(&self) -> impl Iterator<Item = &DelayRecord> {
-        self.shards
-            .iter()
-            .flat_map(ShardRecords::delay_tags)
-            .map(|(delay, _)| delay)
+    /// Returns each delay, with its duration [without `min_hold`](ShardRecords::without_min_hold).
+    pub(super) fn delays(&self) -> impl Iterator<Item = (&DelayRecord, Duration)> {
+        self.shards.iter().flat_map(|records| {
+            let delays = records.delay_tags();
+            delays.map(|(delay, _)| (delay, records.without_min_hold(delay)))
+        })
     }
 
     /// If the loaded records are in doubt after a rollback, returns the rest of the pause at the time of an entry.

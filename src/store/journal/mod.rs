@@ -453,6 +453,13 @@ impl Store for JournalStore {
         is_active.then(|| end.since(self.clock.now()))
     }
 
+    fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        let (reply, ended) = oneshot::channel();
+        let rollbacks = self.rollbacks();
+        self.inbox.push(WriterRequest::EndPause { rollbacks, reply });
+        Box::pin(async move { ended.await.unwrap_or_else(|_| Err(writer_ended())) })
+    }
+
     fn end_doubt(&self) {
         self.inbox.push(WriterRequest::EndDoubt);
     }

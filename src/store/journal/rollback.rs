@@ -1,9 +1,11 @@
 //! Notices a rollback, in which a shared database loses its latest entries, and decides on the pause after it (J9).
 //!
-//! Invariant: a server that knows of a rollback grants nothing while a client can rely on a hold that this server has
-//! confirmed and the journal lacks. Its entries pass the rest of that pause on to the next server.
+//! Invariant: a server that knows of a rollback grants nothing while a client can be at work under a lease or a lock
+//! delay that this server has confirmed and the journal lacks, unless the journal says that an operator has ended this
+//! pause. Its entries pass the rest of the pause on to the next server.
 //! `docs/decisions/pausing-after-a-rollback.md` has the reasons.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,8 @@ use crate::system::clock::Clock;
 const STANDBY_PAUSE: Duration = Duration::from_secs(30);
 /// The time for reading the entry that this server has confirmed last.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bound: forgotten holders in the log, because no entry is written meanwhile.
+const LOGGED_HOLDERS_MAX: usize = 1_000;
 
 /// What a server knows about the entries that the journal must contain.
 pub(super) struct Rollbacks {
@@ -35,6 +39,10 @@ pub(super) struct Rollbacks {
     reached: u64,
     /// True if the next entry has to say that nothing is in doubt any more.
     has_doubt_ended: bool,
+    /// True if the current entry ends the pause for an operator.
+    is_ending_pause: bool,
+    /// The number of the first entry with the pause of this server, unless the journal may lack that entry.
+    pause_entry: Option<u64>,
 }
 
 impl Rollbacks {
@@ -46,13 +54,15 @@ impl Rollbacks {
             last_seen: 0,
             reached: 0,
             has_doubt_ended: false,
+            is_ending_pause: false,
+            pause_entry: None,
         }
     }
 
     /// Call this when the server stops being active, with its last confirmed entry and its records.
     pub(super) fn remember(&mut self, last_entry: EntryId, live: &LiveRecords) {
         let promises = promises_in(live);
-        let longest = promises.values().map(|promise| promise.length).max();
+        let longest = promises.values().map(|promise| promise.terms.length).max();
         let stopped_at = self.clock.now();
         self.confirmed = Some(Confirmed {
             last_entry,
@@ -63,6 +73,9 @@ impl Rollbacks {
         });
         self.last_seen = 0;
         self.reached = 0;
+        self.has_doubt_ended = false;
+        self.is_ending_pause = false;
+        self.pause_entry = self.pause_entry.filter(|number| *number <= last_entry.number);
     }
 
     /// Call this whenever a standby has read the newest entry.
@@ -72,6 +85,7 @@ impl Rollbacks {
             self.reached = newest.number;
         }
         self.last_seen = newest.number;
+        self.pause_entry = self.pause_entry.filter(|number| *number <= newest.number);
 
         let Some(confirmed) = &mut self.confirmed else { return };
         if confirmed.is_lost && confirmed.promises_end <= self.clock.now() {
@@ -88,7 +102,10 @@ impl Rollbacks {
         let read = async { found = first_id_from(driver, own.number).await };
         self.clock.run_until(self.clock.now().after(READ_TIMEOUT), read).await;
         match found {
-            Some(found) if found.number == own.number && found != own => confirmed.report_loss(&self.inbox),
+            Some(found) if found.number == own.number && found != own => {
+                confirmed.report_loss(&self.inbox);
+                self.pause_entry = None;
+            }
             Some(_) => {
                 tracing::warn!("another server has taken over");
                 self.confirmed = None;
@@ -108,6 +125,10 @@ impl Rollbacks {
     /// Sets the pause after a take-over. That has appended an entry to `before`, which proves that it was the newest.
     pub(super) fn decide_pause(&mut self, before: &EntryHeader, loaded: &LiveRecords) {
         let now = self.clock.now();
+        // If another server has continued the pause, only the journal knows whether an operator has ended it.
+        let is_passed_on = self.pause_entry.is_some() && self.confirmed.is_none();
+        self.pause_entry = None;
+
         let for_new_rollback = match self.confirmed.take() {
             Some(mut confirmed) if confirmed.is_missing_at(before.id) => {
                 confirmed.report_loss(&self.inbox);
@@ -115,6 +136,7 @@ impl Rollbacks {
             }
             None if before.id.number < self.reached => {
                 report_loss(&self.inbox, self.reached);
+                tracing::warn!("this server was a standby, so it cannot name the forgotten holders");
                 Some(now.after(STANDBY_PAUSE))
             }
             _ => None,
@@ -123,8 +145,22 @@ impl Rollbacks {
 
         let mut pause_end = self.inbox.pause_end.lock();
         // A further rollback may have removed the entries that state the present pause.
-        let unfinished = pause_end.filter(|end| *end > now);
+        let unfinished = pause_end.filter(|end| *end > now && !is_passed_on);
         *pause_end = for_new_rollback.max(stored).max(unfinished);
+    }
+
+    /// Lets the current entry state that the pause is over. Tickets stay in doubt.
+    pub(super) fn end_pause(&mut self) {
+        self.is_ending_pause = true;
+    }
+
+    /// Call this when the current entry is confirmed, because an end of the pause only counts from then on.
+    pub(super) fn confirm_entry(&mut self) {
+        if std::mem::take(&mut self.is_ending_pause)
+            && let Some(end) = &mut *self.inbox.pause_end.lock()
+        {
+            *end = self.clock.now();
+        }
     }
 
     /// Ends the doubt after a rollback, if its pause is over.
@@ -134,14 +170,21 @@ impl Rollbacks {
         self.has_doubt_ended |= ended.is_some();
     }
 
-    /// Returns the field `pause_end` for the header of the next entry, which has this active time.
-    pub(super) fn next_pause_end(&mut self, active_time: Duration) -> Option<Duration> {
+    /// Returns the field `pause_end` for the header of the next entry.
+    pub(super) fn next_pause_end(&mut self, header: &EntryHeader) -> Option<Duration> {
         if std::mem::take(&mut self.has_doubt_ended) {
             return Some(DOUBT_ENDED);
         }
         let end = (*self.inbox.pause_end.lock())?;
+        self.pause_entry.get_or_insert(header.id.number);
+
+        let left = if self.is_ending_pause {
+            Duration::ZERO
+        } else {
+            end.since(self.clock.now())
+        };
         let earliest = DOUBT_ENDED + Duration::from_millis(1);
-        Some(earliest.max(active_time + end.since(self.clock.now())))
+        Some(earliest.max(header.active_time + left))
     }
 }
 
@@ -170,30 +213,49 @@ impl Confirmed {
         }
     }
 
-    /// Returns the time at which all promises have ended that the journal does not keep. It is `None` if the lost
-    /// entries have changed no hold, so that none is in doubt either.
+    /// Logs the promises that the journal does not keep, and returns the time at which they have all ended. It is
+    /// `None` if the lost entries have changed no hold, so that none is in doubt either.
     fn pause_end(&self, loaded: &LiveRecords) -> Option<Time> {
         let stored = promises_in(loaded);
-        if stored == self.promises {
+        let mut has_changed = stored.len() != self.promises.len();
+        let mut forgotten = Vec::new();
+        let mut longest = Duration::ZERO;
+        for (hold, promise) in &self.promises {
+            let kept = stored.get(hold).map(|kept| &kept.terms);
+            if kept == Some(&promise.terms) {
+                continue;
+            }
+            has_changed = true;
+            if !promise.work_time.is_zero() && !kept.is_some_and(|kept| promise.is_covered_by(kept)) {
+                longest = longest.max(promise.work_time);
+                forgotten.push((hold, promise));
+            }
+        }
+        if !has_changed {
             return None;
         }
 
-        let mut longest = Duration::ZERO;
-        for (hold, promise) in &self.promises {
-            if !stored.get(hold).is_some_and(|kept| kept.covers(promise)) {
-                longest = longest.max(promise.length);
-            }
-        }
+        log_forgotten(forgotten);
         Some(self.stopped_at.after(longest))
     }
 }
 
-/// The promises of a journal, by the key and the token of their holds.
-type Promises = BTreeMap<(Arc<str>, Token), Promise>;
+/// The key and the token of a hold.
+type HoldId = (Arc<str>, Token);
+/// The promises of a journal.
+type Promises = BTreeMap<HoldId, Promise>;
 
-/// The facts of a hold or a lock delay that decide how long it keeps others out after a recovery.
-#[derive(PartialEq)]
+/// A hold, or the delay after it.
 struct Promise {
+    owner: Arc<str>,
+    /// The time for which its owner can be at work without a renewal. Nobody works during a `min_hold`.
+    work_time: Duration,
+    terms: PromiseTerms,
+}
+
+/// The facts of a promise that decide how long it keeps others out after a recovery.
+#[derive(PartialEq)]
+struct PromiseTerms {
     /// The time for which it keeps others out without a renewal.
     length: Duration,
     /// A recovery deducts the later periods from that time (T4).
@@ -212,25 +274,34 @@ impl Promise {
                 lease = lease.max(grace);
             }
         }
+        let length = lease + ticket.spec.lock_delay;
         Self {
-            length: lease + ticket.spec.lock_delay,
-            period: ticket.seen_in,
-            claims: ticket.claims.len(),
-            is_unacked: hold.unacked,
+            owner: Arc::clone(&ticket.spec.owner),
+            work_time: length,
+            terms: PromiseTerms {
+                length,
+                period: ticket.seen_in,
+                claims: ticket.claims.len(),
+                is_unacked: hold.unacked,
+            },
         }
     }
 
-    fn of_delay(delay: &DelayRecord) -> Self {
+    fn of_delay(delay: &DelayRecord, work_time: Duration) -> Self {
         Self {
-            length: delay.duration,
-            period: delay.started_in,
-            claims: 0,
-            is_unacked: false,
+            owner: Arc::clone(&delay.owner),
+            work_time,
+            terms: PromiseTerms {
+                length: delay.duration,
+                period: delay.started_in,
+                claims: 0,
+                is_unacked: false,
+            },
         }
     }
 
-    fn covers(&self, other: &Self) -> bool {
-        self.length >= other.length && self.period >= other.period && self.claims >= other.claims
+    fn is_covered_by(&self, kept: &PromiseTerms) -> bool {
+        kept.length >= self.work_time && kept.period >= self.terms.period && kept.claims >= self.terms.claims
     }
 }
 
@@ -247,10 +318,34 @@ fn promises_in(live: &LiveRecords) -> Promises {
             );
         }
     }
-    for delay in live.delays() {
-        promises.insert((Arc::clone(&delay.key), delay.token), Promise::of_delay(delay));
+    for (delay, work_time) in live.delays() {
+        promises.insert(
+            (Arc::clone(&delay.key), delay.token),
+            Promise::of_delay(delay, work_time),
+        );
     }
     promises
+}
+
+/// Names the holders that an operator has to stop before ending the pause, those with the longest times first.
+fn log_forgotten(mut forgotten: Vec<(&HoldId, &Promise)>) {
+    forgotten.sort_by_key(|(_, promise)| Reverse(promise.work_time));
+    for ((key, token), promise) in forgotten.iter().take(LOGGED_HOLDERS_MAX) {
+        tracing::warn!(
+            key = &**key,
+            owner = &*promise.owner,
+            token = token.0,
+            duration = ?promise.work_time,
+            "a forgotten holder may still be at work"
+        );
+    }
+    if let Some((_, longest)) = forgotten.get(LOGGED_HOLDERS_MAX) {
+        tracing::warn!(
+            holders = forgotten.len() - LOGGED_HOLDERS_MAX,
+            duration = ?longest.work_time,
+            "further forgotten holders are not named, so do not end the pause within this duration"
+        );
+    }
 }
 
 /// Returns the id of the entry with this number, or of a later one if that was deleted as unnecessary.

@@ -144,6 +144,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 match request {
                     WriterRequest::Acquire { .. } => self.requests.push(request),
                     WriterRequest::Commit { callback, .. } => callback.report(Err(StoreError::NotActive)),
+                    WriterRequest::EndPause { reply, .. } => drop(reply.send(Err(StoreError::NotActive))),
                     WriterRequest::Backup(_)
                     | WriterRequest::History(..)
                     | WriterRequest::Heartbeat

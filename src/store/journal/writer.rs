@@ -64,6 +64,7 @@ pub(super) enum Stop {
 enum PendingReply {
     Commit(CommitCallback),
     Acquire(oneshot::Sender<Result<AcquiredShard, StoreError>>, AcquiredShard),
+    EndPause(oneshot::Sender<Result<(), StoreError>>),
 }
 
 impl PendingReply {
@@ -75,6 +76,10 @@ impl PendingReply {
                 drop(reply.send(Ok(shard)));
                 None
             }
+            Self::EndPause(reply) => {
+                drop(reply.send(Ok(())));
+                None
+            }
         }
     }
 
@@ -82,6 +87,7 @@ impl PendingReply {
         match self {
             Self::Commit(callback) => callback.report(Err(error)),
             Self::Acquire(reply, _) => drop(reply.send(Err(error))),
+            Self::EndPause(reply) => drop(reply.send(Err(error))),
         }
     }
 }
@@ -348,7 +354,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     fn encode_entry(&mut self, header: &EntryHeader) {
         let partition = name_of(self.partition.as_ref());
         let access_digest = *self.inbox.access_digest.lock();
-        let pause_end = self.rollbacks.next_pause_end(header.active_time);
+        let pause_end = self.rollbacks.next_pause_end(header);
         let state = WriterState {
             access_digest,
             pause_end,
@@ -451,6 +457,15 @@ impl<D: JournalDriver> JournalWriter<D> {
                 self.rollbacks.end_doubt();
                 self.needs_sync = true;
             }
+            WriterRequest::EndPause { rollbacks, reply } => {
+                if rollbacks != self.inbox.rollbacks.load(Ordering::Relaxed) {
+                    let error = StoreError::Unavailable("the database has lost further entries".to_owned());
+                    return drop(reply.send(Err(error)));
+                }
+                self.rollbacks.end_pause();
+                self.needs_sync = true;
+                replies.push(PendingReply::EndPause(reply));
+            }
             WriterRequest::Heartbeat | WriterRequest::History(..) => {}
             // The client may have disconnected.
             WriterRequest::Backup(reply) if reply.is_closed() => {}
@@ -485,6 +500,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
         self.confirmed = self.newest.id;
         self.live.confirm_grants();
+        self.rollbacks.confirm_entry();
         Ok(())
     }
 

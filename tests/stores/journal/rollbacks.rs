@@ -121,6 +121,113 @@ async fn a_forgotten_extension_of_a_lease_counts() {
     check_pause(&site.service, Instant::now() + LEASE).await;
 }
 
+fn with_min_hold(key: &str) -> LockSpec {
+    let mut spec = LockSpec::exclusive(key, "ann");
+    spec.min_hold = 12 * HOUR;
+    spec.lock_delay = LEASE;
+    spec
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_min_hold_causes_no_pause() {
+    for (is_grant_kept, is_taken_over) in [(true, false), (false, false), (true, true), (false, true)] {
+        let mut site = Site::start().await;
+        let token = take_with(&site.service, with_min_hold("job"), LEASE)
+            .await
+            .expect("free");
+        if is_grant_kept {
+            site.replicated_entries = site.journal.state().entries.len();
+        }
+        unlock(&site.service, "job", token).await;
+        if is_taken_over {
+            site.service.store().close().await;
+            site.service = start_active(&site.journal, 2).await;
+        }
+        site.fail_over();
+
+        check_pause(&site.service, Instant::now()).await;
+        assert_eq!(site.service.store().rollbacks(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_lock_delay_counts_without_its_min_hold() {
+    let site = Site::start().await;
+    take_with(&site.service, with_min_hold("job"), SECOND)
+        .await
+        .expect("free");
+    sleep(2 * SECOND).await;
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now() + LEASE).await;
+}
+
+/// Returns a site whose server pauses for an hour.
+async fn paused_site() -> Site {
+    let site = Site::start().await;
+    take(&site.service, "k", HOUR).await.expect("free");
+    site.fail_over();
+    sleep(TAKE_OVER).await;
+    assert_eq!(take(&site.service, "other", SECOND).await, None);
+    site
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_pause_is_stored_and_leaves_the_doubt() {
+    let site = paused_site().await;
+    site.service.store().end_pause_after_rollback().await.expect("active");
+    let after_crash = TestJournal::new(true);
+    after_crash.state().entries = site.journal.state().entries.clone();
+
+    for service in [site.service, start_active(&after_crash, 2).await] {
+        check_pause(&service, Instant::now()).await;
+        assert!(service.check_token("known", site.known).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_end_that_is_not_stored_has_no_effect() {
+    let site = paused_site().await;
+    site.journal.fail_next(AppendFault::Hanging);
+    assert!(site.service.store().end_pause_after_rollback().await.is_err());
+
+    sleep(TAKE_OVER).await;
+    assert!(site.service.ready().is_ok());
+    assert_eq!(take(&site.service, "k", SECOND).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_server_only_continues_a_pause_that_nobody_has_ended() {
+    for is_ended in [true, false] {
+        let site = paused_site().await;
+        site.journal.fail_next(AppendFault::Hanging);
+        site.journal.fail_next(AppendFault::Hanging);
+        sleep(SECOND).await;
+        let other = start_active(&site.journal, 2).await;
+        sleep(LEASE).await;
+        if is_ended {
+            other.store().end_pause_after_rollback().await.expect("active");
+        }
+        other.store().close().await;
+
+        sleep(TAKE_OVER).await;
+        assert!(site.service.ready().is_ok());
+        assert_eq!(take(&site.service, "k", SECOND).await.is_some(), is_ended);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_further_rollback_pauses_again_after_an_end() {
+    let mut site = paused_site().await;
+    site.service.store().end_pause_after_rollback().await.expect("active");
+    check_pause(&site.service, Instant::now()).await;
+    site.replicated_entries = site.journal.state().entries.len();
+    take(&site.service, "k", LEASE).await.expect("free");
+    site.fail_over();
+
+    check_pause(&site.service, Instant::now() + LEASE).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_rollback_that_changes_no_hold_is_only_reported() {
     let site = Site::start().await;

@@ -49,6 +49,13 @@ impl Shard {
         self.pause_after_loss(Duration::MAX, until);
     }
 
+    /// Ends the pause now, because no forgotten holder is at work any more. Tickets stay in doubt (S3). The step is
+    /// appended as by [`Shard::apply_into`].
+    #[doc(hidden)]
+    pub fn end_pause(&mut self, now: Time, steps: &mut Step) {
+        self.add_step(now, steps, |shard, _| shard.resume_grants());
+    }
+
     /// Returns true until the pause is over, and each ticket in doubt has ended or was confirmed by its client.
     #[must_use]
     pub fn has_doubts(&self) -> bool {
@@ -104,7 +111,13 @@ impl Shard {
     }
 
     pub(crate) fn end_due_pause(&mut self, now: Time) {
-        if self.pause_end.take_if(|end| *end <= now).is_some() {
+        if self.pause_end.is_some_and(|end| end <= now) {
+            self.resume_grants();
+        }
+    }
+
+    fn resume_grants(&mut self) {
+        if self.pause_end.take().is_some() {
             self.revisit_contended_keys(|_| true);
         }
     }
