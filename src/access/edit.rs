@@ -1,6 +1,7 @@
 //! Adds and removes entries in the text of an access file. The server's own parser checks each change.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use toml::Value;
 use toml::de::{DeTable, DeValue};
@@ -8,6 +9,9 @@ use toml::de::{DeTable, DeValue};
 use super::{AccessRules, Action, Allowed, EVERYBODY, Rule, file, hash};
 use crate::config::toml_text::{with_lines, without_spans};
 use crate::system::clock::unix_seconds;
+
+/// Follows the header of each rule that `invite` writes. It is a comment, because servers refuse unknown fields.
+const INVITE_MARK: &str = " # written by `ticketlock invite`";
 
 /// The valid text of an access file.
 pub struct AccessText {
@@ -23,6 +27,32 @@ pub struct ListedToken {
     /// In seconds since 1970.
     pub expires: Option<u64>,
     pub sha256: String,
+}
+
+impl ListedToken {
+    /// Returns true if the server refuses this access token by now.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.expires.is_some_and(|end| end <= unix_seconds())
+    }
+}
+
+/// The descriptions of rights that an invitation has not asked for.
+#[non_exhaustive]
+pub struct SurplusRights {
+    /// From the rules of its identity.
+    pub own: Vec<String>,
+    /// From the rules for all identities.
+    pub of_everybody: Vec<String>,
+}
+
+/// The place of a `[[token]]` or a `[[rule]]` in the text.
+struct EntrySpans {
+    /// From the start of the header to the end of the last value.
+    whole: Range<usize>,
+    /// The header and each pair, without the user's comments.
+    parts: Vec<Range<usize>>,
+    has_invite_mark: bool,
 }
 
 impl AccessText {
@@ -56,19 +86,20 @@ impl AccessText {
     /// Describes what an identity may do, with one text for each prefix.
     #[must_use]
     pub fn rights(&self, identity: &str) -> Vec<String> {
-        let mut by_prefix: BTreeMap<&str, Vec<Allowed>> = BTreeMap::new();
-        for rule in self.rules_for(identity) {
-            for allowed in &rule.allow {
-                let known = by_prefix.entry(&rule.prefix).or_default();
-                if !known.contains(allowed) {
-                    known.push(*allowed);
-                }
-            }
+        describe_rules(self.rules_for(identity), |_, _| true)
+    }
+
+    /// Describes what an identity may do beyond what [`allow`](Self::allow) gives for these prefixes.
+    #[must_use]
+    pub fn rights_beyond(&self, identity: &str, prefixes: &[String], is_operator: bool) -> SurplusRights {
+        let wanted = invited_permissions(is_operator);
+        let is_surplus = |prefix: &str, allowed: Allowed| {
+            !wanted.contains(&allowed) || !prefixes.iter().any(|stated| prefix.starts_with(stated))
+        };
+        SurplusRights {
+            own: describe_rules(self.rules_naming(identity), is_surplus),
+            of_everybody: describe_rules(self.rules_naming(EVERYBODY), is_surplus),
         }
-        by_prefix
-            .iter()
-            .map(|(prefix, allowed)| describe(prefix, allowed))
-            .collect()
     }
 
     /// Adds the hash of an access token. Returns its end, in seconds since 1970.
@@ -96,12 +127,7 @@ impl AccessText {
 
     /// Lets an identity use the keys with a prefix. Describes the rights that it gains, if there are any.
     pub fn allow(&mut self, identity: &str, prefix: &str, is_operator: bool) -> Result<Option<String>, String> {
-        let mut missing = vec![Allowed::Acquire, Allowed::Inspect];
-        if is_operator {
-            missing.extend(Action::ALL.map(Allowed::from));
-        }
-        let wanted = Value::from(names(&missing));
-
+        let mut missing = invited_permissions(is_operator);
         for rule in self.rules_for(identity).filter(|rule| prefix.starts_with(&rule.prefix)) {
             missing.retain(|allowed| !rule.allow.contains(allowed));
         }
@@ -109,11 +135,8 @@ impl AccessText {
             return Ok(None);
         }
 
-        let entry = format!(
-            "[[rule]]\nidentity = {}\nprefix = {}\nallow = {wanted}\n",
-            Value::from(identity),
-            Value::from(prefix)
-        );
+        let pairs = rule_pairs(identity, prefix, &invited_permissions(is_operator));
+        let entry = format!("[[rule]]{INVITE_MARK}\n{pairs}\n");
         self.replace(with_lines(&self.text, &entry))?;
         Ok(Some(describe(prefix, &missing)))
     }
@@ -129,26 +152,88 @@ impl AccessText {
         Ok(())
     }
 
+    /// Removes the rules that `invite` has written for an identity, unless somebody has changed their permissions.
+    ///
+    /// Version 0.5.0 wrote no mark. Its rules have an exact form, and directly follow their access token or each other.
+    pub fn remove_invited_rules(&mut self, identity: &str) -> Result<(), String> {
+        let tokens = self.find_entries("token", "identity", |name| name == identity);
+        let mut ends = Vec::from_iter(tokens.iter().map(|token| token.whole.end));
+        let entries = self.find_entries("rule", "identity", |name| name == identity);
+
+        let mut spans = Vec::new();
+        for (rule, entry) in self.rules_naming(identity).zip(entries) {
+            if rule.allow != invited_permissions(false) && rule.allow != invited_permissions(true) {
+                continue;
+            }
+            if entry.has_invite_mark {
+                spans.extend(entry.parts);
+            } else if ends
+                .iter()
+                .any(|end| self.is_unmarked_rule(*end..entry.whole.end, rule))
+            {
+                ends.push(entry.whole.end);
+                spans.extend(entry.parts);
+            }
+        }
+        self.replace(without_spans(&self.text, spans))
+    }
+
+    /// Returns true if this part of the text is exactly what version 0.5.0 appended for the rule.
+    fn is_unmarked_rule(&self, span: Range<usize>, rule: &Rule) -> bool {
+        let appended = format!(
+            "\n\n[[rule]]\n{}",
+            rule_pairs(&rule.identity, &rule.prefix, &rule.allow)
+        );
+        self.text
+            .get(span)
+            .is_some_and(|text| text.lines().eq(appended.lines()))
+    }
+
     fn remove_entries(&mut self, kind: &str, field: &str, matches: impl Fn(&str) -> bool) -> Result<(), String> {
+        let entries = self.find_entries(kind, field, matches);
+        let spans = entries.into_iter().flat_map(|entry| entry.parts).collect();
+        self.replace(without_spans(&self.text, spans))
+    }
+
+    /// Returns the entries of a kind whose field matches, in the order of the text.
+    fn find_entries(&self, kind: &str, field: &str, matches: impl Fn(&str) -> bool) -> Vec<EntrySpans> {
         let (document, _) = DeTable::parse_recoverable(&self.text);
         let document = DeValue::Table(document.into_inner());
         let Some(entries) = document.get(kind).and_then(|entries| entries.get_ref().as_array()) else {
-            return Ok(());
+            return Vec::new();
         };
 
-        let mut spans = Vec::new();
+        let mut found = Vec::new();
         for entry in entries.iter() {
             let value = entry.get_ref().get(field).and_then(|value| value.get_ref().as_str());
             if let Some(pairs) = entry.get_ref().as_table()
                 && value.is_some_and(&matches)
             {
                 // The span of a table is its header.
-                spans.push(entry.span());
-                spans.extend(pairs.iter().map(|(key, value)| key.span().start..value.span().end));
+                found.push(self.spans_of(entry.span(), pairs));
             }
         }
-        drop(document);
-        self.replace(without_spans(&self.text, spans))
+        found
+    }
+
+    fn spans_of(&self, mut header: Range<usize>, pairs: &DeTable<'_>) -> EntrySpans {
+        let rest = self.text.get(header.end..).unwrap_or_default();
+        let has_invite_mark = rest.lines().next() == Some(INVITE_MARK);
+        if has_invite_mark {
+            header.end += INVITE_MARK.len();
+        }
+
+        let mut whole = header.clone();
+        let mut parts = vec![header];
+        for (key, value) in pairs {
+            whole.end = whole.end.max(value.span().end);
+            parts.push(key.span().start..value.span().end);
+        }
+        EntrySpans {
+            whole,
+            parts,
+            has_invite_mark,
+        }
     }
 
     fn replace(&mut self, text: String) -> Result<(), String> {
@@ -157,12 +242,53 @@ impl AccessText {
         Ok(())
     }
 
+    fn rules_naming(&self, identity: &str) -> impl Iterator<Item = &Rule> {
+        self.parsed.rules.iter().filter(move |rule| rule.identity == identity)
+    }
+
     fn rules_for(&self, identity: &str) -> impl Iterator<Item = &Rule> {
         self.parsed
             .rules
             .iter()
             .filter(move |rule| rule.identity == identity || rule.identity == EVERYBODY)
     }
+}
+
+fn invited_permissions(is_operator: bool) -> Vec<Allowed> {
+    let mut permissions = vec![Allowed::Acquire, Allowed::Inspect];
+    if is_operator {
+        permissions.extend(Action::ALL.map(Allowed::from));
+    }
+    permissions
+}
+
+fn rule_pairs(identity: &str, prefix: &str, permissions: &[Allowed]) -> String {
+    format!(
+        "identity = {}\nprefix = {}\nallow = {}",
+        Value::from(identity),
+        Value::from(prefix),
+        Value::from(names(permissions))
+    )
+}
+
+/// Describes the selected permissions of some rules, with one text for each prefix.
+fn describe_rules<'a>(
+    rules: impl Iterator<Item = &'a Rule>,
+    is_selected: impl Fn(&str, Allowed) -> bool,
+) -> Vec<String> {
+    let mut by_prefix: BTreeMap<&str, Vec<Allowed>> = BTreeMap::new();
+    for rule in rules {
+        for allowed in rule.allow.iter().filter(|allowed| is_selected(&rule.prefix, **allowed)) {
+            let known = by_prefix.entry(&rule.prefix).or_default();
+            if !known.contains(allowed) {
+                known.push(*allowed);
+            }
+        }
+    }
+    by_prefix
+        .iter()
+        .map(|(prefix, allowed)| describe(prefix, allowed))
+        .collect()
 }
 
 fn names(permissions: &[Allowed]) -> Vec<String> {

@@ -7,9 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use rustix::fs::{FileType, Mode, fchmod, fstat};
-use ticketlock::access::edit::AccessText;
+use ticketlock::access::edit::{AccessText, ListedToken};
 use ticketlock::access::hash;
-use ticketlock::clock::unix_seconds;
 use ticketlock::config::values::StoreUrl;
 use ticketlock_input::without_secrets;
 
@@ -20,7 +19,7 @@ use crate::cli::args::connection::is_forbidden;
 use crate::cli::args::setup::InviteArgs;
 use crate::cli::args::{Command, ServeArgs};
 use crate::cli::invitation::Invitation;
-use crate::cli::output::{counted, header, print_line, print_message, printable, table, time_text};
+use crate::cli::output::{counted, header, print_line, print_message, printable, shell_word, table, time_text};
 use crate::cli::settings::{FILE_VARIABLE, Settings, list_problems};
 
 /// The id of an invitation is the start of its hash in the access file.
@@ -40,7 +39,7 @@ pub fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
         return list(&access);
     };
     if args.remove {
-        remove(path, identity)?;
+        remove(path, identity, args)?;
     } else {
         create(path, identity, args, destination::find(args, &layout, &server)?)?;
     }
@@ -88,12 +87,10 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     for authority in &destination.authorities {
         invitation.add_authority(authority);
     }
-    let gained = access_file::change(path, |access| add_entries(access, args, &mut invitation))?;
+    let notes = access_file::change(path, |access| add_entries(access, args, &mut invitation))?;
 
-    for right in gained {
-        print_message(&format!(
-            "warning: {identity:?} exists, and its earlier access tokens also gain {right}"
-        ));
+    for note in notes {
+        print_message(&note);
     }
     print_message(&format!(
         "invited {identity:?} to {}, for\n  {}",
@@ -113,19 +110,50 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     })
 }
 
-/// Adds the access token and the rules, and completes the invitation. Returns what earlier access tokens gain.
+/// Adds the access token and the rules, and completes the invitation. Returns what the user has to know about rights
+/// that differ from the options.
 fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invitation) -> Result<Vec<String>, String> {
     let identity = &invitation.identity;
-    let exists = access.tokens().iter().any(|token| token.identity == *identity);
-    invitation.expires = access.add_token(identity, &invitation.token, args.expires.as_deref())?;
+    let earlier_tokens = valid_tokens(access, identity);
+    let prefixes = stated_prefixes(args);
 
-    let mut prefixes = args.prefix.clone();
-    if prefixes.is_empty() && args.operator {
-        prefixes.push(String::new());
+    // Only an access token proves an identity, so no client can depend on these rules.
+    let mut notes = Vec::new();
+    if earlier_tokens.is_empty() && !prefixes.is_empty() {
+        notes = remove_unused_rules(access, identity, args)?;
     }
-    let mut gained = Vec::new();
+
+    invitation.expires = access.add_token(identity, &invitation.token, args.expires.as_deref())?;
+    let mut warnings = Vec::new();
     for prefix in &prefixes {
-        gained.extend(access.allow(identity, prefix, args.operator)?);
+        let gained = access.allow(identity, prefix, args.operator)?;
+        if let Some(right) = gained
+            && !earlier_tokens.is_empty()
+        {
+            warnings.push(format!(
+                "warning: {identity:?} exists, and its earlier access tokens also gain {right}"
+            ));
+        }
+    }
+
+    warnings.extend(warn_of_longer_tokens(&earlier_tokens, invitation.expires));
+    if !prefixes.is_empty() {
+        let surplus = access.rights_beyond(identity, &prefixes, args.operator);
+        for right in surplus.own {
+            warnings.push(format!(
+                "warning: beyond these options, {identity:?} keeps its rights for {right}"
+            ));
+        }
+        for right in surplus.of_everybody {
+            notes.push(format!(
+                "warning: beyond these options, every identity has rights for {right}. To take them back, remove the \
+                 rule for \"*\" from the access file"
+            ));
+        }
+    }
+    if !warnings.is_empty() {
+        notes.extend(warnings);
+        notes.push(way_back(identity, args));
     }
 
     invitation.rights = access.rights(identity);
@@ -133,7 +161,65 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
         return Err("this identity has no rights yet; add --prefix, such as --prefix jobs/, or --operator".to_owned());
     }
     Invitation::parse(&invitation.to_line()).map_err(|error| error.to_string())?;
-    Ok(if exists { gained } else { Vec::new() })
+    Ok(notes)
+}
+
+fn valid_tokens(access: &AccessText, identity: &str) -> Vec<ListedToken> {
+    let mut tokens = access.tokens();
+    tokens.retain(|token| token.identity == identity && !token.has_expired());
+    tokens
+}
+
+/// Returns no prefix if the options say nothing about rights.
+fn stated_prefixes(args: &InviteArgs) -> Vec<String> {
+    if args.prefix.is_empty() && args.operator {
+        return vec![String::new()];
+    }
+    args.prefix.clone()
+}
+
+/// Removes the rules of earlier invitations. Returns a note for each one that went beyond the options.
+fn remove_unused_rules(access: &mut AccessText, identity: &str, args: &InviteArgs) -> Result<Vec<String>, String> {
+    let prefixes = stated_prefixes(args);
+    let before = access.rights_beyond(identity, &prefixes, args.operator).own;
+    access.remove_invited_rules(identity)?;
+    let after = access.rights_beyond(identity, &prefixes, args.operator).own;
+
+    let removed = before.iter().filter(|right| !after.contains(right));
+    let note = |right| format!("{identity:?} had no valid access token, so these options replace its rule for {right}");
+    Ok(removed.map(note).collect())
+}
+
+/// Names the access tokens with which the rights outlast the end of a new invitation.
+fn warn_of_longer_tokens(tokens: &[ListedToken], end: Option<u64>) -> Option<String> {
+    let end = end?;
+    let longer = tokens
+        .iter()
+        .filter(|token| token.expires.is_none_or(|other| other > end));
+    let ids = Vec::from_iter(longer.map(|token| id_of(&token.sha256)));
+    if ids.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "warning: the rights last longer than --expires, because these invitations have them, too: {}",
+        ids.join(", ")
+    ))
+}
+
+/// Says how to take rights back, with a command for the same server.
+fn way_back(identity: &str, args: &InviteArgs) -> String {
+    let mut command = "ticketlock invite".to_owned();
+    for (option, path) in [("dir", &args.dir), ("config", &args.config)] {
+        if let Some(path) = path {
+            command += &format!(" --{option}={}", shell_word(&path.to_string_lossy()));
+        }
+    }
+    let separator = if identity.starts_with('-') { "-- " } else { "" };
+    format!(
+        "all invitations of an identity share its rights. To take rights back, edit the access file, or end all its \
+         invitations and invite it again: {command} --remove {separator}{}",
+        shell_word(identity)
+    )
 }
 
 /// With `>FILE`, the shell usually creates a file that everybody can read.
@@ -152,7 +238,7 @@ fn list(access: &AccessText) -> anyhow::Result<ExitCode> {
     for token in access.tokens() {
         let expires = match token.expires {
             None => "never".to_owned(),
-            Some(end) if end <= unix_seconds() => "expired".to_owned(),
+            Some(_) if token.has_expired() => "expired".to_owned(),
             Some(end) => time_text(UNIX_EPOCH + Duration::from_secs(end)),
         };
         let rights = access.rights(&token.identity).join("; ");
@@ -162,7 +248,8 @@ fn list(access: &AccessText) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn remove(path: &Path, name: &str) -> anyhow::Result<()> {
+fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
+    let mut notes = Vec::new();
     let removed = access_file::change(path, |access| {
         let mut tokens = access.tokens();
         tokens.retain(|token| token.identity == name || id_of(&token.sha256) == name);
@@ -176,12 +263,24 @@ fn remove(path: &Path, name: &str) -> anyhow::Result<()> {
         for token in &tokens {
             access.remove_token(token)?;
         }
+        let identity = &first.identity;
+        let rights = access.rights(identity).join("\n  ");
+        if !valid_tokens(access, identity).is_empty() && !rights.is_empty() {
+            notes.push(format!(
+                "the other invitations of {identity:?} keep all rights, for\n  {rights}"
+            ));
+            notes.push(way_back(identity, args));
+        }
         Ok(format!(
             "{} of {:?}",
             counted(tokens.len() as u64, "invitation"),
             first.identity
         ))
     })?;
+
+    for note in notes {
+        print_message(&note);
+    }
     Ok(print_line(&format!(
         "removed {removed}; a running server applies this within 10 s"
     ))?)

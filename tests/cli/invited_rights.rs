@@ -1,0 +1,92 @@
+//! Goal: an invitation has the rights that its options state, or `invite` warns and names the way to take them back.
+
+use ticketlock::access::hash;
+
+use crate::running::assert_has;
+use crate::setup::Site;
+
+const REPORTS: &str = "keys that start with \"reports/\": acquire, inspect";
+
+/// Returns a site on which the only invitation of the operator ann has expired.
+fn with_expired_operator() -> Site {
+    let site = Site::new("localhost");
+    site.invite("ann --operator --prefix a/ --prefix b/ --expires 2999-01-01");
+    site.write(
+        "access.toml",
+        &site.read("access.toml").replace("2999-01-01", "2020-01-01"),
+    );
+    site
+}
+
+#[test]
+fn options_replace_the_rules_of_expired_invitations() {
+    let site = with_expired_operator();
+    site.invite("bob --prefix reports/");
+    let marked = site.read("access.toml");
+    let of_first_release = marked.replace(" # written by `ticketlock invite`", "");
+    for text in [marked, of_first_release] {
+        for variant in [format!("\u{feff}{}", text.replace('\n', "\r\n")), text] {
+            site.write("access.toml", &variant);
+            let printed = site.run("invite ann --prefix reports/", 0);
+            assert_eq!(site.invite("ann").rights, [REPORTS]);
+            assert_eq!(site.invite("bob").rights, [REPORTS]);
+            assert_has(&printed, &["replace its rule for keys that start with \"b/\""]);
+            assert!(!printed.contains("warning"), "{printed}");
+        }
+    }
+}
+
+#[test]
+fn without_options_or_after_an_error_the_rules_stay() {
+    let site = with_expired_operator();
+    site.run("invite ann --prefix reports/ --expires 2020-01-01", 64);
+    let renewed = site.invite("ann --expires 2999-01-01");
+    assert_has(&renewed.rights.concat(), &["a/", "b/", "freeze"]);
+}
+
+#[test]
+fn rules_that_a_person_has_written_or_changed_stay_with_a_warning() {
+    let site = with_expired_operator();
+    let changed = site.read("access.toml").replacen(", \"forget\"", "", 1);
+    let own = "[[rule]]\nidentity = \"ann\"\nprefix = \"own/\"\nallow = [\"acquire\", \"inspect\"]\n";
+    let for_all = "[[rule]]\nidentity = '*'\nallow = ['check']\n";
+    site.write("access.toml", &format!("{changed}\n{own}{for_all}"));
+
+    assert_has(
+        &site.run("invite ann --prefix reports/", 0),
+        &[
+            "keeps its rights for keys that start with \"a/\"",
+            "keeps its rights for keys that start with \"own/\"",
+            "every identity has rights for all keys: check",
+        ],
+    );
+    assert!(!site.invite("ann").rights.concat().contains("b/"));
+}
+
+#[test]
+fn a_valid_invitation_keeps_its_wider_rights() {
+    let site = Site::new("localhost");
+    site.invite("web --prefix reports/");
+    assert!(!site.run("invite web --prefix reports/", 0).contains("warning"));
+
+    let narrower = site.run("invite web --prefix reports/daily/", 0);
+    assert_has(&narrower, &["warning: beyond these options", "--dir=", "--remove web"]);
+    assert_eq!(site.invite("web").rights, [REPORTS]);
+}
+
+#[test]
+fn rights_that_outlast_their_invitation_are_reported() {
+    let site = Site::new("localhost");
+    let lasting = hash(&site.invite("ci --prefix deploy/").token);
+    let (id, _) = lasting.split_at(8);
+
+    let shorter = site.run("invite ci --operator --expires 2999-01-01", 0);
+    assert_has(&shorter, &["longer than --expires", id, "--remove ci"]);
+    let removal = site.run(&format!("invite --remove {id}"), 0);
+    assert_has(&removal, &["keep all rights", "deploy/", "--remove ci"]);
+    assert!(
+        !site
+            .run("invite ci --operator --expires 2999-01-01", 0)
+            .contains("warning")
+    );
+}
