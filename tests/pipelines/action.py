@@ -59,10 +59,10 @@ class ActTest(cases.EmulatorCases):
         self.check_end("v2")
 
     def test_a_job_with_two_locks_releases_both(self) -> None:
-        run = self.start_and_hold("v1", Changes(second_key="database"))
+        run = self.start_and_hold("v1", Changes(second_key="deploy/db"))
         self.assertEqual(len(self.tickets("holders", "database")), 1)
         run.cancel()
-        self.check_red(run, f"(?s)released database.*released {KEY}")
+        self.check_red(run, f"(?s)released deploy/db.*released {KEY}")
         wait_for("the end of the keepers", lambda: not run.leftovers())
         self.check_end()
 
@@ -125,29 +125,24 @@ class ModelTest(cases.SignalCases):
             self.check_red(run, "released")
             self.assertIn(f"{version} has cleaned up", self.events())
 
-    def time_out(self, changes: Changes) -> Run:
-        """Runs a job whose deployment times out with `continue-on-error`."""
-        changes.command = IMPATIENT + "./deploy.sh"
+    def test_a_helper_of_a_build_tool_does_not_prevent_a_success(self) -> None:
+        """Like a compiler server, the helper shows no sign of running in the background."""
+        build = "true | perl -e 'fork or exec qw(sleep 600)' &>/dev/null"
+        for version, older, variables in ("v2", "v1", {}), ("v3", "v2", EXEMPTION):
+            run = self.start(version, Changes(command=build, variables=variables))
+            self.check_green(run)
+            self.assertIn(f"released {KEY} (job status: success)", run.log)
+            self.check_skipped(self.start(older), run)
+
+    def test_a_step_that_has_timed_out_in_a_green_job_is_ended(self) -> None:
+        changes = Changes(command=IMPATIENT + "./deploy.sh")
         changes.step = {"continue-on-error": True}
-        self.set_switch("hold-v1")
-        run = self.start("v1", changes)
-        self.wait_for_event(run, "v1 starts")
+        run = self.start_and_hold("v1", changes)
         run.time_out()
         self.check_green(run)
-        self.assertRegex(run.log, "::warning.*No success is recorded")
-        return run
-
-    def test_a_step_that_has_timed_out_is_ended_and_no_success(self) -> None:
-        run = self.time_out(Changes(second_key="database"))
         self.assertIn("v1 has cleaned up", self.events())
-        self.assertIn(run.id, self.failures())
-        self.assertIn(run.id, self.operator("ticketlock history database --failed"))
+        self.assertNotIn(run.id, self.failures())
         self.check_end()
-
-    def test_an_exempted_step_that_has_timed_out_is_not_released(self) -> None:
-        self.time_out(Changes({"ttl": "1h"}, variables=EXEMPTION))
-        self.assertEqual(self.events(), ["v1 starts"])
-        self.assertEqual(len(self.tickets("holders")), 1)
 
     def test_without_proc_a_failed_job_leaves_the_lock_to_its_lease(self) -> None:
         hide = 'mount -t tmpfs none /proc; exec "$@"'

@@ -511,6 +511,44 @@ function toRecord(map = []) {
 
 // ../../clients/typescript/src/errors.ts
 import { inspect } from "node:util";
+
+// ../../clients/typescript/src/remedies.ts
+var USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+var ANONYMOUS = "clients without a token are anonymous";
+function handshakeRemedy({
+  code
+}) {
+  switch (code) {
+    case "ERR_SSL_WRONG_VERSION_NUMBER":
+    case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
+      return "if the server has no TLS, use http in the endpoint";
+    case "CERT_NOT_YET_VALID":
+      return "check the clocks of this machine and of the server";
+    case "CERT_HAS_EXPIRED":
+      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+    // The signature is wrong if a trusted authority has the same name as that of the server.
+    case "CERT_SIGNATURE_FAILURE":
+    case "DEPTH_ZERO_SELF_SIGNED_CERT":
+    case "SELF_SIGNED_CERT_IN_CHAIN":
+    case "UNABLE_TO_GET_ISSUER_CERT":
+    case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
+    case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
+      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
+    default:
+      return void 0;
+  }
+}
+function tokenRemedy(reason, message2) {
+  if (reason === "UNAUTHENTICATED") {
+    return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
+  }
+  if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
+    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
+  }
+  return void 0;
+}
+
+// ../../clients/typescript/src/errors.ts
 var CODES = [
   "OK",
   "CANCELLED",
@@ -615,7 +653,8 @@ function fromStatus({
 }) {
   const name = CODES[code] ?? "UNKNOWN";
   const kind = !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
-  return new kind(reason || name, message2, {
+  const remedy = tokenRemedy(reason, message2);
+  return new kind(reason || name, remedy ? `${message2}; ${remedy}` : message2, {
     metadata: toRecord(metadata),
     retryAfterMs: retryAfter
   });
@@ -1551,7 +1590,10 @@ var Lock = class {
     return this.fencingToken;
   }
   /**
-   * Like `handOver`, but only blocks until the message is sent. If no server is connected, it is sent in the background.
+   * Like `handOver`, but only blocks until the message is sent. The end of the process waits for the response. Each takes at most 5 s.
+   *
+   * The message is sent in the background if no server is connected, if threads are forbidden, or if the client's certificate is in your
+   * own `secureContext`. If the process ends without a response, the lock may not count as detached.
    */
   detach() {
     this.startDetach();
@@ -2002,9 +2044,60 @@ function toPortable({ secureContext, ...settings }, socket) {
 
 // ../../clients/typescript/src/settings.ts
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { existsSync, readFileSync as readFileSync2, statSync as statSync2 } from "node:fs";
 import { resolve } from "node:path";
 import * as tls2 from "node:tls";
+
+// ../../clients/typescript/src/fallback.ts
+import { readFileSync, statSync } from "node:fs";
+import { homedir, userInfo } from "node:os";
+var ENDPOINT = "http://127.0.0.1:8476";
+var SAME_SERVER = /^(http:\/\/)?(127\.0\.0\.1|localhost):8476\/?$/;
+var ASSIGNMENT = /^[^#\w\r\n]*(?:export +)?TICKETLOCK_ENDPOINT=["']?([^\s"']+)/gm;
+var FILE_BYTES_MAX = 64 * 1024;
+var FOLDERS_OF_JOIN = [
+  () => `${homedir()}/.config/ticketlock`,
+  () => `/etc/ticketlock/users/${userInfo().username}`,
+  () => "/etc/ticketlock"
+];
+var hasWarned = false;
+function fallbackEndpoint() {
+  const unused = describeUnusedServer();
+  if (unused && !hasWarned) {
+    hasWarned = true;
+    process.emitWarning(
+      `TICKETLOCK_ENDPOINT is not set, so the client uses ${ENDPOINT}, although ${unused}`,
+      { code: "TICKETLOCK_LOCAL_SERVER" }
+    );
+  }
+  return ENDPOINT;
+}
+function describeUnusedServer() {
+  if (process.env.TICKETLOCK_INVITATION?.trim()) {
+    return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env";
+  }
+  for (const folder of FOLDERS_OF_JOIN) {
+    try {
+      const file = `${folder()}/client.env`;
+      if (namesOtherServer(file)) {
+        return `${file} names another server; load the variables of that file`;
+      }
+    } catch {
+    }
+  }
+  return void 0;
+}
+function namesOtherServer(file) {
+  const status = statSync(file);
+  if (!status.isFile() || status.size > FILE_BYTES_MAX) {
+    return false;
+  }
+  const text2 = readFileSync(file, "latin1").replaceAll("\0", "");
+  const assignments = [...text2.matchAll(ASSIGNMENT)];
+  return assignments.some(([, value = ""]) => !SAME_SERVER.test(value));
+}
+
+// ../../clients/typescript/src/settings.ts
 var USER_AGENT = "ticketlock-typescript/0.5.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
@@ -2027,7 +2120,7 @@ function listEndpoints(endpoints) {
   if (inherited.length > 0) {
     return inherited;
   }
-  return ["http://127.0.0.1:8476"];
+  return [fallbackEndpoint()];
 }
 function splitEndpoints(endpoints) {
   const urls = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
@@ -2149,7 +2242,7 @@ function absolutePath(file) {
 }
 function versionOf(file) {
   try {
-    const { ino, size, ctimeMs } = statSync(file);
+    const { ino, size, ctimeMs } = statSync2(file);
     return `${ino} ${size} ${ctimeMs}`;
   } catch {
     return "";
@@ -2194,7 +2287,7 @@ function defaultAuthorities() {
   return [
     ...tls2.rootCertificates,
     ...system,
-    ...systemFiles().map((file) => readFileSync(file, "utf8"))
+    ...systemFiles().map((file) => readFileSync2(file, "utf8"))
   ];
 }
 function systemFiles() {
@@ -2206,7 +2299,7 @@ function readToken(file) {
   const token = cleanToken(read(file, setting).toString("latin1"), setting);
   if (!token) {
     throw new TypeError(
-      `${setting}: the file is empty; write the output of \`ticketlock new-token\` to it`
+      `${setting}: the file is empty; use the client.token that \`ticketlock join\` writes`
     );
   }
   return token;
@@ -2218,14 +2311,14 @@ function cleanToken(text2, setting) {
   );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the token has several lines or invalid characters; use the output of \`ticketlock new-token\``
+      `${setting}: the token has several lines or invalid characters; use the one that \`ticketlock join\` saves`
     );
   }
   return token;
 }
 function read(file, setting) {
   try {
-    return readFileSync(file);
+    return readFileSync2(file);
   } catch (error) {
     const { code } = error;
     throw Object.assign(
@@ -3188,7 +3281,13 @@ function otherWay(way) {
 }
 function describe2(error) {
   const causes = error.errors ?? [error];
-  return causes.map((cause) => cause.message.trim()).join("; ");
+  return causes.map(describeCause).join("; ");
+}
+function describeCause(cause) {
+  if (String(cause.code).startsWith("ERR_SSL_") && cause.reason) {
+    return `TLS: ${cause.reason}`;
+  }
+  return cause.message.trim();
 }
 function authorityOf(endpoint) {
   return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
@@ -3570,11 +3669,22 @@ var Transport = class {
   };
   fail = (error) => {
     const problems = [describe2(error)];
-    if (this.goaway) {
-      problems.push(this.goaway);
+    const explanation = this.goaway ?? this.remedyFor(error);
+    if (explanation) {
+      problems.push(explanation);
     }
     this.close(this.unavailable(problems.join("; ")));
   };
+  /** Only a peer that was reached, but has never spoken HTTP/2, needs a remedy. */
+  remedyFor(error) {
+    if (this.hasSettings) {
+      return void 0;
+    }
+    if (this.endpoint.protocol === "https:") {
+      return handshakeRemedy(error);
+    }
+    return this.http2 ? USE_HTTPS : void 0;
+  }
   unavailable(problem) {
     return new Unavailable("UNAVAILABLE", `${this.endpoint.host}: ${problem}`);
   }
@@ -5909,7 +6019,7 @@ function socketIn(folder) {
 }
 
 // src/processes.ts
-import { readdirSync, readFileSync as readFileSync2, readlinkSync } from "node:fs";
+import { readdirSync, readFileSync as readFileSync3, readlinkSync } from "node:fs";
 function isAlive({ pid, startTicks }) {
   return statusOf(pid)?.startTicks === startTicks;
 }
@@ -5960,7 +6070,7 @@ function statusOf(pid) {
 }
 function readProcessFile(pid, name) {
   try {
-    return readFileSync2(`/proc/${pid}/${name}`, "latin1");
+    return readFileSync3(`/proc/${pid}/${name}`, "latin1");
   } catch {
     return "";
   }
@@ -5988,7 +6098,6 @@ function findLeftovers(steps) {
   const isJobTracked = process.env[TRACKING_ID]?.startsWith("github_") ?? false;
   const leftovers = candidates.map((status) => ({
     pid: status.pid,
-    name: status.name,
     isTracked: isJobTracked && isMarked(status, steps),
     isInForeground: isInForeground(status)
   }));

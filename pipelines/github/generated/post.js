@@ -9,16 +9,11 @@ import { json } from "node:stream/consumers";
 var BYTES_MAX = 64 * 1024;
 
 // src/runner.ts
-import { randomUUID } from "node:crypto";
-import { appendFileSync } from "node:fs";
 function log(text) {
   console.log(`Ticketlock: ${toLine(text)}`);
 }
 function annotate(level, text) {
   console.log(`::${level} title=Ticketlock::${toData(toLine(text))}`);
-}
-function exportVariable(name, value) {
-  appendValue("GITHUB_ENV", name, value);
 }
 function savedState(name) {
   return process.env[`STATE_${name}`] ?? "";
@@ -34,22 +29,6 @@ function toLine(text) {
 }
 function toData(line) {
   return line.replaceAll("%", "%25");
-}
-function appendValue(fileVariable, name, value) {
-  const delimiter = randomUUID();
-  append(fileVariable, `${name}<<${delimiter}
-${value}
-${delimiter}
-`);
-}
-function append(fileVariable, text) {
-  const file = process.env[fileVariable];
-  if (!file) {
-    throw new Error(
-      `${fileVariable} is not set; run this action as a step of a workflow`
-    );
-  }
-  appendFileSync(file, text);
 }
 
 // src/inputs.ts
@@ -145,7 +124,6 @@ function findLeftovers(steps) {
   const isJobTracked = process.env[TRACKING_ID]?.startsWith("github_") ?? false;
   const leftovers = candidates.map((status) => ({
     pid: status.pid,
-    name: status.name,
     isTracked: isJobTracked && isMarked(status, steps),
     isInForeground: isInForeground(status)
   }));
@@ -193,7 +171,6 @@ function signal(leftovers, name) {
 }
 
 // src/post.ts
-var UNFINISHED = "TICKETLOCK_ACTION_UNFINISHED";
 async function post() {
   const folder = savedState("folder");
   if (!folder) {
@@ -224,24 +201,10 @@ async function endSteps(status) {
   if (!steps) {
     return { isSuccess, note, haveStepsEnded: isSuccess };
   }
-  if (!isSuccess) {
-    await endAll(() => findLeftovers(steps));
-    return { isSuccess, note, haveStepsEnded: true };
-  }
-  const running = findLeftovers(steps).find((it) => it.isInForeground);
-  const unfinished = running?.name ?? process.env[UNFINISHED];
-  await endAll(() => findLeftovers(steps).filter((it) => it.isTracked));
-  if (unfinished === void 0) {
-    return { isSuccess, note, haveStepsEnded: true };
-  }
-  const problem = `${unfinished} was still running after its step had ended`;
-  exportVariable(UNFINISHED, unfinished);
-  annotate(
-    "warning",
-    `No success is recorded, because ${problem}, probably at a timeout. If it is a service, start it with nohup.`
+  await endAll(
+    () => findLeftovers(steps).filter((it) => it.isTracked || !isSuccess)
   );
-  const haveStepsEnded = findLeftovers(steps).length === 0;
-  return { isSuccess: false, note: problem, haveStepsEnded };
+  return { isSuccess, note, haveStepsEnded: true };
 }
 async function tellKeeper(folder, end) {
   const socket = connect(socketIn(folder));

@@ -9,9 +9,6 @@ import { socketIn, type JobEnd, type Release } from "./messages.js";
 import * as runner from "./runner.js";
 import { endAll, findLeftovers, type Steps } from "./steps.js";
 
-/** Tells the post steps of the job's earlier locks the name of an unfinished process, which they can no longer find. */
-const UNFINISHED = "TICKETLOCK_ACTION_UNFINISHED";
-
 async function post(): Promise<void> {
   const folder = runner.savedState("folder");
   if (!folder) {
@@ -48,28 +45,12 @@ async function endSteps(status: string): Promise<JobEnd> {
   if (!steps) {
     return { isSuccess, note, haveStepsEnded: isSuccess };
   }
-  if (!isSuccess) {
-    await endAll(() => findLeftovers(steps));
-    return { isSuccess, note, haveStepsEnded: true };
-  }
 
-  // With `continue-on-error`, a job succeeds although a step has timed out.
-  const running = findLeftovers(steps).find((it) => it.isInForeground);
-  const unfinished = running?.name ?? process.env[UNFINISHED];
-  // A process that the runner spares may be the service that the job has deployed.
-  await endAll(() => findLeftovers(steps).filter((it) => it.isTracked));
-  if (unfinished === undefined) {
-    return { isSuccess, note, haveStepsEnded: true };
-  }
-
-  const problem = `${unfinished} was still running after its step had ended`;
-  runner.exportVariable(UNFINISHED, unfinished);
-  runner.annotate(
-    "warning",
-    `No success is recorded, because ${problem}, probably at a timeout. If it is a service, start it with nohup.`,
+  // After a success, a process that the runner spares may be the service that the job has deployed.
+  await endAll(() =>
+    findLeftovers(steps).filter((it) => it.isTracked || !isSuccess),
   );
-  const haveStepsEnded = findLeftovers(steps).length === 0;
-  return { isSuccess: false, note: problem, haveStepsEnded };
+  return { isSuccess, note, haveStepsEnded: true };
 }
 
 /** Returns nothing if the keeper has ended. */

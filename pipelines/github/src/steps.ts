@@ -1,8 +1,8 @@
 // Finds and ends the processes that the steps under a lock have left behind.
 //
 // To cancel a step or to enforce its timeout, the runner only signals its shell. The children of that shell run on
-// until the end of the job, which is after the release of the lock. So the action has to end them itself. The runner
-// does not say which step has timed out, so the action tells such processes from services by how they were started.
+// until the end of the job, which is after the release of the lock. So the action has to end them itself. If the runner
+// would spare them, the action tells them from services by how they were started. That never changes the job's result.
 
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -40,10 +40,9 @@ export interface Steps {
 
 export interface Leftover {
   pid: number;
-  name: string;
   /** True if the runner would kill it at the end of the job. */
   isTracked: boolean;
-  /** True if its step would have waited for it, so that step has not finished its work. */
+  /** True if its step would have waited for it. */
   isInForeground: boolean;
 }
 
@@ -91,7 +90,6 @@ export function findLeftovers(steps: Steps): Leftover[] {
   const isJobTracked = process.env[TRACKING_ID]?.startsWith("github_") ?? false;
   const leftovers = candidates.map((status) => ({
     pid: status.pid,
-    name: status.name,
     isTracked: isJobTracked && isMarked(status, steps),
     isInForeground: isInForeground(status),
   }));
