@@ -4,8 +4,12 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use test_support::cli_server::{ServerProcess, exit_code};
+
+use crate::jobs::check;
+use crate::running::Running;
 
 /// Starts a command that holds the lock, and waits until it runs.
 fn start_holder(server: &ServerProcess, script: &str) -> Child {
@@ -81,4 +85,25 @@ fn the_deadline_survives_a_kill_of_the_server() {
     let server = server.kill_and_restart(&store);
     assert_eq!(exit_code(&server.run(&["lock", "soon", "--wait", "30s", "true"])), 0);
     assert_eq!(exit_code(&server.run(&["lock", "later", "--no-wait", "true"])), 75);
+}
+
+/// On a busy machine, the limit can come first. Either way, the holder has to name the cause that the server has recorded.
+#[test]
+fn a_forced_unlock_is_not_mistaken_for_the_end_of_max_hold() {
+    let server = ServerProcess::start();
+    let script = "echo $TICKETLOCK_FENCING_TOKEN; read line";
+    let mut holder = Running::start(&server, "k --max-hold 10s --on-lost ignore", script);
+    let token = holder.next_output();
+    std::thread::sleep(Duration::from_millis(9_050));
+    server.run(&["force-unlock", "k", "--token", token.trim(), "--reason", "urgent"]);
+
+    let message = holder.message_with("the lock was lost");
+    let history = check(&server, "history k", 0);
+    assert_eq!(
+        message.contains("urgent"),
+        history.contains("urgent"),
+        "{message}\n{history}"
+    );
+    holder.go_on();
+    holder.finish();
 }

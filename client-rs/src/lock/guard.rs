@@ -158,6 +158,13 @@ impl Guard {
         self.lease_left(&self.handle.status.read())
     }
 
+    /// Why the lock was lost, or else why it will be if [`promised_for`](Self::promised_for) runs out. This is for
+    /// programs that end their work before the lease does.
+    #[must_use]
+    pub fn reason_at_lease_end(&self) -> LostReason {
+        self.handle.reason_at_lease_end()
+    }
+
     fn lease_left(&self, status: &LockStatus) -> Duration {
         match status.promised_until {
             Some(until) if status.lost_reason.is_none() => until.saturating_sub(self.handle.inner.clock.now()),

@@ -153,12 +153,7 @@ impl<C: LockObserver> SessionState<C> {
             }
 
             entry.has_expired = true;
-            let reason = if ends_with_max_hold(entry) {
-                LostReason::MaxHold
-            } else {
-                LostReason::Unconfirmed
-            };
-            expired_ids.push((*id, reason));
+            expired_ids.push((*id, reason_at_lease_end(entry)));
         }
 
         for (id, reason) in expired_ids {
@@ -213,6 +208,15 @@ impl<C: LockObserver> SessionState<C> {
             }
             self.report_refusal(id, error.clone());
         }
+    }
+}
+
+/// Returns why a lock is lost if its current lease runs out.
+pub(super) fn reason_at_lease_end<C>(entry: &LockEntry<C>) -> LostReason {
+    if ends_with_max_hold(entry) {
+        LostReason::MaxHold
+    } else {
+        LostReason::Unconfirmed
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::deadlines::reason_at_lease_end;
 use super::{Session, UnfinishedUnlock, task};
 use crate::client::state::ClientState;
 use crate::lock::options::LockOptions;
 use crate::lock::status::{self, StatusReader};
-use crate::types::Outcome;
+use crate::types::{LostReason, Outcome};
 
 /// The caller's side of a lock request, while it waits and while it holds the lock. Dropping it unlocks.
 pub(crate) struct LockHandle {
@@ -22,6 +23,16 @@ pub(crate) struct LockHandle {
 }
 
 impl LockHandle {
+    /// Returns why the lock was lost, or else why it is lost if its current lease runs out.
+    pub(crate) fn reason_at_lease_end(&self) -> LostReason {
+        // Order: a loss removes the entry, so the status is read last.
+        let expected = self
+            .session
+            .update(|state| state.locks.get(&self.id).map(reason_at_lease_end));
+        let reported = self.status.read().lost_reason.clone();
+        reported.or(expected).unwrap_or(LostReason::Unconfirmed)
+    }
+
     /// Lets the next unlock report that `max_hold` has ended the work.
     pub(crate) fn set_max_hold_reached(&self) {
         self.session.update(|state| {

@@ -295,7 +295,6 @@ async fn wait_for_command(
     };
     let mut time_is_up = std::pin::pin!(sleep(time_limit));
 
-    let started = BootClock.now();
     let mut lost_reason = None;
     loop {
         if needs_lock && lost_reason.is_none() {
@@ -315,7 +314,7 @@ async fn wait_for_command(
             event = command.next_event() => match event {
                 CommandEvent::Expiring => {
                     if lost_reason.is_none() {
-                        let reason = reason_of_expiry(args, guard, started);
+                        let reason = guard.reason_at_lease_end();
                         report_loss(args, guard, &reason);
                         lost_reason = Some(reason);
                     }
@@ -334,11 +333,6 @@ async fn wait_for_command(
                 }
             }
             reason = &mut lost, if lost_reason.is_none() => {
-                // The client only knows that its lease has ended, but not if `--max-hold` was the cause. That limit
-                // counts from the grant, which was a little earlier than `started`, so 90 % of it are enough.
-                let held = BootClock.now() - started;
-                let has_reached_max = args.max_hold.is_some_and(|max| held >= max - max / 10);
-                let reason = if has_reached_max { LostReason::MaxHold } else { reason };
                 report_loss(args, guard, &reason);
                 lost_reason = Some(reason);
                 if needs_lock {
@@ -353,18 +347,6 @@ async fn wait_for_command(
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
             () = sleep(update_every) => {}
         }
-    }
-}
-
-/// Returns why the lease is about to end. The supervisor can notice the end of `--max-hold` before the timer of this
-/// process, because the server counts from the grant, and this process from `started`.
-fn reason_of_expiry(args: &LockArgs, guard: &Guard, started: Duration) -> LostReason {
-    let lease_end = BootClock.now() + guard.promised_for();
-    let longest_run = lease_end - started + KILL_MARGIN;
-    if args.max_hold.is_some_and(|max_hold| max_hold <= longest_run) {
-        LostReason::MaxHold
-    } else {
-        LostReason::Unconfirmed
     }
 }
 
