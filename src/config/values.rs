@@ -1,11 +1,15 @@
 //! Parsers for the values of command-line options. They are in the library so that `tools/fuzz/` can call them, and are
 //! not part of its stable interface.
 
+mod periods;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::store::file;
 use ticketlock_input::{MONTHS, has_months, without_secrets};
+
+pub use periods::{Period, Schedule};
 
 pub type OnDisconnect = ticketlock_client::OnDisconnect;
 
@@ -101,32 +105,5 @@ pub fn parse_store(url: &str) -> Result<StoreUrl, String> {
             "the {name} store is not available: use file:DIR, postgres://…, etcd://… or memory:"
         )),
         _ => Err("unknown store: use file:DIR, postgres://…, etcd://… or memory:".to_owned()),
-    }
-}
-
-/// The periods of `lock --every`, and their ids. Hosts with different releases must agree on these, so they never
-/// change.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-#[non_exhaustive]
-pub enum Period {
-    Hour,
-    Day,
-    Week,
-    Month,
-}
-
-impl Period {
-    /// Returns the id of the period that contains this local time.
-    #[must_use]
-    pub fn id_at(self, time: &jiff::Zoned) -> String {
-        let format = match self {
-            // The offset tells apart the two hours with the same number at the end of summer time.
-            Self::Hour => "%FT%H%:z",
-            Self::Day => "%F",
-            // A week that spans the turn of the year belongs to only one of the years (ISO 8601).
-            Self::Week => "%G-W%V",
-            Self::Month => "%Y-%m",
-        };
-        time.strftime(format).to_string()
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jiff::civil::{Weekday, date};
 use jiff::{SignedDuration, Timestamp};
 use test_support::cli_server::{ServerProcess, exit_code};
-use ticketlock::config::values::Period;
+use ticketlock::config::values::{Period, Schedule};
 
 use crate::jobs::{check, show};
 use crate::running::assert_has;
@@ -16,6 +16,8 @@ const BERLIN: &str = "Europe/Berlin";
 const NEW_YORK: &str = "America/New_York";
 /// Its clocks change by half an hour.
 const LORD_HOWE: &str = "Australia/Lord_Howe";
+/// Its clocks skip the last hour of a day.
+const NUUK: &str = "America/Nuuk";
 
 #[test]
 fn ids_follow_the_local_time() {
@@ -131,4 +133,74 @@ fn the_variable_selects_the_zone() {
     assert_eq!(exit_code(&refused), 64);
     assert_has(&String::from_utf8_lossy(&refused.stderr), &["Europe/Berln", "TZ"]);
     check(&server, "lock k --every day --once x true", 64);
+}
+
+fn id_of(schedule: &str, time: &jiff::Zoned) -> String {
+    let schedule: Schedule = schedule.parse().expect("a schedule");
+    schedule.id_at(time).expect("an id")
+}
+
+#[test]
+fn a_run_has_the_id_of_the_latest_start() {
+    for (schedule, zone, time, expected) in [
+        ("day", BERLIN, "2026-01-12T23:59+01", "2026-01-12"),
+        ("day@23:00", BERLIN, "2026-01-12T09:00+01", "2026-01-11"),
+        ("day@23:00", BERLIN, "2026-01-12T22:54+01", "2026-01-11"),
+        ("day@23:00", BERLIN, "2026-01-12T22:55+01", "2026-01-12"),
+        ("day@0:00", BERLIN, "2026-12-31T23:59+01", "2027-01-01"),
+        ("hour@:50", BERLIN, "2026-01-12T00:10+01", "2026-01-11T23+01:00"),
+        ("week@sun", BERLIN, "2027-01-04T09:00+01", "2026-W53"),
+        ("week@Sunday@23:00", BERLIN, "2027-01-03T22:00+01", "2026-W52"),
+        ("month@15@23:00", BERLIN, "2026-01-15T22:00+01", "2025-12"),
+        ("month@31", BERLIN, "2026-02-27T12:00+01", "2026-01"),
+        ("month@31", BERLIN, "2026-02-28T00:00+01", "2026-02"),
+        // The clocks skip the start.
+        ("day@02:30", BERLIN, "2026-03-29T01:45+01", "2026-03-28"),
+        ("day@02:30", BERLIN, "2026-03-29T03:00+02", "2026-03-29"),
+        ("day@23:30", NUUK, "2026-03-29T00:00-01", "2026-03-28"),
+        // They show it twice.
+        ("day@02:30", BERLIN, "2026-10-25T02:30+02", "2026-10-25"),
+        ("day@02:30", BERLIN, "2026-10-25T02:10+01", "2026-10-25"),
+        ("hour@:30", BERLIN, "2026-10-25T02:10+01", "2026-10-25T02+02:00"),
+    ] {
+        let time: Timestamp = time.parse().expect("a time");
+        let local = time.in_tz(zone).expect("a zone");
+        assert_eq!(id_of(schedule, &local), expected, "{schedule} at {local}");
+    }
+}
+
+#[test]
+fn both_forms_agree_on_punctual_runs_while_the_clocks_change() {
+    for zone in [BERLIN, LORD_HOWE, NUUK] {
+        let new_year = date(2026, 1, 1).in_tz(zone).expect("a zone");
+        for change in new_year.time_zone().following(new_year.timestamp()).take(2) {
+            for quarter_hours in -100..100 {
+                let time = change.timestamp() + SignedDuration::from_mins(15 * quarter_hours);
+                let time = time.in_tz(zone).expect("a zone");
+                for format in ["hour@:%M", "day@%R", "week@%a@%R", "month@%d@%R"] {
+                    let (period, _) = format.split_once('@').expect("a start");
+                    let schedule = time.strftime(format).to_string();
+                    assert_eq!(id_of(&schedule, &time), id_of(period, &time), "{schedule} at {time}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_wrong_start_is_refused_with_an_example() {
+    let server = ServerProcess::start();
+    for (example, mistakes) in [
+        ("hour@:30", "hour@:60 hour@12:30"),
+        ("day@23:00", "daily day@ day@24:00 day@11:00pm day@23:00Z day@sun"),
+        ("week@sun", "week@s week@23:00 week@sun@ week@sun,wed"),
+        ("month@15", "month@0 month@32 month@-1"),
+    ] {
+        check(&server, &format!("lock k --every {example} true"), 0);
+        for mistake in mistakes.split(' ') {
+            let message = check(&server, &format!("lock k --every {mistake} true"), 64);
+            assert_has(&message, &["--every", example]);
+            assert!(!message.contains("***"), "{message}");
+        }
+    }
 }

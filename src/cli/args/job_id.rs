@@ -3,8 +3,9 @@
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-use clap::builder::{EnumValueParser, TypedValueParser};
-use ticketlock::config::values::Period;
+use clap::ValueEnum;
+use clap_complete::engine::CompletionCandidate;
+use ticketlock::config::values::{Period, Schedule};
 
 use super::local_time::{in_local_zone, now};
 
@@ -12,8 +13,19 @@ use super::local_time::{in_local_zone, now};
 static STARTED_AT: LazyLock<SystemTime> = LazyLock::new(now);
 
 /// Reads a period, and returns the id of the one in which this program has started.
-pub fn period_parser() -> impl TypedValueParser<Value = String> {
-    EnumValueParser::<Period>::new().try_map(|period| in_local_zone(*STARTED_AT).map(|time| period.id_at(&time)))
+pub fn parse_every(text: &str) -> Result<String, String> {
+    let schedule: Schedule = text.parse()?;
+    let time = in_local_zone(*STARTED_AT)?;
+    schedule
+        .id_at(&time)
+        .map_err(|error| format!("{error}; check the clock of this host"))
+}
+
+pub fn complete_periods() -> Vec<CompletionCandidate> {
+    let periods = Period::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+    periods
+        .map(|period| CompletionCandidate::new(period.get_name()))
+        .collect()
 }
 
 /// Removes the white space around an id, and refuses an empty one.

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::ArgPredicate;
-use clap_complete::engine::ArgValueCompleter;
+use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use rustix::process::Signal;
 use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
 
 use crate::cli::args::connection::ConnectionArgs;
-use crate::cli::args::job_id::{parse_once, period_parser};
+use crate::cli::args::job_id::{complete_periods, parse_every, parse_once};
 use crate::cli::args::key_completion::complete_keys;
 use crate::cli::exit;
 use crate::cli::output::Format;
@@ -33,8 +33,8 @@ Examples:
   # Any free environment of the pool `staging`:
   ticketlock lock staging --permits 1 -- sh -c './test.sh \"$TICKETLOCK_MEMBER\"'
 
-  # Cron starts this job on several hosts that use one server, and it succeeds once a day:
-  ticketlock lock jobs/report --every day -- ./report.sh
+  # Cron starts this job at 23:00 on several hosts, and it succeeds once a day:
+  ticketlock lock jobs/report --every day@23:00 -- ./report.sh
 
   # An older deployment never runs after a newer one:
   ticketlock lock deploy/web --sequence \"$(git rev-list --count HEAD)\" -- ./deploy.sh
@@ -113,7 +113,7 @@ pub struct LockArgs {
     #[arg(short, long, aliases = ["nonblocking", "nonblock", "nb"])]
     pub no_wait: bool,
     /// Run the command unless it has already succeeded for this key with this ID, such as the date. In that case, exit
-    /// silently with 0.
+    /// with 0, and only say so on a terminal.
     ///
     /// While another host runs it, this one waits, and runs it if the other one fails or dies. A job that dies between
     /// its work and the release of its lock runs twice. With `--detach`, `ticketlock unlock` reports the success, and a
@@ -125,9 +125,13 @@ pub struct LockArgs {
     /// Run the command unless it has already succeeded in this hour, day, week or month. It does not repeat the
     /// command: start it with cron or a timer.
     ///
-    /// This is `--once` with an ID from the local time at the start: 2030-12-24T18+01:00, 2030-12-24, 2030-W52 or
-    /// 2030-12. The variable TZ selects the time zone, and weeks begin on Monday.
-    #[arg(long, value_name = "PERIOD", value_parser = period_parser())]
+    /// Add the time of the schedule, so that a late run does not count as the next one: `hour@:30`, `day@23:00`,
+    /// `week@sun@23:00` or `month@15`. The period then starts 5 minutes before that time. Otherwise, it follows the
+    /// calendar, and weeks begin on Monday.
+    ///
+    /// This is `--once` with an ID from the local time of the period's start: 2030-12-24T18+01:00, 2030-12-24, 2030-W52
+    /// or 2030-12. The variable TZ selects the time zone.
+    #[arg(long, value_name = "PERIOD", value_parser = parse_every, add = ArgValueCandidates::new(complete_periods))]
     #[arg(conflicts_with_all = ["once", "shared", "permits", "capacity"])]
     every: Option<String>,
     /// Block the lock for at least this time after it was acquired, even if the command ends earlier, up to 24h. With

@@ -4,9 +4,8 @@ use std::env;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::ValueEnum as _;
 use rustix::fs::{Access, access};
-use ticketlock::config::values::Period;
+use ticketlock::config::values::Schedule;
 
 use crate::cli::args::LockArgs;
 use crate::cli::output::shell_word;
@@ -31,10 +30,10 @@ pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
             shell_word(id)
         ));
     }
-    if let Some(id) = args.once.as_deref().filter(|id| Period::from_str(id, false).is_ok()) {
+    if let Some(id) = args.once.as_deref().filter(|id| id.parse::<Schedule>().is_ok()) {
         warnings.push(format!(
             "--once: the id {id} never changes, so the job is skipped for ever after one success. To run it once in \
-             each {id}, use --every {id} instead"
+             each period, use --every {id} instead"
         ));
     }
     if args.capacity.is_some() && args.permits().is_none() {

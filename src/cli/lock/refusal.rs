@@ -1,5 +1,7 @@
 //! Tells the user why `ticketlock lock` has not acquired its lock, and chooses the exit code.
 
+use std::io::{IsTerminal as _, stderr};
+
 use ticketlock_client::{Client, Error, JobState, JobSummary, Obstacle, RefusedReason};
 
 use super::acquire::{Refusal, has_lost_its_place};
@@ -28,7 +30,8 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
     };
 
     let is_shown = match reason {
-        RefusedReason::AlreadyDone => args.verbose || (args.detach && !args.quiet),
+        // Cron would mail each skip.
+        RefusedReason::AlreadyDone => !args.quiet && (args.verbose || args.detach || stderr().is_terminal()),
         RefusedReason::WouldWait | RefusedReason::WaitTimeout | RefusedReason::Replaced => !args.quiet,
         // After any other refusal, nobody else does the work, so neither `--quiet` nor `-E` may hide it.
         _ => true,

@@ -89,7 +89,7 @@ fn check_value(option: &Arg, value: &OsStr) -> Result<(), String> {
 }
 
 /// Returns the problem without the name of the option.
-fn problem_of(error: &clap::Error, is_secret: bool) -> String {
+fn problem_of(error: &clap::Error, omits_value: bool) -> String {
     let problem = match (std::error::Error::source(error), error.get(ContextKind::ValidValue)) {
         (Some(source), _) => source.to_string(),
         (None, Some(ContextValue::Strings(values))) if !values.is_empty() => {
@@ -99,7 +99,7 @@ fn problem_of(error: &clap::Error, is_secret: bool) -> String {
         _ => "must not be empty".to_owned(),
     };
     match error.get(ContextKind::InvalidValue) {
-        Some(ContextValue::String(value)) if !is_secret => format!("{:?}: {problem}", without_secrets(value)),
+        Some(ContextValue::String(value)) if !omits_value => format!("{:?}: {problem}", without_secrets(value)),
         _ => problem,
     }
 }
@@ -137,8 +137,9 @@ pub fn remove_invalid(arguments: &mut Vec<OsString>, error: &clap::Error) -> Opt
         arguments.remove(position);
     }
 
-    let is_secret = option == "--store";
-    Some(format!("{option}: {}", problem_of(error, is_secret)))
+    // A period such as day@24:00 looks like the end of a URL with a password, so only a part of it would be quoted.
+    let omits_value = option == "--store" || option == "--every";
+    Some(format!("{option}: {}", problem_of(error, omits_value)))
 }
 
 /// Removes secrets from an error of the parser, which quotes the word that it does not understand.

@@ -74,11 +74,11 @@ class Guides:
         self.test.assertIn("skipped", self.operate(JOBS, "history"))
         self.test.assertIn("latest success", self.operate(CHECK_JOBS, "show"))
         self.operate(CHECK_JOBS, "history")
+        self.test.assertIn("running report", self.operate(CHECK_JOBS, "report.sh"))
         forget = self.example(CHECK_JOBS, "forget jobs/report")
         self.operator.type(forget)
-        self.test.assertIn("running report", self.operate(CHECK_JOBS, "report.sh"))
-        # The job has to run when the guides are followed again.
-        self.operator.type(forget)
+        # Today's job has to run when the guides are followed again.
+        self.operator.type(forget.replace("2030-12-24", "$(date +%F)"))
 
         self.runner.type("ticketlock lock deploy/web --sequence 4300 -- true")
         self.operate(CHECK_JOBS, "forget deploy/web")

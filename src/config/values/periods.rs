@@ -1,0 +1,180 @@
+//! The values of `lock --every`, which turn the local time into the id of a job.
+
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+use jiff::civil::{Date, DateTime, Time, Weekday};
+use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::{SignedDuration, Timestamp, Zoned};
+
+/// A period with a stated start begins this much earlier, because a host's clock can be behind that of its scheduler.
+const TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
+const WEEKDAYS: [&str; 7] = [
+    "monday",
+    "tuesday",
+    "wednesday",
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+];
+
+/// The periods of `lock --every`, and their ids. Hosts with different releases must agree on these, so they never
+/// change.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Period {
+    Hour,
+    Day,
+    Week,
+    Month,
+}
+
+impl Period {
+    /// Returns the id of the period that contains this local time.
+    #[must_use]
+    pub fn id_at(self, time: &Zoned) -> String {
+        let format = match self {
+            // The offset tells apart the two hours with the same number at the end of summer time.
+            Self::Hour => "%FT%H%:z",
+            Self::Day => "%F",
+            // A week that spans the turn of the year belongs to only one of the years (ISO 8601).
+            Self::Week => "%G-W%V",
+            Self::Month => "%Y-%m",
+        };
+        time.strftime(format).to_string()
+    }
+}
+
+/// A period, which can have another start than in the calendar, as in `day@23:00`.
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    period: Period,
+    start: Option<Start>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Minute(i8),
+    Time(Days, Time),
+}
+
+/// The days on which a period starts.
+#[derive(Clone, Copy, Debug)]
+enum Days {
+    All,
+    OfWeek(Weekday),
+    /// A shorter month uses its last day.
+    OfMonth(i8),
+}
+
+impl Schedule {
+    /// Returns the id for a job that starts at this local time. It is the id that [`Period`] gives to the latest start.
+    /// Fails only at the ends of the calendar.
+    pub fn id_at(self, time: &Zoned) -> Result<String, jiff::Error> {
+        let Some(start) = self.start else {
+            return Ok(self.period.id_at(time));
+        };
+        let time = time.checked_add(TOLERANCE)?;
+        let latest_start = match start {
+            Start::Minute(minute) => latest_minute(minute, time)?,
+            // These ids only contain the date. In the local zone, a start that the clocks skip could get the next one.
+            Start::Time(days, start) => latest_date(days, start, &time)?.to_zoned(TimeZone::UTC)?,
+        };
+        Ok(self.period.id_at(&latest_start))
+    }
+}
+
+/// Goes back in steps, because some zones change their clocks by half an hour.
+fn latest_minute(minute: i8, mut time: Zoned) -> Result<Zoned, jiff::Error> {
+    while time.minute() != minute {
+        time = time.checked_sub(SignedDuration::from_mins(1))?;
+    }
+    Ok(time)
+}
+
+/// Returns the latest of the days whose `start` is not after `time`.
+fn latest_date(days: Days, start: Time, time: &Zoned) -> Result<Date, jiff::Error> {
+    let mut date = time.date();
+    while !days.contains(date) || first_reached(date.to_datetime(start), time.time_zone())? > time.timestamp() {
+        date = date.yesterday()?;
+    }
+    Ok(date)
+}
+
+/// Returns when the clocks first show or pass a local time. If they skip it, cron starts its jobs at the change.
+fn first_reached(local: DateTime, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
+    let candidates = zone.to_ambiguous_timestamp(local);
+    let earlier = candidates.earlier()?;
+    if matches!(candidates.offset(), AmbiguousOffset::Gap { .. })
+        && let Some(change) = zone.following(earlier).next()
+    {
+        return Ok(change.timestamp());
+    }
+    Ok(earlier)
+}
+
+impl Days {
+    fn contains(self, date: Date) -> bool {
+        match self {
+            Self::All => true,
+            Self::OfWeek(weekday) => date.weekday() == weekday,
+            Self::OfMonth(day) => date.day() == day.min(date.days_in_month()),
+        }
+    }
+}
+
+impl FromStr for Schedule {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.trim().to_ascii_lowercase();
+        let (name, start) = match text.split_once('@') {
+            Some((name, start)) => (name, Some(start)),
+            None => (text.as_str(), None),
+        };
+        let period = Period::from_str(name, false).map_err(|_| {
+            "expected hour, day, week or month, which can have a start, as in hour@:30, day@23:00, week@sun@23:00 or \
+             month@15"
+        })?;
+        let start = match start {
+            Some(start) => Some(parse_start(period, start).ok_or(expected_start(period))?),
+            None => None,
+        };
+        Ok(Self { period, start })
+    }
+}
+
+fn parse_start(period: Period, text: &str) -> Option<Start> {
+    let (day, time) = text.split_once('@').unwrap_or((text, "00:00"));
+    Some(match period {
+        Period::Hour => Start::Minute(parse_number(text.strip_prefix(':').unwrap_or(text), 0..=59)?),
+        Period::Day => Start::Time(Days::All, parse_time(text)?),
+        Period::Week => Start::Time(Days::OfWeek(parse_weekday(day)?), parse_time(time)?),
+        Period::Month => Start::Time(Days::OfMonth(parse_number(day, 1..=31)?), parse_time(time)?),
+    })
+}
+
+fn expected_start(period: Period) -> &'static str {
+    match period {
+        Period::Hour => "an hour starts at a minute from 0 to 59, as in hour@:30",
+        Period::Day => "a day starts at a time from 00:00 to 23:59, as in day@23:00; the variable TZ selects the zone",
+        Period::Week => "a week starts on a day from mon to sun, as in week@sun, or with a time, as in week@sun@23:00",
+        Period::Month => "a month starts on a day from 1 to 31, as in month@15, or with a time, as in month@15@23:00",
+    }
+}
+
+fn parse_time(text: &str) -> Option<Time> {
+    Time::strptime("%H:%M", text).ok()
+}
+
+fn parse_weekday(text: &str) -> Option<Weekday> {
+    let mut days = WEEKDAYS.iter().zip(Weekday::Monday.cycle_forward());
+    let (_, weekday) = days.find(|(name, _)| text.len() >= 3 && name.starts_with(text))?;
+    Some(weekday)
+}
+
+fn parse_number(text: &str, range: RangeInclusive<i8>) -> Option<i8> {
+    text.parse().ok().filter(|number| range.contains(number))
+}
