@@ -55,7 +55,7 @@ pub fn check_or_update(name: &str) -> Result<(), Box<dyn Error>> {
 }
 
 /// The methods that were added to a released service. Existing implementations of its trait do not have them.
-const ADDED_METHODS: [&str; 1] = ["forget"];
+const ADDED_METHODS: [&str; 2] = ["forget", "end_pause"];
 
 /// Gives the added methods a body. The generator's own option for that would change the types of all streams.
 fn with_default_methods(code: &str) -> Result<String, Box<dyn Error>> {

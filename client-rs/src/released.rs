@@ -1,7 +1,7 @@
 //! Methods that only exist because their signatures are released. Each calls the method that has more options and a
 //! larger result. Nothing else in this crate uses them.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::{Client, Error, Freeze, FreezeScope, PartitionScope, Promotion};
 
@@ -21,6 +21,32 @@ impl Client {
         let no_replace = false;
         let frozen = self.freeze_and_report(scope, duration, no_replace, reason, by).await?;
         Ok((frozen.freeze, frozen.scope))
+    }
+
+    /// Sets a new end for a lock that was taken by hand, as [`extend_hold_and_report`](Self::extend_hold_and_report)
+    /// does. Returns that end, or `None` if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn extend_hold(
+        &self,
+        key: &str,
+        ticket: Option<u64>,
+        duration: Duration,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<SystemTime>, Error> {
+        let extended = self.extend_hold_and_report(key, ticket, duration, reason, by).await?;
+        Ok(extended.map(|extended| extended.until))
+    }
+
+    /// Ends a lock that was taken by hand, as [`release_hold_and_report`](Self::release_hold_and_report) does. Returns
+    /// false if the lock was not found.
+    ///
+    /// # Errors
+    /// The same errors as [`hold`](Self::hold).
+    pub async fn release_hold(&self, key: &str, ticket: Option<u64>, reason: &str, by: &str) -> Result<bool, Error> {
+        Ok(self.release_hold_and_report(key, ticket, reason, by).await?.is_some())
     }
 
     /// Moves a waiting ticket to the front of its queue, as [`promote_and_report`](Self::promote_and_report) does

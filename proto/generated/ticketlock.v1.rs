@@ -239,6 +239,9 @@ pub struct Refused {
     /// ALREADY_DONE and REPLACED only: the request or the run because of which this one was skipped.
     #[prost(message, optional, boxed, tag = "4")]
     pub winner: ::core::option::Option<::prost::alloc::boxed::Box<JobSummary>>,
+    /// WOULD_WAIT and WAIT_TIMEOUT only: true if the server granted nothing, because it may have forgotten locks. Not set with `freeze`.
+    #[prost(bool, tag = "5")]
+    pub paused: bool,
 }
 /// The lock has ended without an unlock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4015,6 +4018,10 @@ pub struct GetOverviewRequest {
     /// The `next_page_token` of the previous response, for the list `keys`. Empty: its first page.
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
+    /// If the client may only inspect some keys with the prefix, the response lists and counts only those. If it may inspect none of them,
+    /// the call still fails with PERMISSION_DENIED. Default false: the client needs the permission for the whole prefix.
+    #[prost(bool, tag = "3")]
+    pub only_permitted: bool,
 }
 /// The state of the keys with a prefix. Each list has at most 50 entries, and fewer if the response would be too long.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4043,7 +4050,7 @@ pub struct GetOverviewResponse {
     /// The keys that clients have held for the longest time.
     #[prost(message, repeated, tag = "8")]
     pub longest_holds: ::prost::alloc::vec::Vec<KeySummary>,
-    /// The keys for which clients have waited for the longest time.
+    /// The keys for which clients have waited for the longest time. Those below `permanent-prefixes` come last.
     #[prost(message, repeated, tag = "9")]
     pub longest_waits: ::prost::alloc::vec::Vec<KeySummary>,
     /// Locks that were lost in the last 15 minutes, the latest first, and at most five of each key.
@@ -4067,7 +4074,8 @@ pub struct GetOverviewResponse {
     /// The freezes that contain a key with the prefix.
     #[prost(message, repeated, tag = "16")]
     pub freezes: ::prost::alloc::vec::Vec<Freeze>,
-    /// The last hour of the whole server in up to 120 intervals, the oldest first. Empty if there is a prefix, or the server has no metrics.
+    /// The last hour of the whole server in up to 120 intervals, the oldest first. Empty unless the response covers all keys, and
+    /// the server has metrics.
     #[prost(message, repeated, tag = "17")]
     pub activity: ::prost::alloc::vec::Vec<ActivityInterval>,
     /// For each key, the latest job that has given way to a higher number or a newer request within the last 24 hours. The latest is first.
@@ -4162,6 +4170,9 @@ pub struct KeySummary {
     /// Tells if a request would be granted now.
     #[prost(enumeration = "Availability", tag = "12")]
     pub availability: i32,
+    /// True if the key is below `permanent-prefixes`, like that of a leader. Its holds are never unusual.
+    #[prost(bool, tag = "13")]
+    pub is_permanent: bool,
 }
 /// Selects the key of a report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4239,7 +4250,8 @@ pub struct PastSpan {
     #[prost(uint64, tag = "10")]
     pub ticket: u64,
 }
-/// Takes a lock by hand. Its `address` is `by hand`, and its metadata contains `reason` and `until`.
+/// Takes a lock by hand. Its `address` is `by hand`, and its metadata contains `reason` and `until`. If another operator changes it, the
+/// metadata names that operator in `extended_by` or `released_by`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldRequest {
     /// The name of the key. Required.
@@ -4281,7 +4293,8 @@ pub struct ExtendHoldRequest {
     /// The name of the key. Required.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// The ticket from HoldResponse or GetLock. Default: the only one that was taken by hand for this key.
+    /// The ticket from HoldResponse or GetLock. Default: the only one that was taken by hand for this key. Among the reservations of a pool,
+    /// it is the caller's only one.
     #[prost(uint64, tag = "2")]
     pub ticket: u64,
     /// The time from now until the new end, from 1 s to 30 days. Required.
@@ -4295,11 +4308,36 @@ pub struct ExtendHoldRequest {
     pub by: ::prost::alloc::string::String,
 }
 /// The response to an ExtendHold call.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendHoldResponse {
-    /// The new end. Missing if there is no such lock, or if there are several and `ticket` is 0; then nothing was changed.
+    /// The new end. Missing if there is no such lock, or if `ticket` is 0 and several fit; then nothing was changed.
     #[prost(message, optional, tag = "1")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set if another operator has taken the lock.
+    #[prost(message, optional, tag = "2")]
+    pub foreign: ::core::option::Option<ForeignHold>,
+}
+/// A lock that another operator has taken by hand, as it was before the caller changed it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForeignHold {
+    /// Its ticket.
+    #[prost(uint64, tag = "1")]
+    pub ticket: u64,
+    /// The name of that operator. Empty if the client may not inspect the key.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+    /// Its reason. Empty if the client may not inspect the key.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The time at which it would have ended.
+    #[prost(message, optional, tag = "4")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// The time from the change until then.
+    #[prost(message, optional, tag = "5")]
+    pub time_left: ::core::option::Option<::prost_types::Duration>,
+    /// The number of reserved members, or 0 for the whole key.
+    #[prost(uint32, tag = "6")]
+    pub permits: u32,
 }
 /// Ends a lock that was taken by hand.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4318,11 +4356,14 @@ pub struct ReleaseHoldRequest {
     pub by: ::prost::alloc::string::String,
 }
 /// The response to a ReleaseHold call.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseHoldResponse {
-    /// False if there is no such lock, or if there are several and `ticket` is 0; then nothing was changed.
+    /// False if there is no such lock, or if `ticket` is 0 and several fit; then nothing was changed.
     #[prost(bool, tag = "1")]
     pub released: bool,
+    /// Set if another operator had taken the lock.
+    #[prost(message, optional, tag = "2")]
+    pub foreign: ::core::option::Option<ForeignHold>,
 }
 /// Freezes keys. If a server has 1,000 freezes, it only accepts those of identities that have fewer than 10.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4447,6 +4488,9 @@ pub struct ThawResponse {
     /// a key with waiters is also listed if it stays frozen.
     #[prost(message, repeated, tag = "6")]
     pub queues: ::prost::alloc::vec::Vec<LockInfo>,
+    /// The freeze that has ended. If it has come from another partition, these are its parts, at most 20. Empty in a repeated call.
+    #[prost(message, repeated, tag = "7")]
+    pub ended: ::prost::alloc::vec::Vec<Freeze>,
 }
 /// Selects the freezes of a list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4457,6 +4501,9 @@ pub struct ListFreezesRequest {
     /// The number of freezes to leave out at the start, to get a further page. Default 0.
     #[prost(uint32, tag = "2")]
     pub offset: u32,
+    /// Leaves out the keys that the client may not inspect, as in GetOverviewRequest. Default false.
+    #[prost(bool, tag = "3")]
+    pub only_permitted: bool,
 }
 /// A page of freezes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4570,6 +4617,9 @@ pub struct ListPoolsRequest {
     /// The number of pools to leave out at the start, to get a further page. Default 0.
     #[prost(uint32, tag = "2")]
     pub offset: u32,
+    /// Leaves out the keys that the client may not inspect, as in GetOverviewRequest. Default false.
+    #[prost(bool, tag = "3")]
+    pub only_permitted: bool,
 }
 /// A page of pools.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4733,6 +4783,23 @@ pub struct ForgetResponse {
     #[prost(message, optional, tag = "2")]
     pub jobs: ::core::option::Option<JobRecord>,
 }
+/// Ends the pause of this server. Each partition has its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndPauseRequest {
+    /// The reason for the log, 1 to 256 bytes. Required.
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// The name of the operator for the log, as in HoldRequest.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+}
+/// The response to an EndPause call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndPauseResponse {
+    /// The time for which the pause would still have lasted. Missing if there was no pause; then nothing was changed.
+    #[prost(message, optional, tag = "1")]
+    pub pause_left: ::core::option::Option<::prost_types::Duration>,
+}
 /// Has no fields.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetServerSummaryRequest {}
@@ -4807,6 +4874,9 @@ pub struct BrowseLocksRequest {
     /// The number of rows to leave out at the start, up to 10,000. Default 0.
     #[prost(uint32, tag = "6")]
     pub offset: u32,
+    /// Leaves out the keys that the client may not inspect, as in GetOverviewRequest. Default false.
+    #[prost(bool, tag = "7")]
+    pub only_permitted: bool,
 }
 /// A page of keys and folders.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4878,6 +4948,9 @@ pub struct ListJobsRequest {
     /// The number of jobs to leave out at the start, up to 10,000. Default 0.
     #[prost(uint32, tag = "2")]
     pub offset: u32,
+    /// Leaves out the keys that the client may not inspect, as in GetOverviewRequest. Default false.
+    #[prost(bool, tag = "3")]
+    pub only_permitted: bool,
 }
 /// A page of jobs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6056,6 +6129,32 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.ControlService", "Forget"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends the pause of a server whose store may have forgotten locks. Stop their holders first, because their keys are granted again. A
+        /// repeated call also ends a pause that has begun since the first one. Needs the permission `revoke` for all keys.
+        pub async fn end_pause(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndPauseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndPauseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ticketlock.v1.ControlService/EndPause",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ticketlock.v1.ControlService", "EndPause"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6139,6 +6238,18 @@ pub mod control_service_server {
         ) -> std::result::Result<tonic::Response<super::ForgetResponse>, tonic::Status> {
             drop(request);
             Err(tonic::Status::unimplemented("forget is not implemented"))
+        }
+        /// Ends the pause of a server whose store may have forgotten locks. Stop their holders first, because their keys are granted again. A
+        /// repeated call also ends a pause that has begun since the first one. Needs the permission `revoke` for all keys.
+        async fn end_pause(
+            &self,
+            request: tonic::Request<super::EndPauseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndPauseResponse>,
+            tonic::Status,
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("end_pause is not implemented"))
         }
     }
     /// Controls which requests are granted, with freezes, pools, promotions and corrections of jobs. The server offers it like
@@ -6653,6 +6764,51 @@ pub mod control_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForgetSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ticketlock.v1.ControlService/EndPause" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndPauseSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::EndPauseRequest>
+                    for EndPauseSvc<T> {
+                        type Response = super::EndPauseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndPauseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::end_pause(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndPauseSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

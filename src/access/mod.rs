@@ -22,6 +22,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use crate::status::{ErrorReason, Failure};
+use crate::sync::Mutex;
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::watched_files::WatchedFiles;
 
@@ -159,6 +160,7 @@ pub struct Access {
     /// The file as it was before it was first loaded.
     watched: WatchedFiles,
     current: ArcSwap<AccessRules>,
+    reload_problem: Mutex<Option<String>>,
 }
 
 impl Access {
@@ -169,6 +171,7 @@ impl Access {
             path: path.to_owned(),
             watched,
             current: ArcSwap::from_pointee(AccessRules::load(path)?),
+            reload_problem: Mutex::default(),
         })
     }
 
@@ -183,10 +186,16 @@ impl Access {
                     tracing::info!("the new tokens and rules apply");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new tokens and rules are ignored, and the earlier ones still apply")
+                    tracing::error!(%error, "the new tokens and rules are ignored, and the earlier ones still apply");
+                    *self.reload_problem.lock() = Some(error.to_string());
                 }
             }
         }
+    }
+
+    /// Returns why the latest change could not be loaded, unless a later one was.
+    pub(crate) fn reload_problem(&self) -> Option<String> {
+        self.reload_problem.lock().clone()
     }
 
     /// Reads the file again.
@@ -197,6 +206,7 @@ impl Access {
     /// Applies what [`Self::read`] has returned.
     pub(crate) fn replace(&self, rules: AccessRules) {
         self.current.store(Arc::new(rules));
+        *self.reload_problem.lock() = None;
     }
 
     /// Returns a number that is equal on servers with the same tokens and permissions, but does not reveal them.
@@ -373,6 +383,28 @@ impl Caller {
             return Ok(());
         }
         self.check_rules(permission.into(), prefix)
+    }
+
+    /// Returns the prefixes of the keys that start with `prefix` and that the client may inspect. They can overlap.
+    /// Fails like [`check`](Self::check) if there are none.
+    pub(crate) fn inspectable_below(&self, prefix: &str) -> Result<Vec<String>, Failure> {
+        let Some(CurrentRules { caller, rules }) = self.current_rules()? else {
+            return Ok(vec![prefix.to_owned()]);
+        };
+        let allowed = rules.prefixes(caller, Allowed::Inspect);
+        let mut found = Vec::new();
+        for start in allowed.clone() {
+            if prefix.starts_with(start) {
+                found.push(prefix.to_owned());
+            } else if start.starts_with(prefix) {
+                found.push(start.to_owned());
+            }
+        }
+
+        if found.is_empty() {
+            return Err(caller.refusal(Allowed::Inspect, prefix, &allowed.collect()));
+        }
+        Ok(found)
     }
 
     /// As [`check`](Self::check), but nobody may act without an access file or without a token. Returns the identity.

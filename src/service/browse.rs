@@ -9,6 +9,7 @@ use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::LockSpec;
 
 use super::Service;
+use super::prefix_set::PrefixSet;
 use super::shard::{self, ScanStep};
 use crate::status::ApiError;
 
@@ -30,7 +31,10 @@ pub(crate) enum Order {
 }
 
 pub(crate) struct BrowseQuery<'a> {
+    /// The folder whose rows are listed.
     pub prefix: &'a str,
+    /// The keys that count. All of them begin with `prefix`.
+    pub selected: &'a PrefixSet,
     /// A part of the key, or of the owner or the host of a ticket. Empty: any.
     pub search: &'a str,
     /// The whole owner or host of a ticket. Empty: any.
@@ -94,7 +98,7 @@ impl Service {
             // The first step adds all keys of a shard if there are few. Otherwise it only decides how the further steps
             // read them.
             if step == 0 {
-                let keys = rules.scan_in_order(query.prefix, None, KEYS_AT_ONCE);
+                let keys = query.selected.keys_in(rules, None, KEYS_AT_ONCE);
                 if keys.len() < KEYS_AT_ONCE {
                     return ScanStep::last(listing.add(query, keys));
                 }
@@ -128,7 +132,7 @@ impl Listing {
         let mut compared = 0;
         for key in keys {
             compared += 1;
-            if key.name().starts_with(query.prefix) && query.matches(key, &mut compared) {
+            if query.selected.contains(key.name()) && query.matches(key, &mut compared) {
                 self.total.add(key);
                 query.add_row(&mut self.rows, key);
             }
@@ -139,7 +143,7 @@ impl Listing {
     /// Adds the next few keys. If all of them are in one folder, it skips the rest of that folder.
     fn walk_folders(&mut self, query: &BrowseQuery<'_>, rules: &Rules, walk: &mut FolderWalk) -> ScanStep {
         self.is_partial = true;
-        let keys = rules.scan_in_order(query.prefix, walk.after.as_deref(), FOLDER_KEYS);
+        let keys = query.selected.keys_in(rules, walk.after.as_deref(), FOLDER_KEYS);
         let Some(last) = keys.last().map(|key| key.name().to_string()) else {
             return ScanStep::last(0);
         };

@@ -10,6 +10,7 @@ use ticketlock_core::types::Token;
 use super::Service;
 use super::context::monitored_jobs::MonitoredJob;
 use super::history::{History, Recorded};
+use super::prefix_set::PrefixSet;
 use crate::config::ServerOptions;
 use crate::status::ApiError;
 
@@ -27,10 +28,10 @@ impl Service {
         keys.iter().filter_map(|key| self.monitored_job(key)).collect()
     }
 
-    /// Returns the overdue jobs below a prefix, in the order in which they were due.
-    pub(crate) fn overdue_jobs(&self, prefix: &str) -> Vec<MonitoredJob> {
+    /// Returns the overdue jobs whose keys are selected, in the order in which they were due.
+    pub(crate) fn overdue_jobs(&self, is_selected: impl Fn(&str) -> bool) -> Vec<MonitoredJob> {
         let mut jobs = self.monitored_jobs();
-        jobs.retain(|job| job.is_overdue && job.key.starts_with(prefix));
+        jobs.retain(|job| job.is_overdue && is_selected(&job.key));
         jobs.sort_by_key(|job| job.due);
         jobs
     }
@@ -56,11 +57,11 @@ impl Service {
     /// up to `runs_max` runs, the latest first.
     pub(crate) async fn jobs(
         &self,
-        prefix: &str,
+        prefixes: &PrefixSet,
         limit: usize,
         runs_max: usize,
     ) -> Result<(Vec<History>, usize), ApiError> {
-        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefix, limit, runs_max));
+        let found = self.read_shards(|_, rules, _| self.find_jobs(rules, prefixes, limit, runs_max));
         let mut jobs = Vec::new();
         let mut total = 0;
         for of_shard in found.await? {
@@ -83,8 +84,8 @@ impl Service {
     }
 
     /// Returns the part of one shard in the result of [`jobs`](Self::jobs).
-    fn find_jobs(&self, rules: &Rules, prefix: &str, limit: usize, runs_max: usize) -> FoundJobs {
-        let keys = self.own_runs(rules.runs_below(prefix));
+    fn find_jobs(&self, rules: &Rules, prefixes: &PrefixSet, limit: usize, runs_max: usize) -> FoundJobs {
+        let keys = self.own_runs(prefixes.runs_in(rules));
         let mut ranked: Vec<_> = keys
             .map(|runs| (JobRank::of(runs, runs_max, self.options()), runs))
             .collect();

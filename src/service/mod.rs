@@ -7,7 +7,7 @@
 //! | what a client sees of its locks | `streams/` |
 //! | locks that are taken by hand, and deadlines of operators | `manual`, `revokes` |
 //! | freezes, pools, promotions and corrections | `control/` |
-//! | sorted lists for the web page | `browse.rs` |
+//! | sorted lists for the web page | `browse.rs`, `prefix_set` |
 //! | the present holders and waiters, for metrics | `census` |
 //! | the locks and runs that have ended | `history`, `jobs` |
 //! | how a prefix is moved to another partition | `partition` |
@@ -32,6 +32,7 @@ mod jobs;
 mod manual;
 mod partition;
 mod pause;
+pub(crate) mod prefix_set;
 mod released;
 mod revokes;
 mod shard;
@@ -66,6 +67,7 @@ pub(crate) use context::monitored_jobs::MonitoredJob;
 pub(crate) use context::observer::EndDetails;
 pub use context::observer::{NoObserver, Observer};
 pub(crate) use history::{History, HistoryEvent, HistoryFilter, Recorded};
+pub(crate) use manual::{ChangedHold, HoldChange};
 pub use released::{CallReply, Explanation, LockItem, ServiceError, SessionItem};
 pub(crate) use shard::{Cycle, DetailedWatchEvent, StreamItem, TicketEvent, Tried, WaitChain};
 pub use shard::{HeartbeatResult, WatchEvent, WatchKind};

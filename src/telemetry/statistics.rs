@@ -191,8 +191,8 @@ impl Statistics {
     }
 
     /// Returns the locks that were lost since a time of the wall clock, the latest first.
-    pub(crate) fn losses(&self, prefix: &str, since: u64) -> Vec<PastTicket> {
-        let is_wanted = |loss: &&PastTicket| loss.unix_seconds >= since && loss.spec.key.starts_with(prefix);
+    pub(crate) fn losses(&self, is_selected: impl Fn(&str) -> bool, since: u64) -> Vec<PastTicket> {
+        let is_wanted = |loss: &&PastTicket| loss.unix_seconds >= since && is_selected(&loss.spec.key);
         self.losses.lock().iter().filter(is_wanted).cloned().collect()
     }
 
@@ -204,11 +204,11 @@ impl Statistics {
     }
 
     /// Returns the keys whose usual hold is known, each with the longest usual one.
-    pub(crate) fn limits(&self, prefix: &str) -> Vec<(Arc<str>, Duration)> {
+    pub(crate) fn limits(&self, is_selected: impl Fn(&str) -> bool) -> Vec<(Arc<str>, Duration)> {
         let mut found = Vec::new();
         for set in &self.sets {
             for entry in set.lock().iter() {
-                if entry.key.starts_with(prefix)
+                if is_selected(&entry.key)
                     && let Some(usual) = entry.usual
                 {
                     found.push((Arc::clone(&entry.key), usual.limit));
@@ -334,7 +334,7 @@ mod tests {
             statistics.read("deploy", |it| it.usual),
             Some(Some(UsualHold { median, limit }))
         );
-        assert_eq!(statistics.losses("", 0).len(), 1 + LOSSES_PER_KEY);
+        assert_eq!(statistics.losses(|_| true, 0).len(), 1 + LOSSES_PER_KEY);
         let keys: usize = statistics.sets.iter().map(|set| set.lock().len()).sum();
         assert_eq!(keys, SETS * KEYS_PER_SET);
     }
@@ -349,7 +349,10 @@ mod tests {
             // The history of the store repeats them.
             statistics.add(&past, EndDetails::default());
         }
-        assert_eq!(statistics.limits("b"), [("backup".into(), Duration::from_secs(900))]);
+        assert_eq!(
+            statistics.limits(|key| key.starts_with('b')),
+            [("backup".into(), Duration::from_secs(900))]
+        );
         assert_eq!(statistics.read("backup", |it| it.holds.len()), Some(HOLDS_PER_KEY));
     }
 }

@@ -44,7 +44,7 @@ impl WarningLog {
 
     fn update_jobs(&mut self, service: &Service) {
         let earlier = std::mem::take(&mut self.overdue_keys);
-        for job in service.overdue_jobs("") {
+        for job in service.overdue_jobs(|_| true) {
             if !earlier.contains(&job.key) {
                 let last_success = job.last_success.map(rfc3339);
                 tracing::warn!(key = &*job.key, due = rfc3339(job.due), last_success, "job overdue");

@@ -196,7 +196,7 @@ fn the_hotfix_is_the_last_deployment() {
         ],
     );
     assert_eq!(hotfix.finish().output, "fixed\n");
-    assert_eq!(check(&server, "thaw deploy/", 0), "deploy/: thawed\n");
+    assert!(check(&server, "thaw deploy/", 0).starts_with("deploy/: thawed\n"));
     for finished in older.map(Running::finish) {
         assert_eq!(finished.code, 75);
         assert_eq!(finished.output, "");

@@ -4,6 +4,7 @@
 
 mod background_sync;
 mod cancellations;
+mod colleagues;
 mod configuration;
 mod counter;
 mod deadlocks;
@@ -12,6 +13,7 @@ mod freezes;
 mod help;
 mod history;
 mod interruptions;
+mod invited_rights;
 mod jobs;
 mod lock;
 mod logs;
@@ -23,6 +25,7 @@ mod periods;
 mod permissions;
 mod pools;
 mod prefixes;
+mod processes;
 mod proxies;
 mod record;
 mod restart;

@@ -175,6 +175,29 @@ fn holders_waiters_and_runs_have_their_versions() {
     assert_eq!(state["waiters"][0]["sequence"], 9);
 }
 
+/// Goal: a successful migration does not hide the failed rollout of the same version, until that is repeated.
+#[test]
+fn a_deployment_with_a_failed_later_job_may_be_incomplete() {
+    let server = ServerProcess::start();
+    for (job, status, is_incomplete) in [
+        ("--newest --sequence 6 true", 0, false),
+        ("--newest --sequence 7 false", 1, false),
+        ("--newest --sequence 7 true", 0, false),
+        ("--newest --sequence 7 false", 1, true),
+        ("--newest --sequence 8 false", 1, true),
+        ("--newest --sequence 7 true", 0, false),
+        ("--metadata commit=c6 true", 0, false),
+        ("--metadata commit=c5 false", 1, false),
+        ("--metadata commit=c6 false", 1, true),
+    ] {
+        check(&server, &format!("lock web {job}"), status);
+        for view in ["show web", "why web"] {
+            let text = check(&server, view, 0);
+            assert_eq!(text.contains("may be incomplete"), is_incomplete, "{job}: {text}");
+        }
+    }
+}
+
 #[test]
 fn show_tells_an_unknown_key_from_an_idle_one() {
     let server = ServerProcess::start();

@@ -106,6 +106,7 @@ impl Client {
         let answer: v1::ThawResponse = self.operate(THAW, scope.text(), request).await?;
         Ok(Thawed {
             was_frozen: answer.thawed,
+            ended: answer.ended.into_iter().map(Freeze::new).collect(),
             remaining: answer.remaining.into_iter().map(Freeze::new).collect(),
             scope: answer.scope.map(convert::scope),
             waiters_total: answer.waiters_total,
@@ -125,6 +126,7 @@ impl Client {
             let request = v1::ListFreezesRequest {
                 prefix: prefix.to_owned(),
                 offset,
+                only_permitted: false,
             };
             let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListFreezes", request);
             let page: v1::ListFreezesResponse = self.query(prefix, request, call).await?;
@@ -226,6 +228,7 @@ impl Client {
             let request = v1::ListPoolsRequest {
                 prefix: prefix.to_owned(),
                 offset,
+                only_permitted: false,
             };
             let call = |channel: Channel, request| channel.unary("/ticketlock.v1.ControlService/ListPools", request);
             let page: v1::ListPoolsResponse = self.query(prefix, request, call).await?;

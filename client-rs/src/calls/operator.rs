@@ -27,6 +27,55 @@ pub struct ManualHold {
     pub has_pool: bool,
 }
 
+/// The result of [`Client::extend_hold_and_report`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExtendedHold {
+    /// The new end, according to the clock of the server.
+    pub until: SystemTime,
+    /// Set if another operator has taken the lock. An older server reports none.
+    pub foreign: Option<ForeignHold>,
+}
+
+/// The result of [`Client::release_hold_and_report`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReleasedHold {
+    /// Set if another operator had taken the lock. An older server reports none.
+    pub foreign: Option<ForeignHold>,
+}
+
+/// A lock that another operator has taken by hand, as it was before this client changed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ForeignHold {
+    /// The number of its ticket.
+    pub ticket: u64,
+    /// The name of that operator. Empty if the client may not inspect the key.
+    pub by: String,
+    /// Its reason. Empty if the client may not inspect the key.
+    pub reason: String,
+    /// The time at which it would have ended, according to the clock of the server.
+    pub until: SystemTime,
+    /// The time from the change until then.
+    pub left: Duration,
+    /// The number of reserved members, or `None` for the whole key.
+    pub permits: Option<u32>,
+}
+
+impl ForeignHold {
+    fn new(wire: v1::ForeignHold) -> Self {
+        Self {
+            ticket: wire.ticket,
+            by: wire.by,
+            reason: wire.reason,
+            until: convert::time(wire.until),
+            left: wire.time_left.map(convert::duration).unwrap_or_default(),
+            permits: (wire.permits > 0).then_some(wire.permits),
+        }
+    }
+}
+
 /// A lock that will be taken away unless its holder releases it first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -143,6 +192,23 @@ impl Client {
             inner.operate(paths, request, option).await
         })
         .await
+    }
+
+    /// Ends [the pause](Self::paused_for) of the server to which this client has connected. Stop the forgotten holders
+    /// first, because their keys are granted again. Returns the rest of the pause, or `None` if there was no pause.
+    ///
+    /// # Errors
+    /// An error if `reason` is empty, the client may not revoke the locks of all keys, or the server does not respond
+    /// or does not know the call.
+    pub async fn end_pause(&self, reason: &str, by: &str) -> Result<Option<Duration>, Error> {
+        let paths = CallPaths::same("/ticketlock.v1.ControlService/EndPause");
+        let request = v1::EndPauseRequest {
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+        };
+        let ended = self.run(move |inner| async move { inner.operate(paths, request, None).await });
+        let answer: v1::EndPauseResponse = ended.await?;
+        Ok(answer.pause_left.and_then(|left| left.try_into().ok()))
     }
 
     /// Removes a waiting ticket, and sends `reason` and `by` to its owner. Returns the name of the owner, or `None` if
@@ -276,18 +342,18 @@ impl Client {
     }
 
     /// Lets a lock that was taken by hand end after `duration` from now. Without a ticket, it must be the only one of
-    /// the key. Returns the new end, or `None` if the lock was not found.
+    /// the key, or this operator's only reservation. Returns `None` if the lock was not found.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
-    pub async fn extend_hold(
+    pub async fn extend_hold_and_report(
         &self,
         key: &str,
         ticket: Option<u64>,
         duration: Duration,
         reason: &str,
         by: &str,
-    ) -> Result<Option<SystemTime>, Error> {
+    ) -> Result<Option<ExtendedHold>, Error> {
         let request = v1::ExtendHoldRequest {
             key: key.to_owned(),
             ticket: ticket.unwrap_or_default(),
@@ -296,15 +362,24 @@ impl Client {
             by: by.to_owned(),
         };
         let answer: v1::ExtendHoldResponse = self.operate(EXTEND_HOLD, key, request).await?;
-        Ok(answer.until.map(|until| convert::time(Some(until))))
+        Ok(answer.until.map(|until| ExtendedHold {
+            until: convert::time(Some(until)),
+            foreign: answer.foreign.map(ForeignHold::new),
+        }))
     }
 
     /// Releases a lock that was taken by hand, or removes it from the queue. Without a ticket, it must be the only one
-    /// of the key. Returns false if the lock was not found.
+    /// of the key, or this operator's only reservation. Returns `None` if the lock was not found.
     ///
     /// # Errors
     /// The same errors as [`hold`](Self::hold).
-    pub async fn release_hold(&self, key: &str, ticket: Option<u64>, reason: &str, by: &str) -> Result<bool, Error> {
+    pub async fn release_hold_and_report(
+        &self,
+        key: &str,
+        ticket: Option<u64>,
+        reason: &str,
+        by: &str,
+    ) -> Result<Option<ReleasedHold>, Error> {
         let request = v1::ReleaseHoldRequest {
             key: key.to_owned(),
             ticket: ticket.unwrap_or_default(),
@@ -312,6 +387,7 @@ impl Client {
             by: by.to_owned(),
         };
         let answer: v1::ReleaseHoldResponse = self.operate(RELEASE_HOLD, key, request).await?;
-        Ok(answer.released)
+        let foreign = answer.foreign.map(ForeignHold::new);
+        Ok(answer.released.then_some(ReleasedHold { foreign }))
     }
 }

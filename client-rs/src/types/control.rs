@@ -138,6 +138,9 @@ impl NestedWait {
 pub struct Thawed {
     /// False if there was no such freeze, so that nothing was changed.
     pub was_frozen: bool,
+    /// The freeze that has ended, or up to 20 of its parts if it has come from another partition. An older server
+    /// reports none.
+    pub ended: Vec<Freeze>,
     /// Other freezes that still apply to some of the keys, at most 20.
     pub remaining: Vec<Freeze>,
     /// `None` if the store has no partitions. Each partition has its own freezes.

@@ -196,6 +196,7 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     let object = json!({
         "prefix": scope.text(),
         "thawed": thawed.was_frozen,
+        "ended": Vec::from_iter(thawed.ended.iter().map(freeze_json)),
         "remaining": Vec::from_iter(thawed.remaining.iter().map(freeze_json)),
         "other_partitions": others,
         "waiters_total": thawed.waiters_total,
@@ -208,6 +209,7 @@ pub async fn thaw(args: ThawArgs) -> anyhow::Result<ExitCode> {
     };
     let code = print_result(args.output, &scope_text(&scope), &message, &object, code)?;
     if args.output == Format::Table {
+        report_ended(&thawed);
         report_queues(&thawed);
     }
     Ok(code)
@@ -226,6 +228,16 @@ fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
     format!(
         "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`. {way_out}"
     )
+}
+
+fn report_ended(thawed: &Thawed) {
+    for freeze in &thawed.ended {
+        print_message(&format!(
+            "it was {}\n  To restore that freeze: {}",
+            describe_freeze(freeze),
+            commands::undo_thaw(freeze)
+        ));
+    }
 }
 
 fn report_queues(thawed: &Thawed) {

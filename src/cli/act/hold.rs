@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
 use ticketlock::config::values::parse_positive;
-use ticketlock_client::{Client, Error, ManualHold};
+use ticketlock_client::{Client, Error, ForeignHold, ManualHold};
 
 use super::action::{as_operator, print_result};
 use super::pool::NO_POOL;
@@ -16,7 +16,7 @@ use crate::cli::args::key_completion::complete_keys;
 use crate::cli::args::mix_ups::counterpart;
 use crate::cli::client::connect;
 use crate::cli::exit;
-use crate::cli::output::{Format, commands, print_message, shell_word, shown_key, time_text, with_field};
+use crate::cli::output::{Format, commands, print_message, printable, shell_word, shown_key, time_text, with_field};
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
@@ -63,7 +63,7 @@ pub struct ExtendArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit status: 0 changed, 75 not found, 69 server unavailable.")]
 pub struct ReleaseArgs {
-    /// Ticket that `hold` has printed. Only needed if the key was taken by hand several times.
+    /// Ticket that `hold` has printed. Default: your own reservation in a pool, or else the key's only hold.
     #[arg(long)]
     ticket: Option<u64>,
     #[command(flatten)]
@@ -171,15 +171,25 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
         output,
         connection,
     } = &target.manual;
-    let until = as_operator(connection, async |client| {
+    let extended = as_operator(connection, async |client| {
         client
-            .extend_hold(key, target.ticket, duration, reason, client.owner())
+            .extend_hold_and_report(key, target.ticket, duration, reason, client.owner())
             .await
     })
     .await?;
 
-    let until = until.map(time_text);
+    let foreign = extended.as_ref().and_then(|extended| extended.foreign.as_ref());
+    if let Some(hold) = foreign {
+        print_message(&format!(
+            "warning: you have changed {}\n  To undo that: {}",
+            describe_foreign(hold),
+            commands::undo_extend(key, hold)
+        ));
+    }
+
+    let until = extended.as_ref().map(|extended| time_text(extended.until));
     let object = json!({ "key": key, "until": until });
+    let object = with_field(object, "foreign", foreign.map(foreign_json));
     match until {
         Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
         None => print_result(*output, key, &not_found("extend"), &object, exit::NOT_ACQUIRED),
@@ -194,18 +204,62 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         connection,
     } = &manual;
     let released = as_operator(connection, async |client| {
-        client.release_hold(key, ticket, reason, client.owner()).await
+        client
+            .release_hold_and_report(key, ticket, reason, client.owner())
+            .await
     })
     .await?;
 
-    let (message, code) = if released {
+    let foreign = released.as_ref().and_then(|released| released.foreign.as_ref());
+    if let Some(hold) = foreign {
+        let caveat = if hold.permits.is_some() {
+            ", possibly with other members"
+        } else {
+            ""
+        };
+        print_message(&format!(
+            "warning: you have ended {}\n  To take it again{caveat}: {}",
+            describe_foreign(hold),
+            commands::undo_release(key, hold)
+        ));
+    }
+
+    let (message, code) = if released.is_some() {
         // The response does not say whether the hold had the lock, or still waited for it.
         ("the hold has ended".to_owned(), 0)
     } else {
         (not_found("release"), exit::NOT_ACQUIRED)
     };
-    let object = json!({ "key": key, "released": released });
+    let object = json!({ "key": key, "released": released.is_some() });
+    let object = with_field(object, "foreign", foreign.map(foreign_json));
     print_result(*output, key, &message, &object, code)
+}
+
+fn describe_foreign(hold: &ForeignHold) -> String {
+    let kind = if hold.permits.is_some() { "reservation" } else { "hold" };
+    let operator = if hold.by.is_empty() {
+        "another operator"
+    } else {
+        &hold.by
+    };
+    let mut text = format!(
+        "the {kind} of {operator}, which was to last until {}",
+        time_text(hold.until)
+    );
+    if !hold.reason.is_empty() {
+        text += &format!(": {}", hold.reason);
+    }
+    printable(&text)
+}
+
+fn foreign_json(hold: &ForeignHold) -> Value {
+    json!({
+        "ticket": hold.ticket,
+        "by": hold.by,
+        "reason": hold.reason,
+        "until": time_text(hold.until),
+        "permits": hold.permits,
+    })
 }
 
 fn not_found(subcommand: &str) -> String {

@@ -1,6 +1,8 @@
 //! The commands that messages suggest. Users can paste them into a shell, whatever a key or an id contains.
 
-use super::shell_word;
+use ticketlock_client::{ForeignHold, Freeze, FreezeScope};
+
+use super::{shell_word, time_text};
 
 pub fn force_unlock(key: &str, token: u64) -> String {
     for_key("force-unlock", key, &format!("--token {token} --reason REASON"))
@@ -8,6 +10,41 @@ pub fn force_unlock(key: &str, token: u64) -> String {
 
 pub fn release(key: &str, ticket: u64) -> String {
     for_key("release", key, &format!("--ticket {ticket} --reason REASON"))
+}
+
+/// Gives a hold its earlier end and reason.
+pub fn undo_extend(key: &str, hold: &ForeignHold) -> String {
+    for_key(
+        "extend",
+        key,
+        &format!("--ticket {} {}", hold.ticket, end_and_reason(hold)),
+    )
+}
+
+/// Takes a hold again, for the time that it had left.
+pub fn undo_release(key: &str, hold: &ForeignHold) -> String {
+    let options = match hold.permits {
+        Some(permits) => format!("--permits {permits} {}", end_and_reason(hold)),
+        None => end_and_reason(hold),
+    };
+    for_key("hold", key, &options)
+}
+
+fn end_and_reason(hold: &ForeignHold) -> String {
+    let minutes = hold.left.as_secs().div_ceil(60).max(1);
+    let reason = if hold.reason.is_empty() { "REASON" } else { &hold.reason };
+    format!("--for {minutes}m {}", option("reason", reason))
+}
+
+/// Sets a freeze again, unless a longer one has been set since.
+pub fn undo_thaw(freeze: &Freeze) -> String {
+    let until = time_text(freeze.until);
+    let options = format!("--at-least --until {until} {}", option("reason", &freeze.reason));
+    match &freeze.scope {
+        FreezeScope::Key(key) => format!("ticketlock freeze {} {options}", option("key", key)),
+        scope if scope.text().is_empty() => format!("ticketlock freeze --all {options}"),
+        scope => for_key("freeze", scope.text(), &options),
+    }
 }
 
 pub fn promote(key: &str, ticket: u64) -> String {

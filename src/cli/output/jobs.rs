@@ -56,7 +56,7 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
         lines.push(describe_monitoring(job));
     }
     if let Some(success) = &record.latest_success {
-        lines.push(describe_success(success, history));
+        lines.extend(describe_success(success, history, record.highest.is_some()));
     }
     if let Some(highest) = &record.highest {
         let mut line = format!(
@@ -92,18 +92,50 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
     lines
 }
 
-fn describe_success(success: &JobSummary, history: &[PastEvent]) -> String {
+/// Describes the latest success, and a later job of the same deployment that has failed.
+fn describe_success(success: &JobSummary, history: &[PastEvent], has_sequences: bool) -> Vec<String> {
     let mut parts = vec![format!("latest success: {}", describe_job(success))];
     // The record and the history are separate reads, so another run can have ended between them.
     let is_same = |past: &PastEvent| Some(past.time) == success.time && past.event.owner == success.owner;
     let has_same_id = |past: &PastEvent| past.run.as_ref().is_some_and(|run| run.once == success.once);
-    if let Some(past) = history
-        .iter()
-        .find(|past| is_successful_run(past) && is_same(past) && has_same_id(past))
+    let is_success = |past: &&PastEvent| is_successful_run(past) && is_same(past) && has_same_id(past);
+    let Some(succeeded) = history.iter().find(is_success) else {
+        return parts;
+    };
+    parts.extend(version_pairs(None, None, &succeeded.event.metadata));
+    let mut lines = vec![parts.join(" ")];
+
+    let mut later = history.iter().take_while(|past| !is_success(past));
+    if has_sequences
+        && let Some(failed) = later.find(|past| is_unfinished_run(past) && is_same_deployment(succeeded, past))
     {
-        parts.extend(version_pairs(None, None, &past.event.metadata));
+        lines.push(format!(
+            "that deployment may be incomplete. A later job of it: {}",
+            describe_run(failed)
+        ));
     }
-    parts.join(" ")
+    lines
+}
+
+/// Returns true if a later run has the sequence of a success. Without sequences, as in a rollback, the commit decides.
+fn is_same_deployment(success: &PastEvent, later: &PastEvent) -> bool {
+    let (Some(first), Some(second)) = (&success.run, &later.run) else {
+        return false;
+    };
+    if second.sequence.is_some() {
+        let lowered_from = first.correction.as_ref().and_then(|correction| correction.lowered_from);
+        return [first.sequence, lowered_from].contains(&second.sequence);
+    }
+    let commit = success.event.metadata.get("commit");
+    first.sequence.is_none() && commit.is_some() && commit == later.event.metadata.get("commit")
+}
+
+/// Returns true if a run has failed, was stopped, or has lost its lock.
+fn is_unfinished_run(past: &PastEvent) -> bool {
+    match &past.event.end {
+        Some(EventEnd::Released(outcome)) => outcome.status == OutcomeStatus::Failure || past.details.is_stopped,
+        _ => true,
+    }
 }
 
 /// Describes the latest run of a key unless it has succeeded. It may have replaced a part of the latest success.
@@ -111,14 +143,18 @@ pub fn describe_unsuccessful_run(latest: &PastEvent) -> Option<String> {
     if is_successful_run(latest) {
         return None;
     }
+    Some(format!("latest run: {}", describe_run(latest)))
+}
+
+fn describe_run(past: &PastEvent) -> String {
     let mut parts = vec![format!(
-        "latest run: {}, run by {} until {}",
-        words::of_event(&latest.event, &latest.details),
-        printable(&latest.event.owner),
-        time_text(latest.time)
+        "{}, run by {} until {}",
+        words::of_event(&past.event, &past.details),
+        printable(&past.event.owner),
+        time_text(past.time)
     )];
-    parts.extend(past_version_pairs(latest));
-    Some(parts.join(" "))
+    parts.extend(past_version_pairs(past));
+    parts.join(" ")
 }
 
 fn is_successful_run(past: &PastEvent) -> bool {

@@ -20,6 +20,14 @@ pub fn end_fields(event: &LockEvent, details: &EventDetails) -> Vec<String> {
     {
         fields.push(pair("note", &outcome.note));
     }
+    // Any client can state such metadata, but that of a manual hold comes from the server.
+    if event.address == "by hand" {
+        for name in ["extended_by", "released_by"] {
+            if let Some(operator) = event.metadata.get(name) {
+                fields.push(pair(name, operator));
+            }
+        }
+    }
     if let Some(winner) = &details.winner {
         fields.extend(winner_fields(winner));
     } else if let Some(revoked) = &details.revoked {
@@ -91,5 +99,6 @@ pub fn changed_json(event: &LockEvent, details: &EventDetails) -> Value {
         "revoked": details.revoked.as_ref().map(|revoked| json!({ "by": revoked.by, "message": revoked.message })),
         "winner": details.winner.as_ref().map(job_json),
         "freeze": details.freeze.as_ref().map(freeze_json),
+        "paused": details.is_paused,
     })
 }

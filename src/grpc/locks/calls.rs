@@ -16,6 +16,7 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
+use crate::service::prefix_set::PrefixSet;
 use crate::service::{KeyState, Service, TicketEvent};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{Renewal, Telemetry};
@@ -52,6 +53,26 @@ pub(in crate::grpc) fn check_key(
 /// partitions.
 pub(in crate::grpc) fn check_prefix(service: &Service, caller: &Caller, prefix: &str) -> Result<(), ApiError> {
     caller.check(Permission::Inspect, prefix)?;
+    check_own_prefix(service, prefix)
+}
+
+/// As [`check_prefix`], and returns the keys of the list. With `only_permitted`, it is enough if the client may inspect
+/// some of them, and the others are left out.
+pub(in crate::grpc) fn select_keys(
+    service: &Service,
+    caller: &Caller,
+    prefix: &str,
+    only_permitted: bool,
+) -> Result<PrefixSet, ApiError> {
+    if !only_permitted {
+        caller.check(Permission::Inspect, prefix)?;
+    }
+    let permitted = caller.inspectable_below(prefix)?;
+    check_own_prefix(service, prefix)?;
+    Ok(PrefixSet::new(permitted))
+}
+
+fn check_own_prefix(service: &Service, prefix: &str) -> Result<(), ApiError> {
     check_partition(service, prefix, |own, assignment, _| {
         prefix.is_empty() || assignment.has_keys(own, prefix)
     })

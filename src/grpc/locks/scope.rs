@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ticketlock_core::control::Scope;
 use ticketlock_proto::v1;
 
 use crate::service::Service;
+use crate::service::prefix_set::PrefixSet;
 use crate::store::journal::AssignmentVersion;
 
 /// Bound: names of other partitions in a response.
@@ -15,11 +15,17 @@ const OTHERS_MAX: usize = 100;
 /// Returns the partition of this server, and the others that own keys with this prefix. `None` if the store has no
 /// partitions.
 pub(in crate::grpc) fn of_prefix(service: &Service, prefix: &str) -> Option<v1::PartitionScope> {
+    of_prefixes(service, &PrefixSet::new(vec![prefix.to_owned()]))
+}
+
+/// The same for several prefixes.
+pub(in crate::grpc) fn of_prefixes(service: &Service, prefixes: &PrefixSet) -> Option<v1::PartitionScope> {
     let partition = service.store().partition()?;
     let assignment = &partition.known().assignment;
-    let scope = Scope::new(prefix, false);
-    let mut others: BTreeSet<&str> = assignment
-        .owners(&scope)
+    let scopes = prefixes.scopes();
+    let mut others: BTreeSet<&str> = scopes
+        .iter()
+        .flat_map(|scope| assignment.owners(scope))
         .map(|(_, owner)| owner.partition.as_str())
         .collect();
     others.remove(partition.name());

@@ -15,9 +15,10 @@ use super::overview::{ROWS_MAX, ReportSources};
 use crate::access::Permission;
 use crate::grpc::convert::{requests, responses};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_prefix};
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, select_keys};
 use crate::grpc::locks::scope;
 use crate::service::browse::{BrowseQuery, Counts, Listing, Order};
+use crate::service::prefix_set::PrefixSet;
 use crate::service::{History, HistoryFilter};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::store::Role;
@@ -75,10 +76,11 @@ impl OperatorApi {
         let sources = self.sources(request);
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
         let offset = offset(fields.offset)?;
-        check_prefix(service, &sources.caller, &prefix)?;
+        let selected = select_keys(service, &sources.caller, &prefix, fields.only_permitted)?;
 
         let query = BrowseQuery {
             prefix: &prefix,
+            selected: &selected,
             search: &fields.search,
             client: &fields.client,
             order: order(fields.order)?,
@@ -112,11 +114,11 @@ impl OperatorApi {
             next_offset: u32::try_from(next_offset).unwrap_or_default(),
             total: Some(folder(&prefix, total)),
             are_counts_exact: !is_partial,
-            scope: scope::of_prefix(service, &prefix),
+            scope: scope::of_prefixes(service, &selected),
         };
 
         if !fields.search.is_empty() && offset == 0 {
-            self.add_matches(&mut response, &prefix, &fields.search).await?;
+            self.add_matches(&mut response, &selected, &fields.search).await?;
         }
         Ok(response)
     }
@@ -125,15 +127,15 @@ impl OperatorApi {
     async fn add_matches(
         &self,
         response: &mut v1::BrowseLocksResponse,
-        prefix: &str,
+        selected: &PrefixSet,
         text: &str,
     ) -> Result<(), ApiError> {
         let service = &self.admin.service;
-        let job_keys = best_matches(service.search_jobs(prefix, text).await?);
+        let job_keys = best_matches(service.search_jobs(selected, text).await?);
         let reads = Vec::from_iter(job_keys.iter().map(|key| self.read_runs(key)));
         response.jobs = try_join_all(reads).await?;
         // The pools are unknown for a moment after a prefix was moved. The other results are still useful then.
-        let mut pool_keys = service.keys_with_pools(prefix).await.unwrap_or_default();
+        let mut pool_keys = service.keys_with_pools(selected).await.unwrap_or_default();
         pool_keys.retain(|key| key.contains(text));
         response.pools = best_matches(pool_keys).iter().map(ToString::to_string).collect();
         while !self.fits(response) && response.jobs.len() + response.pools.len() > 0 {
@@ -151,12 +153,12 @@ impl OperatorApi {
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
         let offset = offset(fields.offset)?;
         let sources = self.sources(request);
-        check_prefix(service, &sources.caller, &prefix)?;
+        let selected = select_keys(service, &sources.caller, &prefix, fields.only_permitted)?;
 
         let ((histories, total), in_use) = tokio::try_join!(
             biased;
-            service.jobs(&prefix, offset + ROWS_MAX, RUNS_MAX),
-            service.jobs_in_use(&prefix),
+            service.jobs(&selected, offset + ROWS_MAX, RUNS_MAX),
+            service.jobs_in_use(&selected),
         )?;
         let jobs = histories.into_iter().skip(offset).map(job_runs);
         let jobs = try_join_all(Vec::from_iter(jobs.map(|job| self.completed(job)))).await?;
@@ -168,11 +170,11 @@ impl OperatorApi {
             current: Vec::new(),
             without_runs: Vec::new(),
             total: u32::try_from(total).unwrap_or(u32::MAX),
-            scope: scope::of_prefix(service, &prefix),
+            scope: scope::of_prefixes(service, &selected),
         };
 
         if offset == 0 {
-            let overdue = service.overdue_jobs(&prefix);
+            let overdue = service.overdue_jobs(|key| selected.contains(key));
             let reads = Vec::from_iter(overdue.iter().take(ROWS_MAX).map(|job| self.read_runs(&job.key)));
             let overdue_runs = try_join_all(reads).await?;
             response.overdue = with_present_state(overdue_runs, &in_use, &sources).await?;
@@ -182,7 +184,7 @@ impl OperatorApi {
             response.current = with_present_state(current, &in_use, &sources).await?;
             response.current.retain(|job| job.now.is_some());
 
-            let keys = service.jobs_without_runs(&prefix).await?;
+            let keys = service.jobs_without_runs(&selected).await?;
             let reads = Vec::from_iter(keys.iter().take(ROWS_MAX).map(|key| self.read_runs(key)));
             response.without_runs = try_join_all(reads).await?;
         }

@@ -1,5 +1,5 @@
-//! The `ControlService` of the API: the checks that its calls share, promotions and corrections. Freezes and pools have
-//! files of their own.
+//! The `ControlService` of the API: the checks that its calls share, promotions, corrections and the end of a pause.
+//! Freezes and pools have files of their own.
 
 mod freezes;
 mod pools;
@@ -118,7 +118,7 @@ impl OperatorApi {
 
         // If these reads fail, the response is sent anyway, because the operator must learn of the promotion.
         let service = &self.admin.service;
-        let freezes = service.freezes(&scope).await.unwrap_or_default();
+        let freezes = service.freezes(std::slice::from_ref(&scope)).await.unwrap_or_default();
         let key_freeze = freezes.iter().find(|active| active.freeze.scope == scope);
         let state = service.read_key(&scope.prefix, FEW_MAX, None).await.ok();
         let state = state.filter(|_| self.may_inspect(request, &scope.prefix));
@@ -154,6 +154,24 @@ impl OperatorApi {
         Ok(v1::ForgetResponse {
             corrected: forgotten.corrected.as_deref().map(jobs::success),
             jobs: jobs::record(&forgotten.record),
+        })
+    }
+
+    /// Ending a pause takes the locks of forgotten holders away, and these can have any key.
+    async fn stop_pausing(&self, request: &Request<v1::EndPauseRequest>) -> Result<v1::EndPauseResponse, ApiError> {
+        let fields = request.get_ref();
+        let service = &self.admin.service;
+        let by = self.authorize_prefix(request, Action::Revoke, "", &fields.by)?;
+        let by = operator_text("by", &by, 0, &service.limits())?;
+        let reason = operator_text("reason", &fields.reason, 1, &service.limits())?;
+
+        let operation = self.record(request, "EndPause", &Notice::new(by, reason), json!({}))?;
+        let left = operation.finish(service.end_pause().await, |left| match left {
+            Some(left) => json!({ "ended": true, "pause_left_ms": left.as_millis() }),
+            None => json!({ "ended": false }),
+        })?;
+        Ok(v1::EndPauseResponse {
+            pause_left: left.map(responses::proto_duration),
         })
     }
 
@@ -208,5 +226,9 @@ impl ControlService for OperatorApi {
 
     async fn forget(&self, request: Request<v1::ForgetRequest>) -> CallResult<v1::ForgetResponse> {
         self.admin.respond(self.forget_success(&request).await)
+    }
+
+    async fn end_pause(&self, request: Request<v1::EndPauseRequest>) -> CallResult<v1::EndPauseResponse> {
+        self.admin.respond(self.stop_pausing(&request).await)
     }
 }

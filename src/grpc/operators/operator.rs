@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use ticketlock_core::options::RequestOptions;
-use ticketlock_core::types::TicketId;
+use ticketlock_core::types::{Mode, TicketId};
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::operator_service_server::OperatorService;
 use tonic::{Request, Response, Status};
@@ -19,6 +19,7 @@ use crate::grpc::convert::{control_requests, requests, responses};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{check_options, check_own_key};
 use crate::http_api::FromHttpApi;
+use crate::service::{ChangedHold, HoldChange};
 use crate::status::{ApiError, Failure};
 use crate::system::clock::ManualEnd;
 
@@ -140,34 +141,71 @@ impl OperatorApi {
         let fields = request.get_ref();
         let manual = self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
         let end = manual_end("duration", fields.duration.as_ref())?;
-        let is_found = self.change(request, manual, fields.ticket, Some(end)).await?;
-        let until = is_found.then(|| responses::timestamp(end.unix_seconds));
-        Ok(v1::ExtendHoldResponse { until })
+        let changed = self.change(request, manual, fields.ticket, Some(end)).await?;
+        Ok(v1::ExtendHoldResponse {
+            until: changed.is_some().then(|| responses::timestamp(end.unix_seconds)),
+            foreign: changed.and_then(|hold| self.foreign_hold(request, &fields.key, hold)),
+        })
     }
 
     async fn release(&self, request: &Request<v1::ReleaseHoldRequest>) -> Result<v1::ReleaseHoldResponse, ApiError> {
         let fields = request.get_ref();
         let manual = self.manual_request(request, &fields.key, &fields.by, &fields.reason)?;
-        let released = self.change(request, manual, fields.ticket, None).await?;
-        Ok(v1::ReleaseHoldResponse { released })
+        let changed = self.change(request, manual, fields.ticket, None).await?;
+        Ok(v1::ReleaseHoldResponse {
+            released: changed.is_some(),
+            foreign: changed.and_then(|hold| self.foreign_hold(request, &fields.key, hold)),
+        })
+    }
+
+    /// Describes a hold that the client has changed, unless it is the client's own.
+    fn foreign_hold<T>(&self, request: &Request<T>, key: &str, hold: ChangedHold) -> Option<v1::ForeignHold> {
+        if hold.is_own {
+            return None;
+        }
+        let mut foreign = v1::ForeignHold {
+            ticket: hold.ticket.0,
+            until: Some(responses::timestamp(hold.end.unix_seconds)),
+            time_left: responses::duration_field(hold.end.left),
+            ..v1::ForeignHold::default()
+        };
+        if let Mode::Permits { permits, .. } = hold.mode {
+            foreign.permits = permits;
+        }
+        if self.may_inspect(request, key) {
+            foreign.by = hold.by;
+            foreign.reason = hold.reason;
+        }
+        Some(foreign)
     }
 
     /// Gives a manual hold a new end, or releases it if `end` is `None`. The ticket 0 means that the request names
-    /// none. Returns false if there is no such hold.
+    /// none. Returns `None` if there is no such hold.
     async fn change<T: Sync>(
         &self,
         request: &Request<T>,
         ManualRequest { key, by, reason }: ManualRequest,
         ticket: u64,
         end: Option<ManualEnd>,
-    ) -> Result<bool, ApiError> {
+    ) -> Result<Option<ChangedHold>, ApiError> {
         let until = end.map(|end| end.to_string());
         let details = json!({ "key": *key, "ticket": ticket, "by": *by, "reason": *reason, "until": until });
         let name = if end.is_some() { "ExtendHold" } else { "ReleaseHold" };
         let operation = self.admin.audit_log.start(request, name, details)?;
-        let ticket = (ticket != 0).then_some(TicketId(ticket));
-        let is_found = self.admin.service.change_hold(&key, ticket, &reason, end).await;
-        operation.finish(is_found, |is_found| json!({ "found": is_found }))
+
+        let caller = caller_of(request);
+        let change = HoldChange {
+            by: &by,
+            identity: caller.identity().filter(|_| !self.is_from_admin(request)),
+            ticket: (ticket != 0).then_some(TicketId(ticket)),
+            reason: &reason,
+            end,
+        };
+        let changed = self.admin.service.change_hold(&key, change).await;
+        operation.finish(changed, |changed| match changed {
+            Some(hold) => json!({ "found": true, "ticket": hold.ticket.0, "taken_by": hold.by }),
+            None => json!({ "found": false }),
+        })
     }
 
     pub(super) fn sources<T>(&self, request: &Request<T>) -> ReportSources<'_> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use ticketlock_core::control::Scope;
 use ticketlock_core::output::PendingRevoke;
 use ticketlock_core::record::EndReason;
 use ticketlock_core::shard::Survey;
@@ -16,8 +15,9 @@ use ticketlock_proto::v1;
 
 use crate::access::{Action, Caller, Permission};
 use crate::grpc::convert::{requests, responses};
-use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, check_prefix};
+use crate::grpc::locks::calls::{REPLY_OVERHEAD_BYTES, check_key, select_keys};
 use crate::grpc::locks::scope;
+use crate::service::prefix_set::PrefixSet;
 use crate::service::{Cycle, HistoryFilter, KeyState, Service};
 use crate::status::ApiError;
 use crate::system::clock::unix_seconds;
@@ -48,7 +48,8 @@ type TimedKey = (Duration, Arc<str>);
 
 /// What one shard contributes to an overview.
 struct ShardSurvey {
-    survey: Survey,
+    /// One for each prefix.
+    surveys: Vec<Survey>,
     /// The keys that are held for longer than usual.
     unusual: Vec<TimedKey>,
 }
@@ -66,11 +67,11 @@ impl ReportSources<'_> {
     pub(super) async fn overview(&self, request: &v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, ApiError> {
         let limits = self.service.limits();
         let prefix = requests::prefix(&request.prefix, &limits)?;
-        check_prefix(self.service, &self.caller, &prefix)?;
+        let selected = select_keys(self.service, &self.caller, &prefix, request.only_permitted)?;
         let after = requests::page_token(&request.page_token, &limits)?;
 
-        let shards = self.survey(&prefix).await?;
-        let surveys = || shards.iter().map(|shard| &shard.survey);
+        let shards = self.survey(&selected).await?;
+        let surveys = || shards.iter().flat_map(|shard| &shard.surveys);
         let mut manual: Vec<_> = surveys().flat_map(|survey| &survey.manual).collect();
         manual.sort_unstable();
         manual.dedup();
@@ -80,31 +81,30 @@ impl ReportSources<'_> {
             self.summaries(longest(shards.iter().flat_map(|shard| &shard.unusual))),
             self.summaries(manual),
             self.summaries(longest(surveys().flat_map(|survey| &survey.holds))),
-            self.summaries(longest(surveys().flat_map(|survey| &survey.waits))),
-            self.page(&prefix, after.as_deref()),
+            self.summaries(self.longest_waits(surveys().flat_map(|survey| &survey.waits))),
+            self.page(&selected, after.as_deref()),
         )?;
         let (deadlocks, unfinished, skipped_jobs) = tokio::try_join!(
             biased;
-            self.deadlocks(&prefix),
-            self.unfinished_jobs(&prefix),
-            self.skipped_jobs(&prefix),
+            self.deadlocks(&selected),
+            self.unfinished_jobs(&selected),
+            self.skipped_jobs(&selected),
         )?;
         // The freezes are unknown for a moment after a prefix was moved. The other lists are still useful then.
-        let freezes = self
-            .service
-            .freezes(&Scope::new(&*prefix, false))
-            .await
-            .unwrap_or_default();
+        let freezes = self.service.freezes(&selected.scopes()).await.unwrap_or_default();
 
         // The activity is only measured for the whole server.
         let mut activity = Vec::new();
-        if prefix.is_empty() {
+        if selected.has_all_keys() {
             activity = self.telemetry.activity().into_iter().map(activity_interval).collect();
         }
         let losses_since = unix_seconds().saturating_sub(LOSS_SECONDS);
-        let mut losses = self.telemetry.statistics.losses(&prefix, losses_since);
+        let mut losses = self
+            .telemetry
+            .statistics
+            .losses(|key| selected.contains(key), losses_since);
         losses.truncate(ROWS_MAX);
-        let overdue = self.service.overdue_jobs(&prefix);
+        let overdue = self.service.overdue_jobs(|key| selected.contains(key));
 
         let response = v1::GetOverviewResponse {
             viewer: Some(self.viewer(&prefix)),
@@ -126,22 +126,23 @@ impl ReportSources<'_> {
             freezes: freezes.iter().take(ROWS_MAX).map(responses::freeze).collect(),
             activity,
             next_page_token: String::new(),
-            scope: scope::of_prefix(self.service, &prefix),
+            scope: scope::of_prefixes(self.service, &selected),
         };
         Ok(shorten(response, limits.reply_bytes_max))
     }
 
     /// Returns the survey of each shard, and its unusual holds.
-    async fn survey(&self, prefix: &str) -> Result<Vec<ShardSurvey>, ApiError> {
+    async fn survey(&self, selected: &PrefixSet) -> Result<Vec<ShardSurvey>, ApiError> {
         let shards = self.service.shards();
         // For each shard, the keys whose longest usual hold is known, each with this duration.
         let mut limits: HashMap<u32, Vec<_>> = HashMap::new();
-        for (key, limit) in self.telemetry.statistics.limits(prefix) {
+        let can_be_unusual = |key: &str| selected.contains(key) && !self.service.options().is_permanent(key);
+        for (key, limit) in self.telemetry.statistics.limits(can_be_unusual) {
             limits.entry(shards.shard_of(&key)).or_default().push((key, limit));
         }
         let keys_max = (KEYS_MAX / shards.get() as usize).max(ROWS_MAX);
         let found = self.service.read_shards(|shard, rules, now| {
-            let survey = rules.survey(prefix, ROWS_MAX, keys_max, now);
+            let surveys = selected.surveys_in(rules, ROWS_MAX, keys_max, now);
             let mut unusual = Vec::new();
             for (key, limit) in limits.get(&shard).into_iter().flatten() {
                 if let Some(held) = rules.held_for(key, now)
@@ -150,25 +151,40 @@ impl ReportSources<'_> {
                     unusual.push((held, Arc::clone(key)));
                 }
             }
-            ShardSurvey { survey, unusual }
+            ShardSurvey { surveys, unusual }
         });
         found.await
     }
 
+    /// Returns the keys with the longest waits. Permanent keys come last, because the stand-ins of leaders wait for ever,
+    /// and would push all others out of the list.
+    fn longest_waits<'a>(&self, waits: impl Iterator<Item = &'a TimedKey>) -> Vec<&'a Arc<str>> {
+        let options = self.service.options();
+        let (permanent, others): (Vec<_>, Vec<_>) = waits.partition(|(_, key)| options.is_permanent(key));
+        [longest(others.into_iter()), longest(permanent.into_iter())].concat()
+    }
+
     /// Reads the keys after `after`. There is one more than fits on a page if there is a next page.
-    async fn page(&self, prefix: &str, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ApiError> {
-        let views = self.service.list_keys(prefix, after, ROWS_MAX + 1, 0).await?;
-        let reads = Vec::from_iter(views.iter().map(|view| self.read_summary(&view.key)));
+    async fn page(&self, selected: &PrefixSet, after: Option<&str>) -> Result<Vec<v1::KeySummary>, ApiError> {
+        let found = self.service.read_shards(|_, rules, _| {
+            let keys = selected.keys_in(rules, after, ROWS_MAX + 1);
+            Vec::from_iter(keys.iter().map(|key| Arc::clone(key.name())))
+        });
+        let mut keys = found.await?.concat();
+        self.service.pace_reads(keys.len() / 16).await;
+
+        keys.sort_unstable();
+        let reads = Vec::from_iter(keys.iter().take(ROWS_MAX + 1).map(|key| self.read_summary(key)));
         try_join_all(reads).await
     }
 
-    /// Returns the deadlocks that involve a key with the prefix. Leaves out those with a key that the client may not
+    /// Returns the deadlocks that involve one of the selected keys. Leaves out those with a key that the client may not
     /// inspect.
-    async fn deadlocks(&self, prefix: &str) -> Result<Vec<v1::KeyCycle>, ApiError> {
+    async fn deadlocks(&self, selected: &PrefixSet) -> Result<Vec<v1::KeyCycle>, ApiError> {
         let is_visible = |key: &Arc<str>| self.caller.check(Permission::Inspect, key).is_ok();
         let mut cycles = self.service.deadlocks().await?;
         cycles
-            .retain(|Cycle { keys, .. }| keys.iter().any(|key| key.starts_with(prefix)) && keys.iter().all(is_visible));
+            .retain(|Cycle { keys, .. }| keys.iter().any(|key| selected.contains(key)) && keys.iter().all(is_visible));
         let now = self.service.clock().now();
         let cycles = cycles.iter().map(|cycle| v1::KeyCycle {
             keys: cycle.keys.iter().map(ToString::to_string).collect(),
@@ -179,8 +195,8 @@ impl ReportSources<'_> {
     }
 
     /// Returns the latest run of each job if it has failed or was stopped recently. Leaves out permanent keys.
-    async fn unfinished_jobs(&self, prefix: &str) -> Result<UnfinishedJobs, ApiError> {
-        let (jobs, _total) = self.service.jobs(prefix, ROWS_MAX, 1).await?;
+    async fn unfinished_jobs(&self, selected: &PrefixSet) -> Result<UnfinishedJobs, ApiError> {
+        let (jobs, _total) = self.service.jobs(selected, ROWS_MAX, 1).await?;
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
         let mut unfinished = UnfinishedJobs::default();
         for job in jobs {
@@ -203,9 +219,9 @@ impl ReportSources<'_> {
     }
 
     /// Returns the latest job of each key that has recently given way to another request.
-    async fn skipped_jobs(&self, prefix: &str) -> Result<Vec<v1::PastEvent>, ApiError> {
+    async fn skipped_jobs(&self, selected: &PrefixSet) -> Result<Vec<v1::PastEvent>, ApiError> {
         let since = unix_seconds().saturating_sub(JOB_SECONDS);
-        let skips = self.service.replaced_jobs(prefix, since, ROWS_MAX).await?;
+        let skips = self.service.replaced_jobs(selected, since, ROWS_MAX).await?;
         Ok(responses::full_history(skips, usize::MAX).events)
     }
 
@@ -227,7 +243,9 @@ impl ReportSources<'_> {
         let view = &state.view;
         let details = state.details();
         let usual = self.telemetry.statistics.read(&view.key, |past| past.usual).flatten();
+        let is_permanent = self.service.options().is_permanent(&view.key);
         let is_unusual = match (view.holders.first(), usual) {
+            _ if is_permanent => false,
             // A manual hold may last for any time.
             (Some(holder), Some(usual)) => !holder.spec.stored_options().is_manual && holder.held > usual.limit,
             _ => false,
@@ -254,6 +272,7 @@ impl ReportSources<'_> {
             lock_delay_left: view.lock_delay_left.map(responses::proto_duration),
             usual_hold: usual.map(|usual| responses::proto_duration(usual.median)),
             is_unusual,
+            is_permanent,
             freeze: details.freeze.as_ref().map(responses::freeze),
             availability: responses::availability(details.availability).into(),
         }

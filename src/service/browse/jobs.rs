@@ -11,6 +11,7 @@ use ticketlock_core::job::Skip;
 use ticketlock_core::shard::scan::KeyRef;
 use ticketlock_core::types::Time;
 
+use crate::service::prefix_set::PrefixSet;
 use crate::service::shard::Priority;
 use crate::service::{History, Recorded, Service};
 use crate::status::ApiError;
@@ -20,9 +21,9 @@ const SURVEYED_KEYS_MAX: usize = 2_048;
 
 impl Service {
     /// Returns the keys of the jobs that run or wait now, the oldest first.
-    pub(crate) async fn jobs_in_use(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
+    pub(crate) async fn jobs_in_use(&self, prefixes: &PrefixSet) -> Result<Vec<Arc<str>>, ApiError> {
         let surveyed_max = SURVEYED_KEYS_MAX.div_ceil(self.shards().get() as usize);
-        let found = self.read_shards(|_, rules, now| find_jobs_in_use(rules, prefix, surveyed_max, now));
+        let found = self.read_shards(|_, rules, now| find_jobs_in_use(rules, prefixes, surveyed_max, now));
         let mut jobs = found.await?.concat();
         self.pace_reads(jobs.len() / 16).await;
         jobs.sort_unstable();
@@ -31,9 +32,9 @@ impl Service {
     }
 
     /// Returns the keys with recorded runs whose names contain `text`, in any order.
-    pub(crate) async fn search_jobs(&self, prefix: &str, text: &str) -> Result<Vec<Arc<str>>, ApiError> {
+    pub(crate) async fn search_jobs(&self, prefixes: &PrefixSet, text: &str) -> Result<Vec<Arc<str>>, ApiError> {
         let found = self.read_shards(|_, rules, _| {
-            let first_runs = rules.runs_below(prefix).filter_map(<[_]>::first);
+            let first_runs = prefixes.runs_in(rules).filter_map(<[_]>::first);
             let keys = first_runs.map(|run| &run.spec.key);
             Vec::from_iter(keys.filter(|key| key.contains(text)).cloned())
         });
@@ -54,8 +55,8 @@ impl Service {
     }
 
     /// Returns the keys that have skips or misses but no runs, the latest first.
-    pub(crate) async fn jobs_without_runs(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
-        let found = self.read_shards(|_, rules, _| find_jobs_without_runs(rules, prefix));
+    pub(crate) async fn jobs_without_runs(&self, prefixes: &PrefixSet) -> Result<Vec<Arc<str>>, ApiError> {
+        let found = self.read_shards(|_, rules, _| find_jobs_without_runs(rules, prefixes));
         let mut jobs = found.await?.concat();
         jobs.retain(|(key, _)| self.owns_key(key));
         self.pace_reads(jobs.len() / 16).await;
@@ -66,8 +67,13 @@ impl Service {
     /// Returns the latest job of each key that has given way to another request, for at most `limit` keys. `since` is a
     /// time of the wall clock, in seconds since 1970. Jobs whose id was done are left out, because all hosts but one
     /// skip such a job every time.
-    pub(crate) async fn replaced_jobs(&self, prefix: &str, since: u64, limit: usize) -> Result<History, ApiError> {
-        let found = self.read_shards(|_, rules, _| find_replaced_jobs(rules, prefix, since));
+    pub(crate) async fn replaced_jobs(
+        &self,
+        prefixes: &PrefixSet,
+        since: u64,
+        limit: usize,
+    ) -> Result<History, ApiError> {
+        let found = self.read_shards(|_, rules, _| find_replaced_jobs(rules, prefixes, since));
         let mut skips = found.await?.concat();
         skips.retain(|skip| self.owns_key(&skip.spec.key));
         self.pace_reads(skips.len() / 16).await;
@@ -85,9 +91,10 @@ fn history_of(mut skips: Vec<Arc<Skip>>, limit: usize) -> History {
 }
 
 /// Returns the keys of one shard that have no runs, each with the time of its latest skip or miss.
-fn find_jobs_without_runs(rules: &Rules, prefix: &str) -> Vec<(Arc<str>, u64)> {
+fn find_jobs_without_runs(rules: &Rules, prefixes: &PrefixSet) -> Vec<(Arc<str>, u64)> {
     let mut latest = BTreeMap::new();
-    for skip in rules.skips_below(prefix).chain(rules.misses_below(prefix)) {
+    let skips_and_misses = |prefix| rules.skips_below(prefix).chain(rules.misses_below(prefix));
+    for skip in prefixes.iter().flat_map(skips_and_misses) {
         if rules.runs_of(&skip.spec.key).is_empty() {
             let time = latest.entry(Arc::clone(&skip.spec.key)).or_default();
             *time = skip.unix_seconds.max(*time);
@@ -98,15 +105,18 @@ fn find_jobs_without_runs(rules: &Rules, prefix: &str) -> Vec<(Arc<str>, u64)> {
 
 /// Returns the jobs of one shard that are in use, each with the start of its first hold or wait. A key can appear
 /// several times.
-fn find_jobs_in_use(rules: &Rules, prefix: &str, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
+fn find_jobs_in_use(rules: &Rules, prefixes: &PrefixSet, surveyed_max: usize, now: Time) -> Vec<(Time, Arc<str>)> {
     if !rules.has_jobs() {
         return Vec::new();
     }
-    let first_runs = rules.runs_below(prefix).filter_map(<[_]>::first);
+    let first_runs = prefixes.runs_in(rules).filter_map(<[_]>::first);
     let mut keys = Vec::from_iter(first_runs.filter_map(|run| rules.scan_key(&run.spec.key)));
     // A job has no record until its first run ends.
-    let survey = rules.survey(prefix, surveyed_max, surveyed_max, now);
-    for (_, name) in survey.holds.iter().chain(&survey.waits) {
+    let surveys = prefixes.surveys_in(rules, surveyed_max, surveyed_max, now);
+    for (_, name) in surveys
+        .iter()
+        .flat_map(|survey| survey.holds.iter().chain(&survey.waits))
+    {
         if let Some(key) = rules.scan_key(name)
             && runs_command(key)
         {
@@ -129,10 +139,10 @@ fn runs_command(key: KeyRef<'_>) -> bool {
 }
 
 /// Returns the part of one shard in the result of [`Service::replaced_jobs`].
-fn find_replaced_jobs(rules: &Rules, prefix: &str, since: u64) -> Vec<Arc<Skip>> {
+fn find_replaced_jobs(rules: &Rules, prefixes: &PrefixSet, since: u64) -> Vec<Arc<Skip>> {
     let mut latest = BTreeMap::new();
     // The skips of a key come in their order, so the latest one stays.
-    for skip in rules.skips_below(prefix) {
+    for skip in prefixes.iter().flat_map(|prefix| rules.skips_below(prefix)) {
         if skip.unix_seconds >= since && matches!(*skip.cause, Cause::Replaced(_)) {
             latest.insert(&skip.spec.key, skip);
         }

@@ -27,8 +27,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of [`Service::thaw`].
 pub(crate) struct Thawed {
-    /// True if the scope had a freeze.
-    pub is_found: bool,
+    /// The freeze of the scope, or its parts. Empty if it had none.
+    pub ended: Vec<ActiveFreeze>,
     /// The other freezes that overlap the scope.
     pub remaining: Vec<ActiveFreeze>,
     /// The tickets that no other freeze stops, and the keys for which they wait.
@@ -143,11 +143,10 @@ impl Service {
             queues.retain(|state| state.view.waiters_total > 0);
 
             let thawed = self.edit_freezes(|all| {
-                let count_before = all.len();
-                all.retain(|active| !active.freeze.belongs_to(scope));
+                let ended = all.extract_if(.., |active| active.freeze.belongs_to(scope)).collect();
                 Thawed {
-                    is_found: all.len() < count_before,
-                    remaining: self.relevant_freezes(all.clone(), scope),
+                    ended,
+                    remaining: self.relevant_freezes(all.clone(), std::slice::from_ref(scope)),
                     waiters: stopped.values().sum(),
                     keys: stopped.len() as u64,
                     queues,
@@ -184,19 +183,22 @@ impl Service {
             .unwrap_or_default()
     }
 
-    /// Returns the freezes that overlap a scope, in the order of their scopes.
-    pub(crate) async fn freezes(&self, scope: &Scope) -> Result<Vec<ActiveFreeze>, ApiError> {
-        self.check_definitions_present(scope)?;
+    /// Returns the freezes that overlap any of the scopes, in the order of their own scopes.
+    pub(crate) async fn freezes(&self, scopes: &[Scope]) -> Result<Vec<ActiveFreeze>, ApiError> {
+        for scope in scopes {
+            self.check_definitions_present(scope)?;
+        }
         let first_shard = self.shards.get(0);
         let read = first_shard.read_and_wait(Priority::Normal, |rules, _| Vec::from_iter(rules.freezes().cloned()));
         let all = read.await?;
         self.pace_reads(all.len() / 16).await;
-        Ok(self.relevant_freezes(all, scope))
+        Ok(self.relevant_freezes(all, scopes))
     }
 
-    /// Keeps the freezes that overlap the scope and apply to some keys of this partition.
-    fn relevant_freezes(&self, mut all: Vec<ActiveFreeze>, scope: &Scope) -> Vec<ActiveFreeze> {
-        all.retain(|active| active.freeze.scope.overlaps(scope) && self.owns_any(&active.freeze.scope));
+    /// Keeps the freezes that overlap any of the scopes and apply to some keys of this partition.
+    fn relevant_freezes(&self, mut all: Vec<ActiveFreeze>, scopes: &[Scope]) -> Vec<ActiveFreeze> {
+        let overlaps = |frozen: &Scope| scopes.iter().any(|scope| frozen.overlaps(scope));
+        all.retain(|active| overlaps(&active.freeze.scope) && self.owns_any(&active.freeze.scope));
         all
     }
 

@@ -14,6 +14,7 @@ use ticketlock_core::output::{Availability, PoolView};
 use ticketlock_core::types::TicketId;
 
 use super::Service;
+use super::prefix_set::PrefixSet;
 use super::shard::Priority;
 use crate::status::{ApiError, Reason};
 use crate::system::clock::unix_seconds;
@@ -180,12 +181,14 @@ impl Service {
         Ok(view)
     }
 
-    /// Returns the keys with this prefix that have a pool, in byte order.
-    pub(crate) async fn keys_with_pools(&self, prefix: &str) -> Result<Vec<Arc<str>>, ApiError> {
-        self.check_definitions_present(&Scope::new(prefix, false))?;
+    /// Returns the keys with these prefixes that have a pool, in byte order.
+    pub(crate) async fn keys_with_pools(&self, prefixes: &PrefixSet) -> Result<Vec<Arc<str>>, ApiError> {
+        for scope in prefixes.scopes() {
+            self.check_definitions_present(&scope)?;
+        }
         let found = self.read_shards(|_, rules, _| {
             let keys = rules.pools().map(|pool| &pool.key);
-            Vec::from_iter(keys.filter(|key| key.starts_with(prefix)).cloned())
+            Vec::from_iter(keys.filter(|key| prefixes.contains(key)).cloned())
         });
         let mut keys = found.await?.concat();
         keys.retain(|key| self.owns_key(key));

@@ -113,6 +113,13 @@ class ActionsTest(PageTest):
         ]:
             self.assert_recorded(operation, reason)
 
+    def test_the_timeline_names_who_has_ended_a_colleagues_hold(self) -> None:
+        self.post("hold", "ops-token", key="web", by="ann", reason="x", duration="600s")
+        self.post("release-hold", "ops-token", key="web", by="bob", reason="x")
+        self.open_key()
+        self.sign_in("ops")
+        expect(self.rows("Timeline")).to_contain_text("ended by ops/bob")
+
     def test_freeze_all_deployments_and_let_one_through(self) -> None:
         self.page.goto(self.url)
         self.sign_in("ops")

@@ -208,7 +208,7 @@ use state::timer_heap::TimerHeap;
 use state::unlock_memory::UnlockMemory;
 use state::{Hold, Key, KeyIndex, RememberedEnd, Spares, Ticket, TicketIndex, UNSORTED_KEYS};
 
-pub use operators::manual::ManualChange;
+pub use operators::manual::{ManualChange, ManualHold};
 pub use reads::survey::Survey;
 
 /// The state of all keys that belong to one shard. The [crate documentation](crate) explains how to use it.

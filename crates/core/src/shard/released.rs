@@ -1,19 +1,38 @@
 //! The calls of earlier releases that others with more arguments or results have replaced in the server.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::Range;
 use core::time::Duration;
 
 use crate::command::{LockRequest, Reply};
 use crate::control::{Notice, Promotion};
 use crate::output::Step;
-use crate::shard::Shard;
+use crate::shard::{ManualChange, ManualHold, Shard};
 use crate::types::{TicketId, Time};
 
 impl Shard {
     /// As [`Shard::apply_into`] with [`Command::Lock`](crate::Command::Lock), for a request that is not boxed.
     pub fn lock_into(&mut self, request: &LockRequest, now: Time, steps: &mut Step) -> Reply {
         self.lock_with_options(&request.clone().into(), now, steps)
+    }
+
+    /// As [`Shard::change_chosen_hold`], for the manual hold with this ticket, or else the only one of the key. Returns
+    /// false if there is none.
+    pub fn change_manual_hold(
+        &mut self,
+        key: &str,
+        ticket: Option<TicketId>,
+        change: ManualChange,
+        now: Time,
+        steps: &mut Step,
+    ) -> bool {
+        let choose = |holds: Vec<ManualHold>| match (ticket, holds.as_slice()) {
+            (Some(ticket), _) => Some((ticket, change)),
+            (None, [only]) => Some((only.ticket, change)),
+            (None, _) => None,
+        };
+        self.change_chosen_hold(key, choose, now, steps).is_some()
     }
 
     /// As [`Shard::promote_and_report`], but it only returns the promotion, and removes no tickets.

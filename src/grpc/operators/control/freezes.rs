@@ -12,7 +12,7 @@ use crate::access::Action;
 use crate::grpc::convert::responses;
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::check_prefix;
+use crate::grpc::locks::calls::select_keys;
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::{OperatorApi, manual_end};
 use crate::service::control::{FrozenKeys, Replacement};
@@ -113,17 +113,19 @@ impl OperatorApi {
         let described = json!({ "prefix": *scope.prefix, "is_exact": scope.is_exact });
         let operation = self.record(request, "Thaw", &notice, described)?;
         let thawed = service.thaw(&scope).await;
-        let thawed = operation.finish(thawed, |thawed| json!({ "found": thawed.is_found }))?;
+        let thawed = operation.finish(thawed, |thawed| json!({ "found": !thawed.ended.is_empty() }))?;
 
+        let is_found = !thawed.ended.is_empty();
         let mut queues = Vec::new();
         for state in &thawed.queues {
-            if thawed.is_found && self.may_inspect(request, &state.view.key) {
+            if is_found && self.may_inspect(request, &state.view.key) {
                 let bytes_max = service.limits().reply_bytes_max / 2 / thawed.queues.len();
                 queues.push(responses::key_state(state, bytes_max));
             }
         }
         Ok(v1::ThawResponse {
-            thawed: thawed.is_found,
+            thawed: is_found,
+            ended: thawed.ended.iter().take(FEW_MAX).map(responses::freeze).collect(),
             remaining: thawed.remaining.iter().take(FEW_MAX).map(responses::freeze).collect(),
             scope: self.partitions_of(&scope),
             waiters_total: thawed.waiters,
@@ -139,14 +141,13 @@ impl OperatorApi {
         let fields = request.get_ref();
         let service = &self.admin.service;
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
-        let scope = Scope::new(prefix, false);
-        check_prefix(service, &caller_of(request), &scope.prefix)?;
-        let all = service.freezes(&scope).await?;
+        let selected = select_keys(service, &caller_of(request), &prefix, fields.only_permitted)?;
+        let all = service.freezes(&selected.scopes()).await?;
         let page = all.iter().skip(fields.offset as usize).take(PAGE_MAX);
         Ok(v1::ListFreezesResponse {
             freezes: self.shortened(page.map(responses::freeze).collect()),
             total: u32::try_from(all.len()).unwrap_or(u32::MAX),
-            scope: self.partitions_of(&scope),
+            scope: scope::of_prefixes(service, &selected),
         })
     }
 

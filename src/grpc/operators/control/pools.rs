@@ -13,7 +13,7 @@ use crate::access::{Action, Permission};
 use crate::grpc::convert::responses;
 use crate::grpc::convert::{control_requests, requests};
 use crate::grpc::locks::api::caller_of;
-use crate::grpc::locks::calls::{check_key, check_prefix};
+use crate::grpc::locks::calls::{check_key, select_keys};
 use crate::grpc::locks::scope;
 use crate::grpc::operators::operator::OperatorApi;
 use crate::status::ApiError;
@@ -136,15 +136,15 @@ impl OperatorApi {
         let fields = request.get_ref();
         let service = &self.admin.service;
         let prefix = requests::prefix(&fields.prefix, &service.limits())?;
-        check_prefix(service, &caller_of(request), &prefix)?;
-        let keys = service.keys_with_pools(&prefix).await?;
+        let selected = select_keys(service, &caller_of(request), &prefix, fields.only_permitted)?;
+        let keys = service.keys_with_pools(&selected).await?;
         let page = keys.iter().skip(fields.offset as usize).take(PAGE_MAX);
         let reads = Vec::from_iter(page.map(|key| service.pool(key, |index, _| index < FEW_MAX)));
         let views = try_join_all(reads).await?;
         Ok(v1::ListPoolsResponse {
             pools: self.shortened(views.into_iter().flatten().map(responses::pool).collect()),
             total: u32::try_from(keys.len()).unwrap_or(u32::MAX),
-            scope: scope::of_prefix(service, &prefix),
+            scope: scope::of_prefixes(service, &selected),
         })
     }
 }

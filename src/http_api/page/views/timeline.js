@@ -28,11 +28,18 @@ function timelineEntries({ events, holds, waits }) {
 
 const wasManual = ({ event }) => event.is_manual ?? isManual(event);
 
+/** Names the operators who have changed the manual hold of another. */
+const colleagueNotes = ({ extended_by, released_by }) => [
+  extended_by && note(`end changed by ${extended_by}`),
+  released_by && note(`ended by ${released_by}`),
+];
+
 function outcomeCell({ event, run }, live) {
   // The first words are the result, and the others its cause.
   const [, result, cause] = /^([^:]*)(?:: (.*))?$/s.exec(endText(event));
   return [
     badge(resultKind(event), result),
+    isManual(event) && colleagueNotes(event.metadata),
     run &&
       event.ticket === live?.event.ticket && [" ", badge("running", "live")],
     cause && [element("span", { class: "unseen" }, ":"), " ", note(cause)],

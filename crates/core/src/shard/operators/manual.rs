@@ -22,35 +22,50 @@ pub enum ManualChange {
     End(Duration, Box<[(String, String)]>),
     /// Ends the hold with this note for the next holder, or removes the request from the queue.
     Release(String),
+    /// As `Release`, but the history gets this metadata.
+    ReleaseWithMetadata(String, Box<[(String, String)]>),
+}
+
+/// A manual hold, which may still wait.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ManualHold {
+    pub ticket: TicketId,
+    pub spec: Arc<LockSpec>,
+    /// The time until its end.
+    pub left: Duration,
 }
 
 impl Shard {
-    /// Changes the manual hold with this ticket, or else the only one of the key. Returns false if there is none. The
-    /// step is appended as by [`Shard::apply_into`].
-    pub fn change_manual_hold(
+    /// Lets `choose` select one of the key's manual holds and its change. Returns that hold as it was before. The step
+    /// is appended as by [`Shard::apply_into`].
+    pub fn change_chosen_hold(
         &mut self,
         key: &str,
-        ticket: Option<TicketId>,
-        change: ManualChange,
+        choose: impl FnOnce(Vec<ManualHold>) -> Option<(TicketId, ManualChange)>,
         now: Time,
         steps: &mut Step,
-    ) -> bool {
+    ) -> Option<ManualHold> {
         self.add_step(now, steps, |shard, step| {
-            let Some(index) = shard.find_manual(key, ticket) else {
-                return false;
-            };
+            let indexes = shard.manual_tickets_of(key);
+            let (ticket, change) = choose(indexes.iter().map(|&index| shard.manual_hold(index)).collect())?;
+            let index = indexes.into_iter().find(|&index| shard.tickets[index].id == ticket)?;
+            let before = shard.manual_hold(index);
 
             match change {
                 ManualChange::End(left, metadata) => {
                     shard.set_manual_end(index, left);
                     shard.replace_spec(index, left, metadata);
                 }
-                ManualChange::Release(note) if shard.tickets[index].hold.is_some() => {
-                    shard.end_manual(index, note, step)
+                ManualChange::Release(note) => shard.release_manual(index, note, step),
+                ManualChange::ReleaseWithMetadata(note, metadata) => {
+                    shard.replace_spec(index, shard.tickets[index].ttl, metadata);
+                    // Order: a store takes the history from the last record before the deletion.
+                    shard.write_records(step);
+                    shard.release_manual(index, note, step);
                 }
-                ManualChange::Release(_) => shard.end_wait(index, RefusedReason::Cancelled, step),
             }
-            true
+            Some(before)
         })
     }
 
@@ -74,16 +89,27 @@ impl Shard {
         self.end_unlocked(index, Outcome { status, note }, Interruption::default(), step);
     }
 
-    /// Returns the manual ticket of the key with this number. Without a number, the key must have exactly one.
-    fn find_manual(&self, key: &str, id: Option<TicketId>) -> Option<TicketIndex> {
-        let key = self.find_key(key)?;
-        let mut found = self.manual_tickets.iter().copied().filter(|&index| {
-            let ticket = &self.tickets[index];
-            ticket.key == key && id.is_none_or(|id| id == ticket.id)
-        });
-        let first = found.next()?;
-        let is_only_one = found.next().is_none();
-        is_only_one.then_some(first)
+    fn release_manual(&mut self, index: TicketIndex, note: String, step: &mut Step) {
+        if self.tickets[index].hold.is_some() {
+            self.end_manual(index, note, step);
+        } else {
+            self.end_wait(index, RefusedReason::Cancelled, step);
+        }
+    }
+
+    fn manual_tickets_of(&self, key: &str) -> Vec<TicketIndex> {
+        let key = self.find_key(key);
+        let all = self.manual_tickets.iter().copied();
+        all.filter(|&index| Some(self.tickets[index].key) == key).collect()
+    }
+
+    fn manual_hold(&self, index: TicketIndex) -> ManualHold {
+        let ticket = &self.tickets[index];
+        ManualHold {
+            ticket: ticket.id,
+            spec: Arc::clone(&ticket.spec),
+            left: ticket.wait.timeout_at.since(self.now),
+        }
     }
 
     fn set_manual_end(&mut self, index: TicketIndex, left: Duration) {
