@@ -22,13 +22,13 @@ func Example() {
 		fmt.Println("holding", lock.Key())
 		return nil
 	}
-	err = client.WithLock(context.Background(), "reports/daily", ticketlock.LockOptions{WaitTimeout: time.Minute}, work)
+	err = client.WithLock(context.Background(), "jobs/daily", ticketlock.LockOptions{WaitTimeout: time.Minute}, work)
 	if errors.Is(err, ticketlock.ErrWorkInterrupted) {
 		fmt.Println("the work may be incomplete:", err)
 	} else if err != nil {
 		panic(err)
 	}
-	// Output: holding reports/daily
+	// Output: holding jobs/daily
 }
 
 // A job that several hosts start at about the same time runs only once. MinHold keeps the key taken after a short run.

@@ -6,7 +6,6 @@ mod agent;
 mod commits;
 mod endings;
 mod environment;
-mod examples;
 mod final_grants;
 mod hand_overs;
 mod jobs;

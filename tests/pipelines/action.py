@@ -60,7 +60,7 @@ class ActTest(cases.EmulatorCases):
 
     def test_a_job_with_two_locks_releases_both(self) -> None:
         run = self.start_and_hold("v1", Changes(second_key="deploy/db"))
-        self.assertEqual(len(self.tickets("holders", "database")), 1)
+        self.assertEqual(len(self.tickets("holders", "deploy/db")), 1)
         run.cancel()
         self.check_red(run, f"(?s)released deploy/db.*released {KEY}")
         wait_for("the end of the keepers", lambda: not run.leftovers())

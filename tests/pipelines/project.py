@@ -1,10 +1,11 @@
-"""What a pipeline works with: a repository with scripts that record what they do, and a server with TLS and tokens."""
+"""What a pipeline works with: a repository with scripts that record what they do, and a server from `init`."""
 
 import base64
 import contextlib
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 from processes import Server, binary, free_port
-from support.certificates import create_certificate
 from support import commands
 from support.paths import ROOT
 from support.pauses import wait_for
@@ -169,35 +169,27 @@ class ProjectTest(unittest.TestCase):
         return output_of("git", "rev-parse", version, cwd=self.repository)
 
     def create_credentials(self) -> None:
-        self.ca = self.folder / "server.pem"
-        create_certificate(self.ca, self.folder / "server.key", "DNS:localhost")
-        access = self.folder / "access.toml"
-        new_token = [binary("TICKETLOCK_BIN"), "new-token", "--access", access]
+        """The emulators cannot run in the user namespace of the manual's tests, so this is a server from `init` on a free port."""
+        program = binary("TICKETLOCK_BIN")
+        self.setup = self.folder / "locks"
+        address = self.endpoint.removeprefix("https://")
+        output_of(program, "init", "--dir", self.setup, address)
+        self.ca = self.setup / "ca.pem"
+
+        access = self.setup / "access.toml"
+        new_token = [program, "new-token", "--access", access]
         self.token_without_inspect = output_of(*new_token, "blind")
         access.write_text(access.read_text() + ACCESS)
 
-        settings = self.folder / "server.toml"
-        settings.write_text(
-            f'listen = "{self.listen}"\ntls-cert = "{self.ca}"\naccess = "{access}"\n'
-        )
-        self.invitation = output_of(
-            binary("TICKETLOCK_BIN"),
-            "invite",
-            "jobs",
-            "--prefix=",
-            "--config",
-            settings,
-        )
+        guide = (ROOT / "docs/guides/github.md").read_text()
+        (invite,) = re.findall(r"`sudo ticketlock (invite .*?)`", guide)
+        self.invitation = output_of(program, *invite.split(), "--dir", self.setup)
         content = self.invitation.removeprefix("tli1_").partition(".")[0]
         self.token = json.loads(base64.urlsafe_b64decode(content + "=="))["token"]
 
     def start_server(self) -> None:
-        flags = [
-            f"--tls-cert={self.ca}",
-            f"--tls-key={self.folder}/server.key",
-            f"--access={self.folder}/access.toml",
-        ]
-        server = Server(*flags, listen=self.listen, store=f"file:{self.folder}/data")
+        settings = f"--config={self.setup}/ticketlock.toml"
+        server = Server(settings, listen=self.listen, store=f"file:{self.folder}/data")
         self.server = self.enterContext(server)
 
     def client_variables(self) -> dict[str, str]:

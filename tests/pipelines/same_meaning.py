@@ -78,7 +78,7 @@ class TableTest(ProjectTest):
         }
 
     def start(self, row: Row, place: str, is_bare: bool) -> Run:
-        key = f"{place}/{row.name}"
+        key = f"deploy/{place}/{row.name}"
         changes = Changes(
             {"key": key, "sequence": "none"},
             command=row.command,

@@ -45,7 +45,7 @@ class Snippets {{
 SPRING_APPLICATION = """import io.ticketlock.Client;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 public class Application {
-    @net.javacrumbs.shedlock.spring.annotation.SchedulerLock(name = "report")
+    @net.javacrumbs.shedlock.spring.annotation.SchedulerLock(name = "jobs/report")
     public void report(Runnable work) {
         work.run();
     }
@@ -55,9 +55,9 @@ public class Application {
         try (var other = new Client()) {
             context.getBean(Application.class).report(() -> {
                 context.close();
-                System.out.print("holders: " + other.get("report").getHoldersCount());
+                System.out.print("holders: " + other.get("jobs/report").getHoldersCount());
             });
-            System.out.println(", then " + other.get("report").getHoldersCount());
+            System.out.println(", then " + other.get("jobs/report").getHoldersCount());
         }
     }
 }"""

@@ -8,10 +8,8 @@ import urllib.request
 from typing import Any
 
 import test_client_session
-from manual.examples import blocks
 from processes import BOUND_SECONDS, Server
 from support.cases import TestCase
-from support.commands import run
 from support.paths import ROOT
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
@@ -196,24 +194,6 @@ class JobTest(TestCase):
                     self.server.process.wait()
 
         asyncio.run(scenario())
-
-    def test_the_example_of_the_readme(self) -> None:
-        (program,) = (
-            it for it in blocks("clients/python/README.md", "python") if "once=" in it
-        )
-        command = [
-            sys.executable,
-            "-B",
-            "-c",
-            program.replace("Client()", f"Client({self.server.grpc!r})").replace(
-                "today.isoformat()", "'a'"
-            ),
-        ]
-        for expected in ("token", "already done"):
-            self.assertIn(
-                expected,
-                run(*command, cwd=ROOT / "clients/python/src").stdout,
-            )
 
 
 class JobSessionTest(TestCase):

@@ -7,7 +7,6 @@ import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
-from manual.examples import blocks
 from processes import BOUND_SECONDS, Server, binary
 from support.cases import TestCase
 from support.commands import run
@@ -121,21 +120,3 @@ class PoolTest(TestCase):
                 seen.get(timeout=BOUND_SECONDS), ticketlock.WaitDetails(None, promotion)
             )
         waiter.result(BOUND_SECONDS).unlock()
-
-    def test_the_example_of_the_readme(self) -> None:
-        self.operate("pool", "set", "staging", "--members", "a,b")
-        (program,) = (
-            it
-            for it in blocks("clients/python/README.md", "python")
-            if "lock.member" in it
-        )
-        command = [
-            sys.executable,
-            "-B",
-            "-c",
-            program.replace("Client()", f"Client({self.server.grpc!r})"),
-        ]
-        self.assertIn(
-            "deploying to a",
-            run(*command, cwd=ROOT / "clients/python/src").stdout,
-        )

@@ -8,7 +8,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
-from manual.examples import blocks
 from processes import BOUND_SECONDS, Child, Server
 from support.cases import TestCase
 from support.commands import run
@@ -93,21 +92,6 @@ class RuntimeTest(TestCase):
             ticketlock.Client(self.server.grpc) as client,
         ):
             self.assertFalse(client.get("k").holders)
-
-    def test_the_second_program_of_the_readme_releases_its_lock_after_sigterm(
-        self,
-    ) -> None:
-        program = blocks("clients/python/README.md", "python")[1].replace(
-            "(2)", "(600)"
-        )
-        with (
-            Child(sys.executable, "-c", program, env=self.environment) as child,
-            ticketlock.Client(self.server.grpc) as client,
-        ):
-            child.expect("token")
-            self.assertEqual(
-                (child.stop(), client.get("jobs/daily").holders), (143, [])
-            )
 
     def test_gevent(self) -> None:
         self.check("greenlets")

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
 import {
@@ -11,7 +10,7 @@ import {
   Unavailable,
   type WithLockOptions,
 } from "../dist/index.js";
-import { BINARY, connect, lossOf, run, serve } from "./servers.js";
+import { BINARY, connect, lossOf, serve } from "./servers.js";
 
 const JOB = { once: "monday" };
 
@@ -173,21 +172,4 @@ test("an unconfirmed success is an error", async (t) => {
       error instanceof Unavailable &&
       /no server has confirmed/.test(error.message),
   );
-});
-
-test("the example of the README runs once", async (t) => {
-  const [, example] = /## Jobs.*?```js\n(.*?)```/s.exec(
-    readFileSync(new URL("../README.md", import.meta.url), "utf8"),
-  )!;
-  const program = example!
-    .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
-    .replace("new Client()", `new Client("${(await serve(t)).url}")`)
-    .replace("new Date()", "new Date(0)");
-  for (const expected of [/token \d+/, /already done/]) {
-    assert.match(
-      (await run(process.execPath, ["--input-type=module", "--eval", program]))
-        .stdout,
-      expected,
-    );
-  }
 });

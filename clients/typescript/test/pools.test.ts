@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
 import type { Lock, WaitDetails } from "../dist/index.js";
@@ -114,20 +113,4 @@ test("a waiter sees a freeze, a promotion and a thaw", async (t) => {
   assert.deepEqual(await next(), { freeze: undefined, promotion });
   await (await hotfix).unlock();
   await (await waiter).unlock();
-});
-
-test("the example of the README gets a member", async (t) => {
-  const { url } = await serve(t);
-  await operate(url, "pool set staging --members a,b");
-  const [, example] = /## Pools.*?```js\n(.*?)```/s.exec(
-    readFileSync(new URL("../README.md", import.meta.url), "utf8"),
-  )!;
-  const program = example!
-    .replace("ticketlock", new URL("../dist/index.js", import.meta.url).href)
-    .replace("new Client()", `new Client("${url}")`);
-  assert.match(
-    (await run(process.execPath, ["--input-type=module", "--eval", program]))
-      .stdout,
-    /deploying to a/,
-  );
 });

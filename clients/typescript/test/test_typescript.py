@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from processes import Child, Server
+from processes import Server
 from support.commands import run
 
 HERE = Path(__file__).resolve().parent
@@ -145,15 +145,3 @@ class PackageTest(unittest.TestCase):
     def test_jest(self) -> None:
         self.write("lock.test.js", f"{REQUIRE}{MAIN}test('lock', main, 60_000);")
         self.check(TOOLS / "jest", "--rootDir", ".", "--no-cache", "--no-watchman")
-
-    def test_the_programs_of_the_readme_are_plain_javascript(self) -> None:
-        first, second = re.findall(r"```ts\n(.*?)```", README, re.DOTALL)
-        with Child("node", self.write("second.mjs", second)) as worker:
-            worker.expect(r"token \d+")
-            self.assertEqual(worker.stop(), 0)
-        at_once = first.replace('daily", ', 'daily", { waitTimeoutMs: 0 }, ')
-        self.assertNotEqual(at_once, first)
-        self.assertRegex(
-            output_of("node", self.write("first.mjs", at_once), cwd=self.project),
-            r"token \d+",
-        )

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -18,7 +20,7 @@ import (
 )
 
 const (
-	key = "reports/daily"
+	key = "jobs/daily"
 	// Well above the longest step. After a crash, others wait for up to this time.
 	ttl = 60 * time.Second
 )
@@ -27,6 +29,53 @@ func work(step int, token uint64) error {
 	fmt.Printf("step %d with token %d\n", step, token)
 	time.Sleep(time.Second) // Your work. It may block.
 	return nil
+}
+
+// connect uses the variables that `ticketlock join` writes, or else a local server.
+func connect() (*grpc.ClientConn, error) {
+	endpoint, _, _ := strings.Cut(os.Getenv("TICKETLOCK_ENDPOINT"), ",")
+	if endpoint == "" {
+		endpoint = "http://127.0.0.1:8476"
+	}
+	transport, err := transportFor(endpoint)
+	if err != nil {
+		return nil, err
+	}
+	address := strings.NewReplacer("https://", "", "http://", "", "/", "").Replace(endpoint)
+
+	// Without pings, acquire would wait forever for a server that has gone silent.
+	pings := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second})
+	return grpc.NewClient(address, pings, grpc.WithTransportCredentials(transport), grpc.WithPerRPCCredentials(authorization{}))
+}
+
+func transportFor(endpoint string) (credentials.TransportCredentials, error) {
+	if !strings.HasPrefix(endpoint, "https://") {
+		return insecure.NewCredentials(), nil
+	}
+	if ca := os.Getenv("TICKETLOCK_CA"); ca != "" {
+		return credentials.NewClientTLSFromFile(ca, "")
+	}
+	return credentials.NewTLS(nil), nil
+}
+
+// authorization adds the access token to each call, if there is one.
+type authorization struct{}
+
+func (authorization) RequireTransportSecurity() bool { return false }
+
+func (authorization) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	secret := os.Getenv("TICKETLOCK_TOKEN")
+	if file := os.Getenv("TICKETLOCK_TOKEN_FILE"); file != "" {
+		content, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		secret = strings.TrimPrefix(string(content), "\uFEFF") // A byte order mark.
+	}
+	if secret == "" {
+		return nil, nil
+	}
+	return map[string]string{"authorization": "Bearer " + strings.TrimSpace(secret)}, nil
 }
 
 // acquire waits for the lock, and returns its fencing token.
@@ -112,13 +161,7 @@ func workUnderLock(locks v1.LockServiceClient) (err error) {
 }
 
 func main() {
-	server := os.Getenv("LOCK_SERVER")
-	if server == "" {
-		server = "127.0.0.1:8476"
-	}
-	// Without pings, acquire would wait forever for a server that has gone silent.
-	pings := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second})
-	connection, err := grpc.NewClient(server, pings, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	connection, err := connect()
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -2,14 +2,14 @@
 
 import os
 import time
+from pathlib import Path
 from typing import Any
 
 import grpc
 from ticketlock.v1 import lock_pb2
 from ticketlock.v1.service_pb2_grpc import LockServiceStub
 
-SERVER = os.environ.get("LOCK_SERVER", "127.0.0.1:8476")
-KEY = "reports/daily"
+KEY = "jobs/daily"
 # Well above the longest step. After a crash, others wait for up to this time.
 TTL_SECONDS = 60
 # Without pings, `acquire` would wait forever for a server that has gone silent.
@@ -26,6 +26,25 @@ def work(step: int, token: int) -> None:
     time.sleep(1)  # Your work. It may block.
 
 
+def connect() -> grpc.Channel:
+    """Uses the variables that `ticketlock join` writes, or else a local server."""
+    endpoints = os.environ.get("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
+    scheme, _, address = endpoints.split(",")[0].rstrip("/").rpartition("://")
+    if scheme != "https":
+        return grpc.insecure_channel(address, KEEPALIVE)
+    ca = os.environ.get("TICKETLOCK_CA")
+    tls = grpc.ssl_channel_credentials(Path(ca).read_bytes() if ca else None)
+    return grpc.secure_channel(address, tls, KEEPALIVE)
+
+
+def authorization() -> list[tuple[str, str]]:
+    """Returns the metadata with the access token, if there is one."""
+    secret = os.environ.get("TICKETLOCK_TOKEN")
+    if file := os.environ.get("TICKETLOCK_TOKEN_FILE"):
+        secret = Path(file).read_text("utf-8-sig")
+    return [("authorization", f"Bearer {secret.strip()}")] if secret else []
+
+
 def acquire(locks: LockServiceStub) -> int:
     """Waits for the lock, and returns its fencing token."""
     request = lock_pb2.LockRequest(
@@ -34,7 +53,7 @@ def acquire(locks: LockServiceStub) -> int:
         on_disconnect=lock_pb2.ON_DISCONNECT_LEASE,  # The lock outlives the stream.
         ttl={"seconds": TTL_SECONDS},
     )
-    for message in locks.Lock(request):
+    for message in locks.Lock(request, metadata=authorization()):
         if message.HasField("granted"):
             return int(message.granted.fencing_token)
         if message.HasField("refused"):
@@ -56,14 +75,14 @@ def with_retries(call: Any, request: Any) -> Any:
     deadline = time.monotonic() + 30
     while True:
         try:
-            return call(request, timeout=5)
+            return call(request, metadata=authorization(), timeout=5)
         except grpc.RpcError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.5)
 
 
-with grpc.insecure_channel(SERVER, KEEPALIVE) as channel:
+with connect() as channel:
     locks = LockServiceStub(channel)
     token = acquire(locks)
     try:

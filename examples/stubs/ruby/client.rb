@@ -3,8 +3,7 @@
 require "ticketlock/v1/service_services_pb"
 
 V1 = Ticketlock::V1
-SERVER = ENV.fetch("LOCK_SERVER", "127.0.0.1:8476")
-KEY = "reports/daily"
+KEY = "jobs/daily"
 # Well above the longest step. After a crash, others wait for up to this time.
 TTL_SECONDS = 60
 # Without pings, `acquire` would wait forever for a server that has gone silent.
@@ -21,6 +20,29 @@ def work(step, token)
   sleep 1 # Your work. It may block.
 end
 
+def variable(name)
+  ENV[name] unless ENV[name] == ""
+end
+
+# Uses the variables that `ticketlock join` writes, or else a local server.
+def connect
+  endpoints = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476"
+  scheme, _, address = endpoints.split(",").first.chomp("/").rpartition("://")
+  credentials = :this_channel_is_insecure
+  if scheme == "https"
+    ca = variable("TICKETLOCK_CA")
+    credentials = GRPC::Core::ChannelCredentials.new(ca && File.read(ca))
+  end
+  V1::LockService::Stub.new(address, credentials, channel_args: KEEPALIVE)
+end
+
+# Returns the metadata with the access token, if there is one.
+def authorization
+  file = variable("TICKETLOCK_TOKEN_FILE")
+  secret = file ? File.read(file, encoding: "bom|utf-8") : variable("TICKETLOCK_TOKEN")
+  secret ? { "authorization" => "Bearer #{secret.strip}" } : {}
+end
+
 # Waits for the lock, and returns its fencing token.
 def acquire(locks)
   request = V1::LockRequest.new(
@@ -29,7 +51,7 @@ def acquire(locks)
     on_disconnect: :ON_DISCONNECT_LEASE, # The lock outlives the stream.
     ttl: { seconds: TTL_SECONDS }
   )
-  locks.lock(request).each do |message|
+  locks.lock(request, metadata: authorization).each do |message|
     return message.granted.fencing_token if message.granted
     raise "not acquired: #{message.refused.reason}" if message.refused
   end
@@ -39,7 +61,7 @@ end
 # Confirms that the lock is still held, and starts a new lease.
 def renew(locks, token)
   request = V1::RenewRequest.new(items: [{ key: KEY, fencing_token: token }])
-  response = with_retries { |deadline| locks.renew(request, deadline: deadline) }
+  response = with_retries { |deadline| locks.renew(request, metadata: authorization, deadline: deadline) }
   raise "the lock was lost" unless response.results[0].status == :RENEW_STATUS_RENEWED
 end
 
@@ -56,7 +78,7 @@ def with_retries
   end
 end
 
-locks = V1::LockService::Stub.new(SERVER, :this_channel_is_insecure, channel_args: KEEPALIVE)
+locks = connect
 token = acquire(locks)
 begin
   renew(locks, token) # The grant can be old if this process has stalled.
@@ -66,5 +88,5 @@ begin
   end
 ensure
   request = V1::UnlockRequest.new(key: KEY, fencing_token: token)
-  with_retries { |deadline| locks.unlock(request, deadline: deadline) }
+  with_retries { |deadline| locks.unlock(request, metadata: authorization, deadline: deadline) }
 end

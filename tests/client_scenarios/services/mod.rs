@@ -23,7 +23,6 @@
 //! NAME cancelled              asyncio's `CancelledError`
 //! ```
 
-mod handlers;
 mod leaders;
 mod nesting;
 mod scene;

@@ -1,32 +1,28 @@
-"""Reads the examples of the manual, and runs them unchanged: in a network of their own, with a server at the default address."""
+"""Reads the examples of the manual, and runs them unchanged on one of the servers in sites.py."""
 
 import contextlib
+import json
 import os
 import re
 import shlex
 import signal
 import subprocess
-import sys
-import tempfile
 import time
-import unittest
-from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from processes import BOUND_SECONDS, Child, binary
+from processes import BOUND_SECONDS, Child
+from support.cases import TestCase
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
-NEW_NETWORK = [
-    "unshare",
-    "--user",
-    "--map-root-user",
-    "--net",
-    "sh",
-    "-ec",
-    'ip link set lo up; exec "$@"',
-    "sh",
-]
+from manual.sites import LocalSite, TeamSite
+
+RUN_POSTGRES = """import signal, sys
+from support.postgres import empty_postgres
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+with empty_postgres() as url:
+    print(url, flush=True)
+    signal.pause()"""
 
 
 def section(page: str, heading: str) -> str:
@@ -111,46 +107,36 @@ class Terminal(Child):
         return super().stop()
 
 
-class ManualTest(unittest.TestCase):
-    """Provides a folder that has the `proto` and `target/debug` of the repository, and the tools of the tests in the PATH."""
+class ManualTest(TestCase):
+    """Runs scripts on the server that `init` makes, in a folder that has the `proto` and `target/debug` of the repository."""
+
+    site_type: type[LocalSite] = TeamSite
 
     def setUp(self) -> None:
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        program = Path(binary("TICKETLOCK_BIN"))
+        self.site = self.site_type(self.enterContext(contextlib.ExitStack()))
+        self.folder = self.site.folder
+        self.variables = self.site.variables
         (self.folder / "target").mkdir()
-        (self.folder / "target/debug").symlink_to(program.parent)
+        (self.folder / "target/debug").symlink_to(self.site.program.parent)
         (self.folder / "proto").symlink_to(ROOT / "proto")
-        path = [
-            program.parent,
-            Path(sys.executable).parent,
-            TARGET / "tools/bin",
-            os.environ["PATH"],
-        ]
-        self.variables = {
-            "PATH": os.pathsep.join(map(str, path)),
-            "HOME": str(self.folder),
-            "PYTHONDONTWRITEBYTECODE": "1",
-        }
-        self.server = self.enterContext(
-            Child(*NEW_NETWORK, program, "serve", cwd=self.folder, env=self.variables)
-        )
-        self.server.expect("listening")
 
     def start(self, script: str, **variables: str) -> Terminal:
-        enter = [
-            "nsenter",
-            f"--target={self.server.process.pid}",
-            "--user",
-            "--net",
-            "--preserve-credentials",
-        ]
-        options = {
-            "cwd": self.folder,
-            "env": self.variables | variables,
-            "stdin": subprocess.DEVNULL,
-            "start_new_session": True,
-        }
-        return self.enterContext(Terminal(*enter, "bash", "-c", script, **options))
+        terminal = Terminal(
+            *self.site.shell(script),
+            env=self.variables | variables,
+            stdin=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        return self.enterContext(terminal)
+
+    def start_postgres(self) -> str:
+        """Returns the URL of an empty database in the network of the test."""
+        database = self.start(
+            shlex.join(["python3", "-c", RUN_POSTGRES]),
+            PYTHONPATH=str(ROOT / "tests/python"),
+            CARGO_TARGET_DIR=str(TARGET),
+        )
+        return database.expect("postgres://.*", 120)[0]
 
     def output_of(self, script: str, **variables: str) -> str:
         """Runs a script that has to succeed."""
@@ -172,19 +158,26 @@ class ManualTest(unittest.TestCase):
         )
         return f"ticketlock unlock {key} --token {token}"
 
+    def show(self, key: str) -> dict[str, Any]:
+        return json.loads(self.site.run(f"ticketlock show {key} -o json"))
+
     def wait_for_ticket(self, key: str, example: Terminal) -> str | None:
         """Returns the ticket with which the example waits for a key, or `None` if the example ends first."""
-        ask = (
-            f"curl -sS localhost:8476/v1/locks/{key} | jq -r '.lock.waiters[]?.ticket'"
-        )
         wait_for(
             f"a request for {key}",
-            lambda: example.process.poll() is not None or self.output_of(ask),
+            lambda: example.process.poll() is not None or self.show(key)["waiters"],
         )
-        return self.output_of(ask) or None
+        waiters = self.show(key)["waiters"]
+        return str(waiters[0]["ticket"]) if waiters else None
 
     def refuse(self, key: str, example: Terminal) -> tuple[int, str]:
         """Removes the example from the queue of a key that is taken, unless it gives up by itself. Returns its status and output."""
         if ticket := self.wait_for_ticket(key, example):
             self.output_of(f"ticketlock cancel {key} --ticket {ticket} --reason test")
         return example.finish()
+
+
+class LocalTest(ManualTest):
+    """For the first steps, which come before `init`, and for pages that set up servers of their own."""
+
+    site_type = LocalSite

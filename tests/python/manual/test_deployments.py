@@ -3,18 +3,23 @@
 tests/pipelines runs the examples for GitHub and GitLab.
 """
 
+import re
 import signal
+
+from support.paths import ROOT
 
 from manual.examples import ManualTest, Terminal, blocks
 
 PAGE = "docs/guides/other-ci.md"
 ONE_STEP, LOCK, DEPLOY, UNLOCK = blocks(PAGE, "bash")
+(INVITE,) = re.findall(r"`sudo ticketlock (invite .*?)`", (ROOT / PAGE).read_text())
 KEY = "deploy/web"
 
 
 class DeploymentsTest(ManualTest):
     def setUp(self) -> None:
         super().setUp()
+        self.site.become_runner(INVITE)
         self.output_of(
             """set -e; git init; git config user.name Ann; git config user.email ann@example.com
             for tag in v1 v2 v3; do git commit --allow-empty --message $tag; git tag $tag; done"""

@@ -11,7 +11,7 @@ from manual.examples import ManualTest, blocks
 
 GUIDE = "docs/guides/stubs.md"
 REFERENCE = "docs/reference/grpc.md"
-GRPCURL, PROTOC, BUF = blocks(REFERENCE, "sh")
+_, GRPCURL, PROTOC, BUF = blocks(REFERENCE, "sh")
 LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
 (CLIENT,) = blocks(GUIDE, "python")
 API = "".join(path.read_text() for path in ROOT.glob("proto/ticketlock/v1/*.proto"))
@@ -85,7 +85,7 @@ class StubsTest(ManualTest):
                     **GO,
                 )
 
-    def test_the_client_is_the_example_and_finds_a_default_server(self) -> None:
+    def test_the_client_is_the_example(self) -> None:
         example = (ROOT / "examples/stubs/python/client.py").read_text()
         self.assertEqual(example.partition("\n\n")[2], CLIENT)
 

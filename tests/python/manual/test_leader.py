@@ -3,47 +3,45 @@
 import configparser
 import contextlib
 import os
+import shlex
 import signal
 import sys
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from processes import BOUND_SECONDS, Child, Server
-from support.commands import run
+from processes import BOUND_SECONDS, Child
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
 
 from manual.examples import ManualTest, blocks
+from manual.sites import TeamSite
 
 PAGE = "docs/guides/leader.md"
 (COMMAND,) = blocks(PAGE, "sh")
 PROGRAM, OBSERVER = blocks(PAGE, "python")
 
 
-def check(command: list) -> None:
+def check(command: list[str]) -> None:
     with contextlib.ExitStack() as stack:
-        server = stack.enter_context(Server())
-        stack.callback(server.process.kill)
-        variables = {
-            "TICKETLOCK_ENDPOINT": f"http://{server.grpc}",
-            "PYTHONPATH": ROOT / "clients/python/src",
-        }
-        variables["PATH"] = f"{TARGET}/debug:{os.environ['PATH']}"
+        site = TeamSite(stack)
+        stack.callback(site.server.process.kill)
+        site.variables["PYTHONPATH"] = str(ROOT / "clients/python/src")
 
         def start() -> Child:
-            return stack.enter_context(Child(*command, env=os.environ | variables))
+            worker = site.shell(f"exec {shlex.join(command)}")
+            return stack.enter_context(Child(*worker, env=site.variables))
 
         def token(worker: Child) -> int:
             return int(worker.expect(r"working with token (\d+)")[1])
 
         def ask(subcommand: str) -> str:
-            return run("ticketlock", subcommand, "leader/mailer", env=variables).stdout
+            return site.run(f"ticketlock {subcommand} jobs/leader/mailer")
 
         first = start()
         tokens = [token(first)]
         second = start()
         wait_for("a candidate", lambda: "waiting 1" in ask("show"))
-        observed = run(sys.executable, "-c", OBSERVER, env=variables).stdout
+        observed = site.run("python3", stdin=OBSERVER)
         assert observed.split()[0] in ask("show").splitlines()[1], observed
         first.stop()
         # Only `ticketlock lock` tells the server that its work was stopped.
@@ -56,7 +54,7 @@ def check(command: list) -> None:
         tokens.append(token(third))
         second.process.send_signal(signal.SIGCONT)
         if command[0] == "sh":
-            server.process.send_signal(signal.SIGSTOP)
+            site.server.process.send_signal(signal.SIGSTOP)
             for worker in (second, third):
                 assert worker.process.wait(2 * BOUND_SECONDS) != 0, command
             second.expect("the lock was lost.*this program has stalled for")
@@ -73,7 +71,7 @@ class LeaderTest(unittest.TestCase):
         commands = [
             ["sh", "-c", "exec " + COMMAND],
             [sys.executable, "-c", PROGRAM],
-            [TARGET / "debug/examples/leader"],
+            [str(TARGET / "debug/examples/leader")],
         ]
         with ThreadPoolExecutor() as threads:
             list(threads.map(check, commands))

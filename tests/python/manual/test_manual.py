@@ -9,6 +9,7 @@ from typing import NamedTuple
 from support.paths import ROOT, TARGET
 
 from manual.examples import (
+    LocalTest,
     ManualTest,
     Terminal,
     blocks,
@@ -31,6 +32,13 @@ PAGES = sorted(
     for folder in FOLDERS
     for page in ROOT.glob(f"{folder}/*.md")
 )
+# These pages start a server without TLS and permissions.
+LOCAL_PAGES = [
+    "README.md",
+    "docs/start/first-lock.md",
+    "docs/reference/http.md",
+    "examples/cluster/README.md",
+]
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
 ERASE_LINE = "\x1b[K"
 TAKES_A_LOCK = re.compile(
@@ -38,7 +46,7 @@ TAKES_A_LOCK = re.compile(
 )
 
 
-class ReadmeTest(ManualTest):
+class ReadmeTest(LocalTest):
     def hold(self) -> Terminal:
         """Starts the job that holds the lock. Its `sleep` lasts until `end_sleep`, so that a slow machine cannot miss it."""
         (self.folder / "sleep").write_text(
@@ -59,7 +67,7 @@ class ReadmeTest(ManualTest):
     def test_the_commands_print_what_the_readme_shows(self) -> None:
         self.assertEqual(
             blocks("README.md", "sh")[0].split("#")[0].split(),
-            ["cargo", "run", "--", *self.server.command[-1:]],
+            ["cargo", "run", "--", "serve"],
         )
         os.mkfifo(self.folder / "wake")
         job, stream, metrics = (
@@ -106,7 +114,7 @@ class ReadmeTest(ManualTest):
     def test_curl_shows_the_events(self) -> None:
         for key, command in [
             ("deploy/web", blocks("README.md", "sh")[2]),
-            ("backup", blocks("docs/reference/http.md", "sh")[1]),
+            ("jobs/backup", blocks("docs/reference/http.md", "sh")[1]),
         ]:
             release = self.take(key)
             curl = self.start(command)
@@ -128,13 +136,16 @@ class ReadmeTest(ManualTest):
                 self.output_of(command, PROGRAM=python, PYTHONPATH=PYTHON_CLIENT),
                 r"^token \d+$",
             )
-            self.output_of("ticketlock lock reports/daily --no-wait -- true")
+            self.output_of("ticketlock lock jobs/daily --no-wait -- true")
 
 
 class Example(NamedTuple):
     page: str
     key: str
     script: str
+
+    def is_local(self) -> bool:
+        return self.page in LOCAL_PAGES
 
 
 def shell_examples() -> Iterator[Example]:
@@ -155,7 +166,7 @@ def shell_examples() -> Iterator[Example]:
                         yield Example(page, found["key"] or found["json_key"], part)
 
 
-class RefusalTest(ManualTest):
+class RefusalChecks(ManualTest):
     def with_work(self, script: str, work: str = "") -> str:
         """Creates the programs `./NAME.sh` that a script runs. They print their name and arguments."""
         for name in re.findall(r"\./(\w+\.sh)", script):
@@ -165,14 +176,12 @@ class RefusalTest(ManualTest):
             (self.folder / name).chmod(0o755)
         return script
 
-    def check_refusal(self, key: str, script: str, **variables: str) -> None:
+    def check_refusal(self, key: str, script: str) -> None:
         if "--permits" in script and "--capacity" not in script:
             # Without a pool, the server would reject this request before it waits.
             self.output_of(f"ticketlock pool set {key} --members a,b")
         release = self.take(key)
-        status, output = self.refuse(
-            key, self.start(self.with_work(script), **variables)
-        )
+        status, output = self.refuse(key, self.start(self.with_work(script)))
         self.output_of(release)
         self.assertNotRegex(output, r"(?m)^(working|deploying|token)")
         if "-E 0" in script:
@@ -182,41 +191,24 @@ class RefusalTest(ManualTest):
             self.assertNotEqual(status, 0, output)
             self.assertRegex(output, "(?i)revoked|removed|error: 409")
 
-    def test_no_shell_example_continues_without_its_lock(self) -> None:
-        examples = list(shell_examples())
-        self.assertLessEqual(
-            {
-                "README.md",
-                "docs/reference/running-a-command.md",
-                "docs/reference/http.md",
-                "docs/guides/scheduled-jobs.md",
-            },
-            {it.page for it in examples},
-        )
+    def check_examples(self, examples: list[Example], *expected_pages: str) -> None:
+        self.assertLessEqual(set(expected_pages), {it.page for it in examples})
         for page, key, script in examples:
             with self.subTest(page=page, script=script):
                 self.check_refusal(key, script)
 
-    def test_no_program_continues_without_its_lock(self) -> None:
-        (self.folder / "Example.java").write_text(
-            blocks("clients/java/README.md", "java")[0]
-        )
-        for key, command in [
-            ("reports/daily", f"'{TARGET}'/debug/examples/first_lock"),
-            ("reports/daily", f"'{TARGET}'/clients/go/example"),
-            ("reports/daily", f"java @'{TARGET}'/clients/java/options Example.java"),
-        ]:
-            with self.subTest(command):
-                self.check_refusal(key, command)
-        self.check_refusal(
-            "reports/daily",
-            'python3 -c "$PROGRAM"',
-            PROGRAM=blocks("clients/python/README.md", "python")[0],
-            PYTHONPATH=PYTHON_CLIENT,
+
+class GuideRefusalTest(RefusalChecks):
+    def test_no_shell_example_continues_without_its_lock(self) -> None:
+        examples = [it for it in shell_examples() if not it.is_local()]
+        self.check_examples(
+            examples,
+            "docs/guides/scheduled-jobs.md",
+            "docs/reference/running-a-command.md",
         )
 
     def test_a_refused_leader_queues_again_without_working(self) -> None:
-        key = "leader/mailer"
+        key = "jobs/leader/mailer"
         program = blocks("docs/guides/leader.md", "python")[0]
         self.take(key)
         for command in [f"'{TARGET}'/debug/examples/leader", 'python3 -c "$PROGRAM"']:
@@ -230,6 +222,12 @@ class RefusalTest(ManualTest):
                 leader.stop()
                 _, output = leader.finish()
                 self.assertNotIn("working", output)
+
+
+class LocalRefusalTest(RefusalChecks, LocalTest):
+    def test_no_shell_example_continues_without_its_lock(self) -> None:
+        examples = [it for it in shell_examples() if it.is_local()]
+        self.check_examples(examples, *LOCAL_PAGES)
 
     def test_scripts_with_two_steps_release_their_lock_and_stop_after_a_loss(
         self,

@@ -1,47 +1,59 @@
 """The examples for programs, grpcurl, fencing and other locks do what their pages say."""
 
+import json
 import os
+import shlex
 import signal
-import subprocess
-import sys
-import unittest
 
-from processes import Child, Server
-from support.commands import run
 from support.paths import ROOT
-from support.postgres import empty_postgres, psql
 
-from manual.examples import ManualTest, blocks, shown_commands
+from manual.examples import LocalTest, ManualTest, blocks, shown_commands
 
 PROGRAM_GUIDE = "docs/guides/program.md"
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
+RUN_SQL = """import os, sys, psycopg
+psycopg.connect(os.environ["DATABASE_URL"], autocommit=True).execute(sys.argv[1])"""
 
 
 class FirstExampleTest(ManualTest):
     def test_the_program_waits_works_and_unlocks(self) -> None:
         program = blocks(PROGRAM_GUIDE, "python")[0]
-        release = self.take("reports/daily")
+        release = self.take("jobs/daily")
         client = self.start(
             'python3 -c "$PROGRAM"',
             PROGRAM=program,
             PYTHONPATH=PYTHON_CLIENT,
         )
-        self.assertIsNotNone(self.wait_for_ticket("reports/daily", client))
+        self.assertIsNotNone(self.wait_for_ticket("jobs/daily", client))
         self.output_of(release)
         status, output = client.finish()
         self.assertEqual(status, 0, output)
         self.assertRegex(output, r"^token \d+$")
-        self.output_of("ticketlock lock reports/daily --no-wait -- true")
+        self.output_of("ticketlock lock jobs/daily --no-wait -- true")
+
+    def test_curl_needs_https_and_the_access_token(self) -> None:
+        page = "docs/reference/http.md"
+        (command,) = blocks(page, "sh", "With TLS and an access token")
+        self.take("jobs/report")
+        self.assertTrue(json.loads(self.output_of(command))["held"])
+        self.assertIn("use https", self.output_of("curl -sS locks.example.com:8476"))
+
+
+class GrpcurlTest(ManualTest):
+    command = blocks("docs/reference/grpc.md", "sh")[1]
 
     def test_grpcurl_waits_and_holds_the_lock_until_it_is_stopped(self) -> None:
-        command = blocks("docs/reference/grpc.md", "sh")[0]
         release = self.take("deploy/web")
-        grpcurl = self.start(command)
+        grpcurl = self.start(self.command)
         grpcurl.expect("queued")
         self.output_of(release)
         grpcurl.expect("granted")
         grpcurl.stop()
         self.output_of("ticketlock wait deploy/web")
+
+
+class LocalGrpcurlTest(GrpcurlTest, LocalTest):
+    command = blocks("docs/reference/grpc.md", "sh")[0]
 
 
 class GuidesTest(ManualTest):
@@ -56,11 +68,9 @@ class GuidesTest(ManualTest):
         program = self.start("python3 pages.py", PYTHONPATH=PYTHON_CLIENT)
         program.expect("writing page")
 
-        token = self.output_of(
-            "curl -sS localhost:8476/v1/locks/reports/daily | jq -r '.lock.holders[0].fencing_token'"
-        )
+        token = self.show("jobs/daily")["holders"][0]["fencing_token"]
         self.output_of(
-            f"ticketlock force-unlock reports/daily --token {token} --reason test"
+            f"ticketlock force-unlock jobs/daily --token {token} --reason test"
         )
         status, output = program.finish()
         self.assertEqual(status, 1, output)
@@ -76,34 +86,28 @@ class GuidesTest(ManualTest):
         self.check_console(blocks(page, "console")[0])
 
 
-class FencingTest(unittest.TestCase):
+class FencingTest(ManualTest):
     def test_the_database_refuses_a_former_holder(self) -> None:
         page = "docs/guides/fencing.md"
-        server = self.enterContext(Server())
-        url = self.enterContext(empty_postgres())
-        psql(url, blocks(page, "sql")[0])
-        variables = os.environ | {
-            "TICKETLOCK_ENDPOINT": f"http://{server.grpc}",
-            "DATABASE_URL": url,
-            "PYTHONPATH": PYTHON_CLIENT,
-        }
+        self.variables["DATABASE_URL"] = self.start_postgres()
+        self.variables["PYTHONPATH"] = PYTHON_CLIENT
+        self.output_of(shlex.join(["python3", "-c", RUN_SQL, *blocks(page, "sql")]))
         (program,) = blocks(page, "python")
         (shown,) = shown_commands(blocks(page, "console")[0])
-        arguments = shown.command.split()[2:]
-
-        def transfer() -> str:
-            return run(sys.executable, "-c", program, *arguments, env=variables).stdout
+        (self.folder / "transfer.py").write_text(program)
 
         stalling = program.replace("    with db.", "    input('read\\n')\n    with db.")
         stalling = stalling.replace("transfer))", "transfer, ttl=3))")
-        command = [sys.executable, "-c", stalling, *arguments]
-        late = self.enterContext(Child(*command, env=variables, stdin=subprocess.PIPE))
-        late.expect("read")
+        (self.folder / "stalling.py").write_text(stalling)
+        os.mkfifo(self.folder / "wake")
+        command = shown.command.replace("transfer.py", "stalling.py")
+        late = self.start(f"exec {command} <>wake")
+        late.expect("^read$")
         late.process.send_signal(signal.SIGSTOP)
-        self.assertEqual(transfer(), shown.output)
-        transfer()
+        self.assertEqual(self.site.run(shown.command), shown.output)
+        self.site.run(shown.command)
 
         late.process.send_signal(signal.SIGCONT)
-        print(file=late.process.stdin, flush=True)
-        late.expect("refused: a later holder has used accounts/ann")
-        self.assertEqual(transfer(), shown.output.replace("30", "90"))
+        self.output_of("echo >wake")
+        late.expect("refused: a later holder has used jobs/accounts/ann")
+        self.assertEqual(self.site.run(shown.command), shown.output.replace("30", "90"))

@@ -4,21 +4,28 @@ import re
 import shlex
 
 import yaml
+from support.clocks import with_wall_clock
 
-from manual.examples import ManualTest, blocks, scripts, section, zone_at_noon
+from manual.examples import (
+    ManualTest,
+    blocks,
+    on_terminal,
+    scripts,
+    section,
+    zone_at_noon,
+)
 
 # installation/packages.py runs the cron job on several hosts.
 SCHEDULE = "docs/guides/scheduled-jobs.md"
 CHECK = "docs/guides/check-jobs.md"
 REPORT = scripts(SCHEDULE)[0]
-SHOW, HISTORY, FORGET_ID, _, LOWER_NUMBER = scripts(CHECK)
+SHOW, HISTORY, REPEAT, FORGET_ID, LOWER_NUMBER = scripts(CHECK)
 (SETTINGS,) = blocks(CHECK, "toml")
 
 
 class JobsPageTest(ManualTest):
     def setUp(self) -> None:
         super().setUp()
-        self.variables["TICKETLOCK_ENDPOINT"] = "http://127.0.0.1:8476"
         self.variables["TZ"] = zone_at_noon()
         self.write_script("report.sh", "echo reporting")
 
@@ -63,9 +70,26 @@ class JobsPageTest(ManualTest):
         self.assertEqual(runs.count("jobs/report"), 1, runs)
         self.assertIn(self.output_of("date +%F"), self.output_of(SHOW))
 
-        self.output_of(FORGET_ID)
+        self.output_of(FORGET_ID.replace("2030-12-24", "$(date +%F)"))
         self.assertIn("the report was empty", self.output_of(HISTORY))
         self.assertEqual(self.output_of(REPORT), "reporting")
+
+    def test_a_late_run_does_not_cancel_the_next_one(self) -> None:
+        def run_at(time: str, script: str) -> str:
+            clock = shlex.join(with_wall_clock(f"@{time}"))
+            return self.output_of(f"{clock} {script}")
+
+        first, second = (self.output_of(f"date +%F -d {days}days") for days in (1, 2))
+        evening = REPORT.replace("03:00", "23:00")
+        self.assertEqual(run_at(f"{second} 09:00:00", evening), "reporting")
+        self.assertEqual(self.output_of(REPEAT.replace("2030-12-24", first)), "")
+        self.assertEqual(run_at(f"{second} 22:59:50", evening), "reporting")
+
+    def test_a_skip_is_reported_on_a_terminal(self) -> None:
+        self.output_of(REPORT)
+        self.assertIn("To let it run again", self.output_of(on_terminal(REPORT)))
+        quiet = REPORT.replace("--every", "--quiet --every")
+        self.assertEqual(self.output_of(on_terminal(quiet)), "")
 
     def test_a_mistyped_number_can_be_lowered(self) -> None:
         self.assertEqual(self.deploy(4300), 0)
@@ -87,7 +111,7 @@ class JobsPageTest(ManualTest):
 
     def test_the_command_trims_an_id(self) -> None:
         self.output_of(REPORT)
-        padded = REPORT.replace("--every day", '--once " $(date +%F) "')
+        padded = REPORT.replace("--every day@03:00", '--once " $(date +%F) "')
         self.assertEqual(self.output_of(padded), "")
 
     def test_ids_equal_those_of_date_on_a_system_without_zones(self) -> None:
@@ -97,10 +121,12 @@ class JobsPageTest(ManualTest):
         self.assertEqual(len(rows), 4)
         for option, date in rows:
             before = self.output_of(date)
-            job = f"mount -t tmpfs empty /usr/share; ticketlock lock k {option} true"
+            job = (
+                f"mount -t tmpfs empty /usr/share; ticketlock lock jobs/k {option} true"
+            )
             self.output_of(f"unshare --mount sh -ec {shlex.quote(job)}")
             recorded = self.output_of(
-                "ticketlock show k -o json | jq -r .jobs.latest_success.once"
+                "ticketlock show jobs/k -o json | jq -r .jobs.latest_success.once"
             )
             self.assertIn(recorded, (before, self.output_of(date)))
 

@@ -3,32 +3,17 @@
 import re
 import shlex
 import signal
-import sys
 import tomllib
 
-from support.paths import ROOT, TARGET
-
-from manual.examples import ManualTest, blocks, section
-
-RUN_POSTGRES = """import signal, sys
-from support.postgres import empty_postgres
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-with empty_postgres() as url:
-    print(url, flush=True)
-    signal.pause()"""
+from manual.examples import LocalTest, ManualTest, blocks, section
 
 
-class OperateTest(ManualTest):
-    def use_a_network_without_a_server(self) -> None:
-        """Keeps the network of the test, and frees its default ports."""
-        keeper = self.start("echo started; exec sleep infinity")
-        keeper.expect("started")
-        self.server.stop()
-        self.server = keeper
-
+class UpdateTest(ManualTest):
     def test_health_shows_the_version_after_an_update(self) -> None:
         self.check_console(*blocks("docs/operate/updates.md", "console"))
 
+
+class OwnServersTest(LocalTest):
     def test_init_creates_the_files_for_the_secrets_of_kubernetes(self) -> None:
         page = "docs/operate/kubernetes.md"
         self.check_console(*blocks(page, "console"))
@@ -40,13 +25,8 @@ class OperateTest(ManualTest):
 
     def test_a_prefix_moves_to_a_second_partition(self) -> None:
         page = "docs/operate/partitions.md"
-        self.use_a_network_without_a_server()
-        database = self.start(
-            shlex.join([sys.executable, "-c", RUN_POSTGRES]),
-            PYTHONPATH=str(ROOT / "tests/python"),
-            CARGO_TARGET_DIR=str(TARGET),
-        )
-        self.variables["TICKETLOCK_STORE"] = database.expect("postgres://.*", 120)[0]
+        self.site.server.stop()
+        self.variables["TICKETLOCK_STORE"] = self.start_postgres()
 
         (start,) = blocks(page, "sh", "Add a partition")
         for serve in start.splitlines()[1:]:
@@ -75,7 +55,7 @@ class OperateTest(ManualTest):
         for name in names("restart") - values.keys():
             values[name] = str(int(defaults[name]) + 1)
 
-        self.use_a_network_without_a_server()
+        self.site.server.stop()
         settings = self.folder / "settings.toml"
         settings.touch()
         server = self.start(

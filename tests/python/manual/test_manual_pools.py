@@ -93,9 +93,9 @@ class PoolsPageTest(ManualTest):
         self.output_of(RESIZE)
         self.check_success(job, "testing on d")
 
-        pool = json.loads(
-            self.output_of("curl -sS localhost:8476/v1/pool?key=staging")
-        )["pool"]
+        curl = 'curl -sS --cacert $TICKETLOCK_CA --oauth2-bearer "$(cat $TICKETLOCK_TOKEN_FILE)"'
+        answer = self.output_of(f"{curl} $TICKETLOCK_ENDPOINT/v1/pool?key=staging")
+        pool = json.loads(answer)["pool"]
         (removed,) = (member for member in pool["members"] if member["is_removed"])
         self.assertEqual(removed["name"], "c")
         self.output_of(
@@ -158,7 +158,8 @@ class PoolsPageTest(ManualTest):
                 self.assertRegex(self.output_of(FREEZE), r"(?m)^deploy/ .*4\.2$")
                 longer = self.output_of("ticketlock freezes")
 
-                self.assertRegex(self.output_of(shorter), r"stays .*release 4\.2")
+                of_colleague = self.output_of(shorter, OPERATOR="bob")
+                self.assertRegex(of_colleague, r"stays .*release 4\.2")
                 self.assertEqual(self.output_of("ticketlock freezes"), longer)
                 self.output_of(THAW)
 

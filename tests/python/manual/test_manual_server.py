@@ -14,12 +14,12 @@ from support.certificates import create_certificate
 from support.commands import run
 from support.paths import ROOT
 
-from manual.examples import NEW_NETWORK, ManualTest, blocks
+from manual.examples import LocalTest, blocks
 
 NO_PERMISSION = 77
 
 
-class ProductionTest(ManualTest):
+class ProductionTest(LocalTest):
     """Runs a server with the files of the manual. Only their folders and the host name are replaced."""
 
     def setUp(self) -> None:
@@ -42,12 +42,8 @@ class ProductionTest(ManualTest):
         )
         self.output_of(self.localised(check))
 
-        self.server.stop()
-        serve = self.localised(check).removesuffix(" --check-config").split()
-        self.server = self.enterContext(
-            Child(*NEW_NETWORK, *serve, cwd=self.folder, env=self.variables)
-        )
-        self.server.expect("listening grpc=")
+        self.site.server.stop()
+        self.site.serve(self.localised(check).removesuffix(" --check-config"))
         self.variables["TICKETLOCK_CONFIG"] = "client.toml"
 
     def localised(self, text: str) -> str:
@@ -184,7 +180,7 @@ class ProductionTest(ManualTest):
             self.assertEqual(status, NO_PERMISSION, output)
 
 
-class SettingsTest(ManualTest):
+class SettingsTest(LocalTest):
     def test_the_three_forms_set_the_same_value(self) -> None:
         for command in blocks("docs/reference/settings.md", "sh")[0].splitlines():
             self.assertEqual(

@@ -4,7 +4,7 @@ import os
 import signal
 
 from manual.examples import (
-    ManualTest,
+    LocalTest,
     blocks,
     check_output,
     on_terminal,
@@ -14,7 +14,7 @@ from manual.examples import (
 FIRST_LOCK = "docs/start/first-lock.md"
 
 
-class StartTest(ManualTest):
+class StartTest(LocalTest):
     def test_the_installed_program_prints_its_version(self) -> None:
         (check,) = blocks("docs/start/install.md", "console")
         self.check_console(check)
@@ -23,10 +23,10 @@ class StartTest(ManualTest):
         serve, hold, why, history = shown_commands(
             "".join(blocks(FIRST_LOCK, "console"))
         )
-        self.assertEqual(serve.command, f"ticketlock {self.server.command[-1]}")
+        self.assertEqual(f"exec {serve.command}", self.site.server.command[-1])
         # Another thread writes the log, so its lines can come before the addresses.
         addresses = serve.output.splitlines()[0]
-        check_output(addresses, self.server.seen[-1])
+        check_output(addresses, self.site.server.seen[-1])
 
         first = self.start(hold.command)
         token = int(first.expect(r"^token (\d+)")[1])

@@ -2,7 +2,7 @@
 
 import re
 
-from manual.examples import ManualTest, blocks, section
+from manual.examples import LocalTest, ManualTest, blocks, section
 from support.commands import run
 from support.paths import ROOT
 
@@ -21,7 +21,14 @@ class MonitoringTest(ManualTest):
         self.output_of("ticketlock serve --config settings.toml --check-config")
 
 
-class TroubleshootingTest(ManualTest):
+class StuckLockTest(ManualTest):
+    def test_a_stuck_lock_becomes_free(self) -> None:
+        self.output_of("ticketlock lock deploy/web --detach --ttl 5m --owner root@ci")
+        for block in blocks(TROUBLESHOOTING, "console"):
+            self.check_console(block)
+
+
+class MessagesTest(LocalTest):
     def check_messages(self, heading: str, script: str) -> None:
         """Checks that a script provokes each message in the table below this heading."""
         cells = re.findall(r"(?m)^\| (`.*?) \|", section(TROUBLESHOOTING, heading))
@@ -30,11 +37,6 @@ class TroubleshootingTest(ManualTest):
         _, output = self.start(script).finish()
         for message in re.findall(r"`(.*?)`", " ".join(cells)):
             self.assertIn(message, output)
-
-    def test_a_stuck_lock_becomes_free(self) -> None:
-        self.output_of("ticketlock lock deploy/web --detach --ttl 5m --owner ann@ci")
-        for block in blocks(TROUBLESHOOTING, "console"):
-            self.check_console(block)
 
     def test_messages_about_the_connection(self) -> None:
         self.output_of("ticketlock init --dir secure localhost:9476")

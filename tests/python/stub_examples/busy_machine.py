@@ -2,8 +2,10 @@
 
 import os
 import unittest
+from contextlib import ExitStack
 from pathlib import Path
 
+from manual.sites import LocalSite
 from processes import Child
 from support.pauses import pause
 
@@ -16,7 +18,8 @@ HOLD_SECONDS = float(os.environ.get("TICKETLOCK_HOLD_SECONDS", "120"))
 class BusyMachineTest(unittest.TestCase):
     def test_16_holders_keep_their_locks_beside_eight_busy_loops(self) -> None:
         code = Path(__file__).with_name("stream_holder.cc").read_text()
-        scene = self.enterContext(Scene(build(CPP, "stream-holder", code)))
+        site = LocalSite(self.enterContext(ExitStack()))
+        scene = Scene(site, build(CPP, "stream-holder", code))
         for _ in range(8):
             self.enterContext(Child("sh", "-c", "while :; do :; done"))
 

@@ -1,21 +1,21 @@
-"""A server with its default settings, and the clients that a test starts against it."""
+"""A server of the manual, and the clients that a test starts against it."""
 
 import json
 import os
+import shlex
 import signal
 import subprocess
-import tempfile
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
 from manual.examples import Terminal
-from processes import BOUND_SECONDS, Server, binary, free_port
-from support.commands import run
+from manual.sites import LocalSite
+from processes import BOUND_SECONDS
 from support.pauses import wait_for
 
-from stub_examples.programs import VARIABLES, Program
+from stub_examples.programs import Program
 
-KEY = "reports/daily"
+KEY = "jobs/daily"
 
 
 class Client(Terminal):
@@ -47,34 +47,25 @@ class Client(Terminal):
         return super().stop()
 
 
-class Scene(ExitStack):
-    def __init__(self, program: Program) -> None:
-        super().__init__()
+class Scene:
+    def __init__(self, site: LocalSite, program: Program) -> None:
+        self.site = site
         self.program = program
-        self.address = f"127.0.0.1:{free_port()}"
-        self.folder = self.enter_context(tempfile.TemporaryDirectory())
-        self.start_server()
-
-    def start_server(self) -> None:
-        self.server = self.enter_context(
-            Server(listen=self.address, store=f"file:{self.folder}/data")
-        )
-        self.callback(self.server.process.kill)
 
     def silence_server(self) -> None:
-        self.server.process.send_signal(signal.SIGSTOP)
+        self.site.server.process.send_signal(signal.SIGSTOP)
+        self.site.cleanup.callback(self.site.server.process.kill)
 
-    def start(self, *arguments: str) -> Client:
+    def start(self, *arguments: str, **variables: str) -> Client:
+        in_folder = ["env", f"--chdir={self.program.folder}"]
+        command = shlex.join([*in_folder, *self.program.command.split(), *arguments])
         client = Client(
-            "env",
-            *self.program.command.split(),
-            *arguments,
-            cwd=self.program.folder,
-            env=VARIABLES | {"LOCK_SERVER": self.address},
+            *self.site.shell(f"exec {command}"),
+            env=self.site.variables | variables,
             stdin=subprocess.PIPE,
             start_new_session=True,
         )
-        return self.enter_context(client)
+        return self.site.cleanup.enter_context(client)
 
     def start_waiter(self) -> Client:
         before = len(self.waiters())
@@ -84,31 +75,24 @@ class Scene(ExitStack):
 
     def command(self, line: str) -> str:
         """Runs `ticketlock` with these arguments."""
-        return run(
-            binary("TICKETLOCK_BIN"),
-            *line.split(),
-            "--endpoint",
-            f"http://{self.address}",
-        ).stdout
+        return self.site.run(f"ticketlock {line}")
 
     def take(self) -> int:
         """Takes the lock for another owner, and returns its token."""
         return int(self.command(f"lock {KEY} --detach --quiet --ttl 10m --owner other"))
 
-    def read(self, path: str) -> Any:
-        return json.loads(
-            run("curl", "-fsS", f"http://{self.address}/v1/{path}").stdout
-        )
+    def show(self, key: str) -> Any:
+        return json.loads(self.command(f"show {key} -o json"))
 
     def waiters(self) -> list[dict[str, Any]]:
-        return self.read(f"locks/{KEY}")["lock"].get("waiters", [])
+        return self.show(KEY)["waiters"]
 
     def tokens(self, key: str = KEY) -> list[int]:
-        holders = self.read(f"locks/{key}")["lock"].get("holders", [])
+        holders = self.show(key)["holders"]
         return [int(holder["fencing_token"]) for holder in holders]
 
     def check_released(self) -> None:
         """Checks that the key is free, and that its last lock has ended with an unlock."""
         assert not self.tokens()
-        events = self.read(f"history?key={KEY}")["events"]
-        assert events[0]["event"]["kind"].endswith("RELEASED"), events
+        _, latest, *_ = self.command(f"history {KEY}").splitlines()
+        assert latest.split()[0] in ("released", "succeeded"), latest

@@ -5,7 +5,9 @@ import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
+from manual.sites import LocalSite, TeamSite
 from processes import BOUND_SECONDS
 from support.pauses import pause, wait_for
 
@@ -30,6 +32,22 @@ def complete(client: Client) -> None:
 def as_printed(scene: Scene) -> None:
     scene.start().check_end(status=0, steps=3)
     scene.check_released()
+
+
+def local_server(scene: Scene) -> None:
+    complete(scene.start())
+    scene.check_released()
+
+
+def other_settings(scene: Scene) -> None:
+    """The access token can be in a variable, or in a file from Windows. The endpoint can be a list."""
+    secret = scene.site.run('cat "$TICKETLOCK_TOKEN_FILE"').strip()
+    complete(scene.start(TICKETLOCK_TOKEN_FILE="", TICKETLOCK_TOKEN=secret))
+
+    file = scene.site.folder / "token"
+    file.write_text(f"{secret}\r\n", "utf-8-sig")
+    servers = f"{scene.site.variables['TICKETLOCK_ENDPOINT']}/,https://localhost:1"
+    complete(scene.start(TICKETLOCK_TOKEN_FILE=str(file), TICKETLOCK_ENDPOINT=servers))
 
 
 def wait_and_garbage_collection(scene: Scene) -> None:
@@ -102,12 +120,12 @@ def restart(scene: Scene, stop: signal.Signals, outage_seconds: float) -> None:
     token = holder.await_step(1)
     waiter = scene.start_waiter()
 
-    scene.server.process.send_signal(stop)
-    scene.server.process.wait(BOUND_SECONDS)
+    scene.site.server.process.send_signal(stop)
+    scene.site.server.process.wait(BOUND_SECONDS)
     waiter.check_end(status=1, steps=0)
     holder.end_steps(1)
     pause(outage_seconds)
-    scene.start_server()
+    scene.site.start_server()
 
     holder.await_step(2)
     assert scene.tokens() == [token]
@@ -170,6 +188,8 @@ def silent_server(scene: Scene) -> None:
 
 QUICK = [
     as_printed,
+    local_server,
+    other_settings,
     wait_and_garbage_collection,
     refusal,
     loss,
@@ -182,8 +202,9 @@ SLOW = [silent_server, blocking_work, killed_holder, slow_restart]
 
 
 def play(situation: Situation, program: Program) -> None:
-    with Scene(program) as scene:
-        situation(scene)
+    site_type = LocalSite if situation is local_server else TeamSite
+    with ExitStack() as cleanup:
+        situation(Scene(site_type(cleanup), program))
 
 
 def check_table(

@@ -2,7 +2,6 @@
 
 #include <grpcpp/grpcpp.h>
 
-#include <cstdlib>
 #include <iostream>
 
 #include "ticketlock/v1/service.grpc.pb.h"
@@ -10,7 +9,7 @@
 namespace v1 = ticketlock::v1;
 
 int main(int, char** arguments) {
-  v1::LockService::Stub locks(grpc::CreateChannel(std::getenv("LOCK_SERVER"), grpc::InsecureChannelCredentials()));
+  v1::LockService::Stub locks(grpc::CreateChannel("127.0.0.1:8476", grpc::InsecureChannelCredentials()));
   v1::LockRequest request;
   request.set_key(arguments[1]);
   request.set_owner("ann");

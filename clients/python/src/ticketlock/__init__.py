@@ -1,12 +1,29 @@
 """Client of Ticketlock, a fair distributed lock service. `ticketlock.aio` contains the same for asyncio.
 
-    with ticketlock.Client() as client, client.lock("reports/daily") as lock:
-        ...  # Send lock.fencing_token with each write.
+with ticketlock.Client() as client, client.lock("jobs/daily") as lock:
+    ...  # Send lock.fencing_token with each write.
 """
 
 from ticketlock.blocking import Client, Lock
-from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable, WorkInterrupted, WorkUnconfirmed
-from ticketlock.info import Freeze, Holder, LockInfo, Outcome, Promotion, ReleaseRequest, WaitDetails, Waiter
+from ticketlock.errors import (
+    AlreadyDone,
+    Error,
+    LockLost,
+    NotAcquired,
+    Unavailable,
+    WorkInterrupted,
+    WorkUnconfirmed,
+)
+from ticketlock.info import (
+    Freeze,
+    Holder,
+    LockInfo,
+    Outcome,
+    Promotion,
+    ReleaseRequest,
+    WaitDetails,
+    Waiter,
+)
 
 __all__ = [
     "AlreadyDone",
