@@ -37,6 +37,12 @@ impl Reloader {
         Ok(())
     }
 
+    /// Lets the server warn that its settings could not be read again. `None` ends the warning.
+    #[doc(hidden)]
+    pub fn set_problem(&self, problem: Option<String>) {
+        self.service.set_reload_problem("settings", problem);
+    }
+
     /// Applies [`ServerOptions::monitored_jobs`] and [`ServerOptions::overdue_after`], and ignores the other options.
     pub fn set_monitored_jobs(&self, options: &ServerOptions) {
         self.service.set_monitored_jobs(options);

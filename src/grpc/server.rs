@@ -15,7 +15,8 @@ use tokio::net::TcpListener;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
 use tower::Layer as _;
 
 use super::locks::api::LockApi;
@@ -256,7 +257,7 @@ impl Server {
             routes = routes.add_service(admin.clone());
         }
         let admin_routes = self.operator_routes(local_operators).add_service(admin);
-        let socket_routes = with_queries(admin_routes, &locks);
+        let socket_routes = with_queries(admin_routes.add_service(self.health_calls(&health)), &locks);
 
         let (stop, stopped) = watch::channel(false);
         let serving_admins = async {
@@ -374,6 +375,11 @@ impl Server {
         LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
     }
 
+    fn health_calls(&self, health: &HealthReporter) -> HealthServer<HealthService> {
+        let service = HealthService::from_health_reporter(health.clone());
+        HealthServer::new(service).max_decoding_message_size(self.service.config().limits.request_bytes_max)
+    }
+
     /// Returns `OperatorService`, `ControlService` and `ConsoleService` for one listener.
     fn operator_routes(&self, api: OperatorApi) -> Routes {
         let bytes_max = self.service.config().limits.request_bytes_max;
@@ -393,9 +399,6 @@ impl Server {
         operators: Routes,
     ) -> Result<Routes, ServeError> {
         let bytes_max = self.service.config().limits.request_bytes_max;
-        let health = tonic_health::server::HealthService::from_health_reporter(health.clone());
-        let health = tonic_health::pb::health_server::HealthServer::new(health).max_decoding_message_size(bytes_max);
-
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(ticketlock_proto::FILE_DESCRIPTOR_SET)
@@ -408,7 +411,7 @@ impl Server {
 
         let grpc = operators
             .add_service(locks)
-            .add_service(health)
+            .add_service(self.health_calls(health))
             .add_service(reflection_v1)
             .add_service(reflection_v1alpha);
         let http = http_api::router(grpc.clone())?;
@@ -472,12 +475,17 @@ impl Server {
         );
     }
 
-    /// Tells the service about a replaced certificate, and logs the changes of its warnings. Never ends.
+    /// Tells the service about reloaded files, and logs the changes of its warnings. Never ends.
     async fn follow_warnings(&self) {
         let mut log = WarningLog::default();
         loop {
             let expiry = self.tls.as_deref().and_then(Tls::expiry);
             self.service.set_certificate_expiry(expiry);
+            let problem = self.tls.as_deref().and_then(Tls::reload_problem);
+            self.service.set_reload_problem("certificate", problem);
+            let problem = self.access.as_deref().and_then(Access::reload_problem);
+            self.service.set_reload_problem("access file", problem);
+
             log.update(&self.service);
             self.service.clock().sleep(HEALTH_INTERVAL).await;
         }

@@ -8,6 +8,7 @@ use crate::system::clock::{rfc3339, unix_seconds};
 
 /// The server warns this long before its certificate expires.
 const CERTIFICATE_NOTICE_SECONDS: u64 = 14 * 24 * 60 * 60;
+const RENEW: &str = "Renew it with `ticketlock init --renew`, or replace the files if they are your own.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WarningKind {
@@ -17,16 +18,18 @@ pub(crate) enum WarningKind {
     CertificateExpired,
     CertificateExpiring,
     GrantsPaused,
+    ReloadFailed,
 }
 
 impl WarningKind {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::HangingCommit,
         Self::SlowCommits,
         Self::CannotTakeOver,
         Self::CertificateExpired,
         Self::CertificateExpiring,
         Self::GrantsPaused,
+        Self::ReloadFailed,
     ];
 
     /// Returns the name in the API, the metrics and the log.
@@ -38,6 +41,7 @@ impl WarningKind {
             Self::CertificateExpired => "certificate_expired",
             Self::CertificateExpiring => "certificate_expiring",
             Self::GrantsPaused => "grants_paused",
+            Self::ReloadFailed => "reload_failed",
         }
     }
 }
@@ -70,6 +74,7 @@ impl Service {
             warnings.extend(self.standby_warning());
         }
         warnings.extend(self.certificate_warning());
+        warnings.extend(self.reload_warning());
         warnings.extend(self.pause_warning());
         warnings
     }
@@ -86,6 +91,32 @@ impl Service {
 
     pub(crate) fn set_certificate_expiry(&self, expiry: Option<u64>) {
         *self.shards.context.certificate_expiry.lock() = expiry;
+    }
+
+    /// Begins the warning that a file could not be loaded again, or ends it if there is no problem.
+    pub(crate) fn set_reload_problem(&self, file: &'static str, problem: Option<String>) {
+        let mut problems = self.shards.context.reload_problems.lock();
+        match problem {
+            Some(problem) => problems.insert(file, problem),
+            None => problems.remove(file),
+        };
+    }
+
+    fn reload_warning(&self) -> Option<Warning> {
+        let problems = self.shards.context.reload_problems.lock().clone();
+        if problems.is_empty() {
+            return None;
+        }
+        let (files, reasons): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
+        Some(Warning {
+            kind: WarningKind::ReloadFailed,
+            message: format!(
+                "This server could not reload its {}, so the earlier content still applies. Correct the content or \
+                 the permissions, and reload the server.",
+                files.join(" and its ")
+            ),
+            reason: Some(reasons.join("; ")),
+        })
     }
 
     fn commit_warnings(&self) -> Vec<Warning> {
@@ -129,13 +160,11 @@ impl Service {
         match expiry.checked_sub(unix_seconds()) {
             None => Some(Warning::new(
                 WarningKind::CertificateExpired,
-                format!(
-                    "A certificate in tls-cert has expired at {time}, so clients may refuse this server. Renew it."
-                ),
+                format!("A certificate in tls-cert has expired at {time}, so clients may refuse this server. {RENEW}"),
             )),
             Some(left) if left < CERTIFICATE_NOTICE_SECONDS => Some(Warning::new(
                 WarningKind::CertificateExpiring,
-                format!("A certificate in tls-cert expires at {time}. Renew it before then."),
+                format!("A certificate in tls-cert expires at {time}. {RENEW}"),
             )),
             Some(_) => None,
         }

@@ -5,6 +5,7 @@ pub(in crate::service) mod latest_requests;
 pub(in crate::service) mod monitored_jobs;
 pub mod observer;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,6 +92,8 @@ pub(in crate::service) struct Context {
     pub(in crate::service) monitored_jobs: MonitoredJobs,
     /// The end of the validity of the server's certificate, in seconds since 1970.
     pub(in crate::service) certificate_expiry: Mutex<Option<u64>>,
+    /// The files that could not be loaded again, as a message calls them, with their errors.
+    pub(in crate::service) reload_problems: Mutex<BTreeMap<&'static str, String>>,
     last_id: AtomicU64,
     /// The time until which the server has read for pages and snapshots, if each key and ticket takes [`READ_TIME`].
     reading_until: Mutex<Time>,
@@ -139,6 +142,7 @@ impl Context {
             last_failure: Mutex::default(),
             last_stop: Mutex::default(),
             certificate_expiry: Mutex::default(),
+            reload_problems: Mutex::default(),
             last_id: AtomicU64::new(0),
             reading_until: Mutex::default(),
             tasks: Handle::current(),
