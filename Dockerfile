@@ -24,12 +24,13 @@ LABEL org.opencontainers.image.title="ticketlock" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /image/ /
 USER 65532:65532
+# The server recognises this exact value, and does not let it override a database in its settings.
 ENV TICKETLOCK_STORE=file:/data
 # For the socket for operators, if the store is a database.
 ENV RUNTIME_DIRECTORY=/data
 VOLUME /data
 EXPOSE 8476 8477
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=3s --start-period=5s CMD ["/usr/local/bin/ticketlock", "health"]
+HEALTHCHECK --interval=10s --timeout=3s --start-period=5s CMD ["/usr/local/bin/ticketlock", "health", "--socket-dir", "/data"]
 ENTRYPOINT ["/usr/local/bin/ticketlock"]
 CMD ["serve", "--listen", "0.0.0.0:8476", "--insecure", "--http", "0.0.0.0:8477"]

@@ -74,7 +74,7 @@ install -d "$root/etc/ticketlock"
 install -D -m 755 packaging/cli-postinst "$root/DEBIAN/postinst"
 deb ticketlock-cli ticketlock libgcc-s1 "the command, without a service"
 
-install -D -m 644 packaging/ticketlock.service "$root/lib/systemd/system/ticketlock.service"
+install -D -m 644 -t "$root/lib/systemd/system" packaging/*.service packaging/*.timer
 # After a change of this file, dpkg asks each administrator who has edited it, which stops an unattended update.
 install -m 644 packaging/ticketlock.toml "$root/etc"
 install -m 755 packaging/postinst packaging/prerm packaging/postrm "$root/DEBIAN"

@@ -19,10 +19,10 @@ use ticketlock::access::invitation::{BYTES_MAX, Invitation, InvitationError};
 use crate::running::assert_has;
 
 /// A folder for `--dir`.
-struct Site(TempDir);
+pub struct Site(TempDir);
 
 impl Site {
-    fn new(names: &str) -> Self {
+    pub fn new(names: &str) -> Self {
         let site = Self(tempfile::tempdir().expect("a folder"));
         site.run(&format!("init {names}"), 0);
         site
@@ -32,11 +32,11 @@ impl Site {
         self.0.path().join(name)
     }
 
-    fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).expect("a file")
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub fn write(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).expect("a file");
     }
 
@@ -50,11 +50,11 @@ impl Site {
         command
     }
 
-    fn run(&self, line: &str, code: i32) -> String {
+    pub fn run(&self, line: &str, code: i32) -> String {
         output_of(&mut self.command(line), code)
     }
 
-    fn invite(&self, arguments: &str) -> Invitation {
+    pub fn invite(&self, arguments: &str) -> Invitation {
         Invitation::parse(&self.run(&format!("invite {arguments}"), 0)).expect("an invitation")
     }
 
@@ -127,12 +127,47 @@ fn the_authority_is_limited_to_its_names() {
     for names in ["locks.example.com", "192.0.2.1", "locks.example.com 2001:db8::1"] {
         let site = Site::new(names);
         let earlier = site.contents();
-        for other in ["example.com", "clocks.example.com", "192.0.2.2", "2001:db8::2"] {
+        let mut others = vec!["example.com", "clocks.example.com"];
+        if names == "locks.example.com" {
+            others.extend(["192.0.2.2", "2001:db8::2"]);
+        }
+        for other in others {
             assert_has(&site.run(&format!("init --renew {other}"), 1), &["it is limited"]);
         }
         assert_has(&site.run("init example.com", 1), &["it is limited"]);
         assert_eq!(site.contents(), earlier);
     }
+}
+
+#[test]
+fn an_authority_for_an_address_says_that_it_signs_for_all() {
+    let site = Site(tempfile::tempdir().expect("a folder"));
+    assert_has(&site.run("init 192.0.2.1", 0), &["can sign for any IP address"]);
+    site.run("init --renew 2001:db8::2", 0);
+}
+
+#[test]
+fn only_a_new_standby_requires_a_database() {
+    let site = Site::new("a.example.com b.example.com");
+    let check = |options: &[&str], code| {
+        let mut command = serve_command(&["--check-config", "--config"]);
+        output_of(command.arg(site.path("ticketlock.toml")).args(options), code)
+    };
+    site.run("init b.example.com", 0);
+    check(&[], 0);
+
+    fs::remove_file(site.path("ticketlock.toml")).expect("a file");
+    site.run("init b.example.com", 0);
+    assert_has(&check(&[], 78), &["require-database: a standby needs the database"]);
+    check(&["--store=memory:"], 78);
+    check(&["--store=postgres://ann@127.0.0.1/locks"], 0);
+
+    site.write(
+        "ticketlock.toml",
+        &site.read("ticketlock.toml").replace("require-database = true", ""),
+    );
+    site.run("init b.example.com", 0);
+    check(&[], 0);
 }
 
 #[test]
@@ -177,8 +212,8 @@ fn a_changed_setting_stays_with_its_comments() {
 #[test]
 fn a_lost_line_can_be_removed() {
     let site = Site::new("localhost");
-    let full = fs::File::create("/dev/full").expect("a device");
-    let message = output_of(site.command("invite ann --operator").stdout(full), 1);
+    let closed = test_support::programs::closed_output();
+    let message = output_of(site.command("invite ann --operator").stdout(closed), 1);
     let (_, advice) = message.split_once("end it with ").expect("advice");
     let (option, _) = advice.split_once(',').expect("an option");
     site.run(&format!("invite {option}"), 0);

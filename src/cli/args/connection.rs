@@ -1,10 +1,12 @@
 //! Options that name the server, and identify the client.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{StringValueParser, TypedValueParser as _};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 use ticketlock_client::{Client, ClientBuilder, ClientTls, Error};
 
 use crate::cli::invitation;
@@ -13,16 +15,44 @@ use crate::cli::invitation;
 pub const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:8476";
 /// The settings of all commands on this host that use a server. Jobs of cron have no environment variables.
 pub const HOST_FILE: &str = "/etc/ticketlock/client.toml";
+/// Has a folder for each account for which root has joined.
+pub const ACCOUNTS_FOLDER: &str = "/etc/ticketlock/users";
+pub const FILE_IN_HOME: &str = ".config/ticketlock/client.toml";
 
-/// Returns the path of this user's settings, which win over [`HOST_FILE`].
+/// Returns the places of this user's settings. The first file that exists hides the others.
+pub fn client_files() -> impl Iterator<Item = PathBuf> {
+    [user_file(), account_file(), Some(HOST_FILE.into())]
+        .into_iter()
+        .flatten()
+}
+
+/// Returns the path of the settings that `join --user` has written for this user.
+fn account_file() -> Option<PathBuf> {
+    let mut folders = std::fs::read_dir(ACCOUNTS_FOLDER)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path());
+    let folder = match whoami::username() {
+        Ok(name) => Path::new(ACCOUNTS_FOLDER).join(name),
+        // The static program cannot look up a user of LDAP.
+        Err(_) => folders.find(|folder| is_own(&folder.join("client.token")))?,
+    };
+    Some(folder.join("client.toml"))
+}
+
+fn is_own(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.uid() == geteuid().as_raw())
+}
+
+/// Returns the path of the settings in this user's home directory.
 ///
 /// Root has none, because `sudo` can keep another user's HOME. XDG_CONFIG_HOME is ignored, because cron lacks it.
 pub fn user_file() -> Option<PathBuf> {
-    if rustix::process::geteuid().is_root() {
+    if geteuid().is_root() {
         return None;
     }
     let home = std::env::home_dir().filter(|home| home.is_absolute())?;
-    Some(home.join(".config/ticketlock/client.toml"))
+    Some(home.join(FILE_IN_HOME))
 }
 
 /// True if the permissions of a file do not let this user read it.
@@ -118,7 +148,10 @@ fn explain_token_file(path: &Path, error: Error) -> Error {
     if !is_forbidden(path) {
         return error;
     }
-    Error::Argument(format!("{error}; use sudo, or run `ticketlock join` as this user"))
+    let name = whoami::username().unwrap_or_else(|_| "NAME".to_owned());
+    Error::Argument(format!(
+        "{error}; use sudo, or run `ticketlock join` as this user, or `sudo ticketlock join --user {name}`"
+    ))
 }
 
 /// The variable with the token of the client. `ticketlock lock` does not pass it on to its command.

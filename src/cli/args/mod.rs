@@ -183,6 +183,10 @@ impl Command {
 pub struct BackupArgs {
     /// Path of the new file. An existing file is not overwritten.
     pub file: PathBuf,
+    /// Use the server whose socket for operators is in or below this folder, such as /data in a container. That needs
+    /// no address or certificate. If no server is there, the endpoint applies.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
+    pub socket_dir: Option<PathBuf>,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,
@@ -448,6 +452,10 @@ pub struct RevokeArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct HealthArgs {
+    /// Use the server whose socket for operators is in or below this folder, such as /data in a container. That needs
+    /// no address or certificate. If no server is there, the endpoint applies.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
+    pub socket_dir: Option<PathBuf>,
     /// Format of the output.
     #[arg(short, long, default_value = "table")]
     pub output: Format,

@@ -89,6 +89,18 @@ pub struct ServeArgs {
     /// servers: see docs/operate/partitions.md. memory: loses them when the server stops.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
+    /// Refuse to start unless the store is a database that servers can share. `ticketlock init` sets this for a
+    /// standby, which would otherwise grant the same locks as the active server.
+    #[arg(
+        long,
+        env = "TICKETLOCK_REQUIRE_DATABASE",
+        value_name = "BOOL",
+        hide_short_help = true
+    )]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
+    #[arg(hide_default_value = true, hide_possible_values = true)]
+    #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+    pub require_database: bool,
     /// When the file store syncs a change to the disk. `always` does that before it answers. `background` answers
     /// requests for short leases first. After a power loss, the server then grants nothing for the time of
     /// `--unsynced-lease-max`.

@@ -24,6 +24,9 @@ pub struct InitArgs {
     /// Replace the server's certificate, and add the given names to it. Clients need no change.
     #[arg(long)]
     pub renew: bool,
+    /// Only renew a certificate of `init` that has less than 60 days left. The package runs this each day.
+    #[arg(long, requires = "renew", conflicts_with = "names")]
+    pub if_expiring: bool,
     #[arg(from_global)]
     pub config: Option<PathBuf>,
 }
@@ -72,6 +75,10 @@ pub struct InviteArgs {
     As root, it writes the settings to /etc/ticketlock, and otherwise to ~/.config/ticketlock."
 )]
 pub struct JoinArgs {
+    /// As root, join for this account, such as www-data. Its settings go to /etc/ticketlock/users/NAME, so it needs no
+    /// home directory.
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
     /// Replace the settings for another server or another identity.
     #[arg(long)]
     pub replace: bool,

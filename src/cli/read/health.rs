@@ -6,44 +6,39 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use ticketlock_client::{Error, ServerInfo, ServerWarning};
+use ticketlock_client::{Client, Error, ServerInfo, ServerWarning};
 use ticketlock_input::without_secrets;
 
+use super::survey::{self, Answer};
 use crate::cli::args::HealthArgs;
-use crate::cli::args::connection::{CredentialArgs, ServerArgs, builder_for};
+use crate::cli::args::connection::{CredentialArgs, ServerArgs};
 use crate::cli::client::connect;
 use crate::cli::exit;
 use crate::cli::output::json::ms;
 use crate::cli::output::{Format, print_json, print_line, printable, short_duration};
-
-/// The time that a further address has to respond. It is short, so that a dead standby does not make a health check
-/// time out.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::cli::server::socket::SocketServer;
 
 /// The server that clients would use. Only this one decides the exit status.
 struct ActiveServer {
     url: String,
     is_serving: bool,
     /// `None` if it has stopped responding.
-    info: Option<ServerInfo>,
-    partition: Option<String>,
+    answer: Option<Answer>,
     /// The time for which it still grants nothing after a crash.
     paused_for: Option<Duration>,
-    warnings: Vec<ServerWarning>,
 }
 
 /// What one of the named addresses says about itself.
 struct Report {
     url: String,
     /// The error describes why there is no answer.
-    answer: Result<ServerInfo, String>,
-    warnings: Vec<ServerWarning>,
+    answer: Result<Answer, String>,
 }
 
 impl Report {
     fn role(&self) -> &'static str {
         match &self.answer {
-            Ok(info) if info.active_for.is_some() => "ACTIVE",
+            Ok(answer) if answer.info.active_for.is_some() => "ACTIVE",
             Ok(_) => "STANDBY",
             Err(_) => "UNREACHABLE",
         }
@@ -52,11 +47,23 @@ impl Report {
 
 /// Prints the state of the active server, a line for each other address, and then the warnings.
 pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
-    let active = find_active(&args).await?;
-    let reports = ask_all(&args.connection.server, &active).await;
+    let (active, reports) = match SocketServer::find(args.socket_dir.as_deref()).await {
+        Some(local) => (
+            ask_active(&local.client, local.path.display().to_string()).await?,
+            Vec::new(),
+        ),
+        None => {
+            let client = connect(&args.connection).await?;
+            let active = ask_active(&client, client.server_url()).await?;
+            let reports = ask_all(&args.connection.server, &active).await;
+            (active, reports)
+        }
+    };
+    let answers = reports.iter().filter_map(|report| report.answer.as_ref().ok());
+    let different_stores = survey::find_different_stores(active.answer.iter().chain(answers));
 
     match args.output {
-        Format::Json => print_json(&health_json(&active, &reports))?,
+        Format::Json => print_json(&health_json(&active, &reports, different_stores))?,
         Format::Table => {
             print_line(&active_line(&active))?;
             if let Some(left) = active.paused_for {
@@ -64,15 +71,19 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
                 print_line(&format!(
                     "PAUSED for {left}: a crash may have made the server forget locks, so it only renews and releases"
                 ))?;
+                print_line("To end the pause earlier, see `ticketlock end-pause --help`.")?;
             }
             let others = Vec::from_iter(reports.iter().filter(|report| report.url != active.url));
             for report in &others {
                 print_line(&report_line(report))?;
             }
 
-            print_warnings(&active.url, &active.warnings)?;
-            for report in others {
-                print_warnings(&report.url, &report.warnings)?;
+            let answers = others.iter().filter_map(|report| report.answer.as_ref().ok());
+            for answer in active.answer.iter().chain(answers) {
+                print_warnings(answer)?;
+            }
+            if let Some(warning) = different_stores {
+                print_line(&printable(&format!("WARNING {warning}")))?;
             }
         }
     }
@@ -85,30 +96,25 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Leaves out a pause, which has its own line.
-fn print_warnings(url: &str, warnings: &[ServerWarning]) -> anyhow::Result<()> {
+fn print_warnings(Answer { url, warnings, .. }: &Answer) -> anyhow::Result<()> {
     for warning in warnings.iter().filter(|warning| warning.kind != "grants_paused") {
         print_line(&printable(&format!("WARNING {url} {}", warning.message)))?;
     }
     Ok(())
 }
 
-async fn find_active(args: &HealthArgs) -> anyhow::Result<ActiveServer> {
-    let client = connect(&args.connection).await?;
+async fn ask_active(client: &Client, url: String) -> anyhow::Result<ActiveServer> {
     let is_serving = client.health().await?;
-    let answers =
-        tokio::try_join!(biased; client.server_info(), client.partition(), client.paused_for(), client.warnings());
-    let (info, partition, paused_for, warnings) = match answers {
-        Ok((info, partition, paused_for, warnings)) => (Some(info), partition, paused_for, warnings),
-        Err(error) if error.is_unavailable() => (None, None, None, Vec::new()),
+    let (answer, paused_for) = match tokio::try_join!(biased; Answer::of(client, url.clone()), client.paused_for()) {
+        Ok((answer, paused_for)) => (Some(answer), paused_for),
+        Err(error) if error.is_unavailable() => (None, None),
         Err(error) => return Err(Error::into(error)),
     };
     Ok(ActiveServer {
-        url: client.server_url(),
+        url,
         is_serving,
-        info,
-        partition,
+        answer,
         paused_for,
-        warnings,
     })
 }
 
@@ -125,25 +131,14 @@ async fn ask_all(server: &ServerArgs, active: &ActiveServer) -> Vec<Report> {
 
 async fn report_of(endpoint: &str, credentials: &CredentialArgs, active: &ActiveServer) -> Report {
     let url = without_secrets(endpoint);
-    let asked = match &active.info {
-        Some(info) if url == active.url => Ok((info.clone(), active.warnings.clone())),
-        _ => ask(endpoint, credentials).await,
+    let asked = match &active.answer {
+        Some(answer) if url == active.url => Ok(answer.clone()),
+        _ => survey::ask(endpoint, |builder| credentials.apply(builder)).await,
     };
-    let (answer, warnings) = match asked {
-        Ok((info, warnings)) => (Ok(info), warnings),
-        Err(error) => (Err(describe_error(error)), Vec::new()),
-    };
-    Report { url, answer, warnings }
-}
-
-/// Asks the server at exactly this address, even if it is a standby.
-async fn ask(endpoint: &str, credentials: &CredentialArgs) -> Result<(ServerInfo, Vec<ServerWarning>), Error> {
-    let builder = builder_for(&[endpoint.to_owned()])
-        .accept_standby(true)
-        .connect_timeout(ANSWER_TIMEOUT)
-        .call_timeout(ANSWER_TIMEOUT);
-    let client = credentials.apply(builder)?.connect().await?;
-    tokio::try_join!(biased; client.server_info(), client.warnings())
+    Report {
+        url,
+        answer: asked.map_err(describe_error),
+    }
 }
 
 /// Describes an error without the address, which the line already has.
@@ -162,11 +157,11 @@ fn status(active: &ActiveServer) -> &'static str {
 
 fn active_line(active: &ActiveServer) -> String {
     let status = status(active);
-    match &active.info {
-        Some(info) => format!(
+    match &active.answer {
+        Some(answer) => format!(
             "{status} {} {}",
             active.url,
-            describe(info, active.partition.as_deref())
+            describe(&answer.info, answer.partition.as_deref())
         ),
         None => status.to_owned(),
     }
@@ -174,7 +169,7 @@ fn active_line(active: &ActiveServer) -> String {
 
 fn report_line(report: &Report) -> String {
     let text = match &report.answer {
-        Ok(info) => describe(info, None),
+        Ok(answer) => describe(&answer.info, None),
         Err(problem) => problem.clone(),
     };
     printable(&format!("{} {} {text}", report.role(), report.url))
@@ -192,36 +187,43 @@ fn describe(info: &ServerInfo, partition: Option<&str>) -> String {
     text
 }
 
-fn health_json(active: &ActiveServer, reports: &[Report]) -> Value {
-    let info = active.info.as_ref();
+fn health_json(active: &ActiveServer, reports: &[Report], different_stores: Option<String>) -> Value {
+    let answer = active.answer.as_ref();
+    let info = answer.map(|answer| &answer.info);
+    let mut warnings = warnings_json(answer);
+    if let Some(message) = different_stores {
+        warnings.push(json!({ "kind": "different_stores", "message": message }));
+    }
+
     json!({
         "status": status(active),
         "server": active.url,
         "active_ms": info.and_then(|info| info.active_for).map(ms),
         "version": info.map(|info| &info.version),
         "store": info.map(|info| &info.store),
-        "partition": active.partition,
+        "partition": answer.and_then(|answer| answer.partition.as_ref()),
         "paused_ms": active.paused_for.map(ms),
         "shards": info.map(|info| info.shards),
         "uptime_ms": info.map(|info| ms(info.uptime)),
-        "warnings": warnings_json(&active.warnings),
+        "warnings": warnings,
         "endpoints": reports.iter().map(report_json).collect::<Vec<_>>(),
     })
 }
 
 fn report_json(report: &Report) -> Value {
-    let info = report.answer.as_ref().ok();
+    let answer = report.answer.as_ref().ok();
+    let info = answer.map(|answer| &answer.info);
     json!({
         "endpoint": report.url,
         "role": report.role(),
         "version": info.map(|info| &info.version),
         "uptime_ms": info.map(|info| ms(info.uptime)),
         "error": report.answer.as_ref().err(),
-        "warnings": warnings_json(&report.warnings),
+        "warnings": warnings_json(answer),
     })
 }
 
-fn warnings_json(warnings: &[ServerWarning]) -> Vec<Value> {
+fn warnings_json(answer: Option<&Answer>) -> Vec<Value> {
     let to_json = |warning: &ServerWarning| json!({ "kind": warning.kind, "message": warning.message });
-    warnings.iter().map(to_json).collect()
+    answer.iter().flat_map(|answer| &answer.warnings).map(to_json).collect()
 }

@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ticketlock::config::values::StoreUrl;
+use ticketlock::config::values::{StoreUrl, parse_store};
 use ticketlock::service::IdSource;
 use ticketlock::store::journal::{Backup, Database, JournalContent, Journals};
 use ticketlock::store::{etcd, file, postgres};
 
 use super::show_store_warnings;
+use super::socket::SocketServer;
 use super::store_owner::create_for_service;
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
 use crate::cli::output::{Format, print_json, print_line, print_message, printable_json, shell_word, short_duration};
+use crate::cli::settings::{IMAGE_STORE, has_image_store};
 
 /// Clocks that differ by less than this need no warning.
 const CLOCK_LEAD_MAX: Duration = Duration::from_secs(60);
@@ -29,7 +31,10 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let exists = args.file.try_exists().with_context(written)?;
     anyhow::ensure!(!exists, "{path} already exists; nothing was changed");
 
-    let client = operator_builder(&args.connection).connect().await?;
+    let client = match SocketServer::find(args.socket_dir.as_deref()).await {
+        Some(local) => local.client,
+        None => operator_builder(&args.connection).connect().await?,
+    };
     let mut chunks = client.backup().await?;
     // The file has a random name, is only readable for this user, and is removed after an error.
     let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -87,6 +92,12 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         StoreUrl::Memory => anyhow::bail!("the memory store cannot be restored"),
     };
 
+    if has_image_store() && parse_store(IMAGE_STORE).as_ref() != Ok(&args.store) {
+        print_message(&format!(
+            "warning: the image's variable TICKETLOCK_STORE={IMAGE_STORE} overrides the settings, so name the restored \
+             store with `serve --store`"
+        ));
+    }
     if backup.clock_lead > CLOCK_LEAD_MAX && args.tokens_above.is_none() {
         print_message(&format!(
             "warning: the clock of the backup is {} ahead of this machine's, so the tokens that were issued after it are unknown. If a \

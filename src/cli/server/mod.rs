@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod partitions;
 pub mod serve;
+pub mod socket;
 mod store_owner;
 pub mod verify;
 

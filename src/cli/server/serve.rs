@@ -30,7 +30,7 @@ use crate::cli::args::{Command, HttpAddress, ListenAddress, ServeArgs, SyncMode}
 use crate::cli::client::host_name;
 use crate::cli::exit::ConfigurationError;
 use crate::cli::output;
-use crate::cli::settings::{Settings, list_problems};
+use crate::cli::settings::{Settings, is_database, list_problems};
 use crate::cli::signals::ServerSignals;
 
 /// The duration of an orderly shutdown.
@@ -56,13 +56,13 @@ pub async fn run(args: ServeArgs, settings: Settings) -> anyhow::Result<ExitCode
     };
     if args.print_config || args.check_config {
         let _log = start_log()?;
-        check(&args, settings.problems.clone()).await?;
+        check(&args, &settings).await?;
         return Ok(ExitCode::SUCCESS);
     }
 
     // Order: check before the log starts. Otherwise, the warnings about files would appear twice, because the server
     // reads them again.
-    let checked = check(&args, settings.problems.clone()).await;
+    let checked = check(&args, &settings).await;
     let log = start_log()?;
     let (mut config, listen) = checked?;
     config.limits = limits(&args);
@@ -196,14 +196,16 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
         let Command::Serve(args) = args.command else {
             return Ok(changed);
         };
-        check(&args, settings.problems).await?;
+        check(&args, &settings).await?;
         reloader.reload(limits(&args))?;
         reloader.set_monitored_jobs(&options(&args));
         log_filter.set(args.log);
         anyhow::Ok(changed)
     };
 
-    match reloaded.await {
+    let result = reloaded.await;
+    reloader.set_problem(result.as_ref().err().map(|error| format!("{error:#}")));
+    match result {
         Ok(changed) => {
             let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
             tracing::info!(
@@ -232,7 +234,9 @@ fn is_reloadable(option: &str) -> bool {
 
 /// Checks the settings, and the files that they name. Returns the configuration and the addresses for clients. An error
 /// contains all problems.
-async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
+async fn check(args: &ServeArgs, settings: &Settings) -> anyhow::Result<(ServerConfig, Vec<SocketAddr>)> {
+    let mut problems = settings.problems.clone();
+    check_database(args, settings, &mut problems);
     let listen = check_addresses(args, &mut problems).await;
     for problem in args.limits.0.contradictions() {
         // The names of options have hyphens, but those of the limits have underscores.
@@ -260,6 +264,19 @@ async fn check(args: &ServeArgs, mut problems: Vec<String>) -> anyhow::Result<(S
         ..ServerConfig::default()
     };
     Ok((config, listen))
+}
+
+/// Stops a server that is meant to share its locks, but would have a store of its own.
+fn check_database(args: &ServeArgs, settings: &Settings, problems: &mut Vec<String>) {
+    problems.extend(settings.store_conflict.clone());
+    if args.require_database && !is_database(&args.store) {
+        problems.push(format!(
+            "{}: a standby needs the database of the active server, or both would grant the same locks. Put its URL \
+             into {}. If this is the only server, remove require-database",
+            settings.source("require-database"),
+            settings.source("store")
+        ));
+    }
 }
 
 fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) {

@@ -3,6 +3,7 @@
 
 mod environment;
 mod file;
+mod image_store;
 mod value;
 
 use std::collections::BTreeMap;
@@ -12,13 +13,16 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use ticketlock::config::values::StoreUrl;
+use ticketlock::store;
 use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
-use super::args::connection::{HOST_FILE, user_file};
+use super::args::connection::client_files;
 use super::args::mix_ups::with_tip;
 use super::args::{Args, help, parse_overdue_after};
 use super::invitation::{self, INVITATION_VARIABLE};
 pub use file::text_of;
+pub use image_store::{IMAGE_STORE, has_image_store, is_database};
 pub use value::FILE_VARIABLE;
 use value::{change_all, has_type, hide_secrets, is_setting, remove_invalid, without_variable};
 
@@ -29,6 +33,8 @@ pub struct Settings {
     pub problems: Vec<String>,
     /// Messages about what is allowed, but probably a mistake.
     pub warnings: Vec<String>,
+    /// A problem that only stops a server. Other commands use the database of the configuration file.
+    pub store_conflict: Option<String>,
     /// The options of the subcommand, with their values.
     values: Vec<OptionValue>,
     /// For the name of an option, the option, variable, or file and line that has set it.
@@ -81,7 +87,7 @@ impl Settings {
             return Ok((args, settings));
         }
 
-        for file in user_file().into_iter().chain([PathBuf::from(HOST_FILE)]) {
+        for file in client_files() {
             // The token and the certificates in that file are not meant for other servers.
             if file.exists() && settings.uses_servers_of(&file) {
                 return Self::read_with(arguments, Defaults::ClientFile(&file));
@@ -159,7 +165,9 @@ impl Settings {
                     Some(path) => sources.extend(file::apply(&mut subcommand, &known, &path, problems)),
                     None => {}
                 }
-                sources.extend(environment::apply(&mut subcommand, given, problems));
+                subcommand = settings.check_image_store(subcommand, given);
+                let variables = environment::apply(&mut subcommand, given, &mut settings.problems);
+                settings.sources.extend(variables);
                 subcommand
             });
         }
@@ -181,6 +189,24 @@ impl Settings {
         settings.values.retain(|entry| position(&entry.option).is_some());
         settings.values.sort_by_key(|entry| position(&entry.option));
         Ok((Args::from_arg_matches(&matches)?, settings))
+    }
+
+    /// Order: call this after the configuration file is applied, and before the variables are.
+    fn check_image_store(&mut self, command: Command, given: &ArgMatches) -> Command {
+        let Some(source) = self.sources.get("store") else {
+            return command;
+        };
+        match image_store::find_overridden(&command, given) {
+            Some(store) if is_database(&store) => {
+                self.store_conflict = Some(image_store::describe_conflict(source));
+                command.mut_arg("store", without_variable)
+            }
+            Some(StoreUrl::File(dir)) if store::file::exists(&dir) => {
+                self.warnings.push(image_store::describe_unused(source));
+                command
+            }
+            _ => command,
+        }
     }
 
     /// Parses the arguments. The parser stops at the first invalid value, so this notes the problem, removes that
@@ -226,7 +252,7 @@ impl Settings {
             self.sources.insert(name.to_owned(), format!("--{name}"));
         }
 
-        let source = self.sources.get(name).map_or(name, String::as_str);
+        let source = self.source(name).to_owned();
         if (has_type(option, "DURATION") || has_type(option, "POLICY")) && has_months(&value) {
             self.warnings.push(format!("{source}: {value:?}: {MONTHS}"));
         }
@@ -252,6 +278,11 @@ impl Settings {
     /// True if no option, variable or file has set this option.
     pub fn is_default(&self, name: &str) -> bool {
         !self.sources.contains_key(name)
+    }
+
+    /// Returns the option, the variable, or the file and line that has set an option.
+    pub fn source<'a>(&'a self, name: &'a str) -> &'a str {
+        self.sources.get(name).map_or(name, String::as_str)
     }
 
     /// Returns the settings in the format of the configuration file, with their sources.

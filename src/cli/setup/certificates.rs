@@ -17,8 +17,8 @@ use rustls::server::ParsedCertificate;
 use ticketlock::clock::unix_seconds;
 use ticketlock_client::platform::{OsRandom, Random as _};
 use x509_cert::der::Decode as _;
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{self, SubjectAltName};
 
 pub type Certificate = CertificateDer<'static>;
 
@@ -26,17 +26,25 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 /// Apple's systems refuse a server's certificate that is valid for longer.
 const SERVER_DAYS: u32 = 825;
+/// A scheduled renewal comes long before the server's warning, which then means that it has failed.
+const RENEWAL_DAYS: u32 = 60;
 const PEM_LINE_LENGTH: usize = 64;
 
-/// Creates an authority that is only valid for these hosts, and for the names below them.
+/// Creates an authority that is only valid for these hosts, and for the names below them. If one of them is an IP
+/// address, it is valid for all addresses.
 pub fn new_authority(key: &KeyPair, hosts: &[String]) -> anyhow::Result<Certificate> {
     let mut parameters = authority_parameters(key);
     parameters.name_constraints = Some(constraints(hosts));
     Ok(parameters.self_signed(key)?.der().clone())
 }
 
-pub fn new_for_server(key: &KeyPair, hosts: &[String], authority_key: &KeyPair) -> anyhow::Result<Certificate> {
-    let mut parameters = basic_parameters("Ticketlock server", SERVER_DAYS);
+pub fn new_for_server(
+    key: &KeyPair,
+    hosts: &[String],
+    authorities: &[Certificate],
+    authority_key: &KeyPair,
+) -> anyhow::Result<Certificate> {
+    let mut parameters = basic_parameters(&common_name(hosts, authorities), SERVER_DAYS);
     parameters.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -45,6 +53,18 @@ pub fn new_for_server(key: &KeyPair, hosts: &[String], authority_key: &KeyPair) 
 
     let issuer = Issuer::new(authority_parameters(authority_key), authority_key);
     Ok(parameters.signed_by(key, &issuer)?.der().clone())
+}
+
+/// If a certificate only has addresses, GnuTLS requires a common name that the authority permits as a host name.
+fn common_name(hosts: &[String], authorities: &[Certificate]) -> String {
+    if hosts.iter().all(|host| is_address(host)) {
+        for permitted in permitted_names(authorities) {
+            if let GeneralName::DnsName(domain) = permitted {
+                return format!("ticketlock.{domain}");
+            }
+        }
+    }
+    "Ticketlock server".to_owned()
 }
 
 /// Invariant: all releases derive the same name from a key, because a renewal has to repeat that name.
@@ -73,30 +93,54 @@ fn basic_parameters(name: &str, days: u32) -> CertificateParams {
 }
 
 fn constraints(hosts: &[String]) -> NameConstraints {
-    let subnet = |address: IpAddr, bits: u8| GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(address, bits));
-    let mut names = Vec::new();
-    let mut addresses = Vec::new();
-    for host in hosts {
-        match host.parse::<IpAddr>() {
-            Ok(address) if address.is_ipv4() => addresses.push(subnet(address, 32)),
-            Ok(address) => addresses.push(subnet(address, 128)),
-            Err(_) => names.push(GeneralSubtree::DnsName(host.clone())),
-        }
-    }
+    let (addresses, mut names): (Vec<_>, Vec<_>) = hosts.iter().cloned().partition(|host| is_address(host));
 
-    // A kind of name that the constraints do not mention would be unlimited. No host has the domain `invalid`.
+    // A kind of name that the constraints do not mention is unlimited. No host has the domain `invalid`.
     if names.is_empty() {
-        names.push(GeneralSubtree::DnsName("invalid".to_owned()));
+        names.push("invalid".to_owned());
     }
+    // BoringSSL, which gRPC's C library uses, refuses a certificate with an address if any constraint is on addresses.
     let mut excluded_subtrees = Vec::new();
     if addresses.is_empty() {
-        excluded_subtrees.push(subnet(Ipv4Addr::UNSPECIFIED.into(), 0));
-        excluded_subtrees.push(subnet(Ipv6Addr::UNSPECIFIED.into(), 0));
+        for all in [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()] {
+            excluded_subtrees.push(GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(all, 0)));
+        }
     }
     NameConstraints {
-        permitted_subtrees: [names, addresses].concat(),
+        permitted_subtrees: names.into_iter().map(GeneralSubtree::DnsName).collect(),
         excluded_subtrees,
     }
+}
+
+pub fn is_address(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok()
+}
+
+/// True for an authority that version 0.5.0 has created for an IP address. BoringSSL refuses its certificates.
+pub fn lists_addresses(authorities: &[Certificate]) -> bool {
+    permitted_names(authorities)
+        .iter()
+        .any(|name| matches!(name, GeneralName::IpAddress(_)))
+}
+
+fn permitted_names(authorities: &[Certificate]) -> Vec<GeneralName> {
+    let mut names = Vec::new();
+    for authority in authorities.iter().filter_map(fields) {
+        if let Ok(Some((_, constraints))) = authority.get::<pkix::NameConstraints>() {
+            let subtrees = constraints.permitted_subtrees.unwrap_or_default();
+            names.extend(subtrees.into_iter().map(|subtree| subtree.base));
+        }
+    }
+    names
+}
+
+/// True if the first certificate has expired, or is near its end.
+pub fn is_expiring(chain: &[Certificate]) -> bool {
+    let soon = Duration::from_secs(unix_seconds()) + DAY * RENEWAL_DAYS;
+    chain
+        .first()
+        .and_then(fields)
+        .is_some_and(|fields| fields.validity.not_after.to_unix_duration() < soon)
 }
 
 /// True if a client that trusts these authorities accepts the chain now.

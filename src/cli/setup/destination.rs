@@ -38,6 +38,12 @@ pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::R
     };
     let chain = pem::certificates(path)?;
     if let Some(problem) = pem::find_expired(path, &chain) {
+        if certificates::is_from_init(&chain) && certificates::is_expiring(&chain) {
+            bail!(
+                "{} has expired; renew it with `ticketlock init --renew`",
+                path.display()
+            );
+        }
         bail!(problem);
     }
     let beside = path.with_file_name(CLIENT_SETTINGS);

@@ -38,9 +38,16 @@ impl Ownership {
         Self { mode, ..self }
     }
 
+    /// True if the group may read the file, but not everybody.
+    fn is_shared_with_group(self) -> bool {
+        self.mode & 0o044 == 0o040
+    }
+
     fn apply(self, file: &File) -> io::Result<()> {
         if geteuid().is_root() {
             fchown(file, Some(self.user), Some(self.group))?;
+        } else if self.is_shared_with_group() {
+            fchown(file, None, Some(self.group))?;
         }
         file.set_permissions(Permissions::from_mode(self.mode))
     }
@@ -49,14 +56,17 @@ impl Ownership {
 /// Creates a folder if it is missing. Other commands wait for it until the result is dropped.
 pub fn lock_folder(path: &Path, mode: u32) -> anyhow::Result<File> {
     let failed = || format!("cannot use the folder {}", path.display());
-    if !path.is_dir() {
+    let missing = Vec::from_iter(path.ancestors().take_while(|folder| !folder.is_dir()));
+    for folder in missing.into_iter().rev() {
         DirBuilder::new()
             .recursive(true)
             .mode(mode)
-            .create(path)
+            .create(folder)
             .with_context(failed)?;
-        // The umask may have removed permissions.
-        fs::set_permissions(path, Permissions::from_mode(mode)).with_context(failed)?;
+        // The umask may have removed permissions. A path that ends with `..` names an existing folder.
+        if folder.file_name().is_some() {
+            fs::set_permissions(folder, Permissions::from_mode(mode)).with_context(failed)?;
+        }
     }
     let folder = File::open(path).with_context(failed)?;
     flock(&folder, FlockOperation::LockExclusive).with_context(failed)?;
@@ -77,6 +87,12 @@ pub fn write(path: &Path, text: &str, ownership: Ownership) -> anyhow::Result<()
     replace(path, text, ownership).with_context(|| format!("cannot write {}", path.display()))?;
     report("wrote", path);
     Ok(())
+}
+
+/// As [`write`], but an existing file keeps its owner and its mode, and a link to it stays.
+pub fn update(path: &Path, text: &str, if_new: Ownership) -> anyhow::Result<()> {
+    let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    write(&target, text, Ownership::of(&target).unwrap_or(if_new))
 }
 
 fn replace(path: &Path, text: &str, ownership: Ownership) -> io::Result<()> {

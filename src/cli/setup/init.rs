@@ -4,13 +4,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use rcgen::KeyPair;
 use rustix::process::geteuid;
+use ticketlock::config::values::parse_store;
 use ticketlock_input::pem;
 
+use super::account::Account;
 use super::certificates::{self, Certificate};
 use super::files::{self, Ownership, PRIVATE, PUBLIC};
 use super::layout::{ACCESS, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CLIENT_SETTINGS, DEFAULT_PORT, KEY, Layout};
@@ -18,6 +20,7 @@ use super::settings_file::SettingsFile;
 use crate::cli::args::ListenAddress;
 use crate::cli::args::setup::InitArgs;
 use crate::cli::output::{print_line, print_message, shell_word};
+use crate::cli::settings::{IMAGE_STORE, has_image_store, is_database};
 
 const EMPTY_ACCESS: &str = "# Who may use which keys. `ticketlock invite` adds entries, and keeps your comments.\n";
 const MADE_BY_HAND: &str = "`ticketlock invite` also works with your own certificate, without `init`";
@@ -44,11 +47,17 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let _lock = files::lock_folder(&layout.folder, if args.dir.is_some() { 0o700 } else { 0o755 })?;
 
     let mut server = SettingsFile::read(&layout.settings)?;
+    if args.if_expiring && !needs_renewal(&layout, &server)? {
+        print_line("no certificate of `init` is near its end; nothing was changed")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let mut client = SettingsFile::read(&layout.file(CLIENT_SETTINGS))?;
     check_tls_settings(&layout, &server)?;
     let mut new_files = plan_certificates(&layout, args)?;
     if !args.renew {
         add_server_settings(&layout, args, &mut server);
+        guard_standby(&layout, args, &mut server)?;
         let uses_access = server
             .get("access")
             .is_none_or(|path| is_same_file(&path, &layout.file(ACCESS)));
@@ -72,17 +81,19 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
             group,
             mode: 0o640,
         };
-        files::set_ownership(&layout.folder, owner.with_mode(0o755))?;
+        if !args.renew {
+            files::set_ownership(&layout.folder, owner.with_mode(0o755))?;
+        }
     }
-    write_files(&layout, &new_files, owner, for_server)?;
+    write_files(&layout, args, &new_files, owner, for_server)?;
     if !args.names.is_empty() {
         client.save(owner.with_mode(PUBLIC))?;
     }
     if !args.renew {
-        warn_about_separate_store(&layout, args, &server)?;
         server.save(for_server)?;
     }
 
+    describe_authority(&layout, &new_files)?;
     print_line(&next_steps(&layout, args))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -93,9 +104,18 @@ fn service_group() -> anyhow::Result<u32> {
         geteuid().is_root(),
         "only root can set up the service; use sudo, or name a folder of your own with --dir"
     );
-    let output = Command::new("id").args(["-g", "ticketlock"]).output().ok();
-    let group = output.and_then(|output| String::from_utf8_lossy(&output.stdout).trim().parse::<u32>().ok());
+    let group = Account::find("ticketlock").map(|account| account.group);
     group.context("the service's user ticketlock is missing; install the server's package, or name a folder with --dir")
+}
+
+/// The package asks this each day, also on a server that has changed to a certificate from elsewhere.
+fn needs_renewal(layout: &Layout, server: &SettingsFile) -> anyhow::Result<bool> {
+    let path = layout.file(CERTIFICATE);
+    let is_used = server
+        .get("tls-cert")
+        .is_none_or(|setting| is_same_file(&setting, &path));
+    let chain = read_certificates(&path)?;
+    Ok(is_used && certificates::is_from_init(&chain) && certificates::is_expiring(&chain))
 }
 
 /// Fails if the server would not use the certificate in the folder.
@@ -160,7 +180,12 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
 
     // A renewal keeps the key, because two files cannot be replaced at once.
     let key = read_or_create_key(layout, KEY, &mut new_files)?;
-    let chain = [certificates::new_for_server(&key, &hosts, &authority_key)?];
+    let chain = [certificates::new_for_server(
+        &key,
+        &hosts,
+        &authorities,
+        &authority_key,
+    )?];
     ensure!(
         certificates::is_trusted(&chain, &authorities),
         "{} cannot sign for all of {}: it is limited to the names of the first `init` and the names below them, \
@@ -187,7 +212,7 @@ fn check_existing(layout: &Layout) -> anyhow::Result<()> {
     let authorities = pem::certificates(&layout.file(AUTHORITY))?;
     ensure!(
         certificates::is_trusted(&chain, &authorities),
-        "{} has expired, or does not belong to {AUTHORITY}; replace it with --renew",
+        "{} has expired, or does not belong to {AUTHORITY}; replace it with `ticketlock init --renew`",
         path.display()
     );
     Ok(())
@@ -239,7 +264,12 @@ fn add_server_settings(layout: &Layout, args: &InitArgs, server: &mut SettingsFi
     }
     // A server with existing settings can have locks in the default store.
     if args.dir.is_some() && !layout.settings.exists() {
-        server.set("store", &format!("file:{}", layout.file("store").display()));
+        // The image's variable would override any other folder.
+        if has_image_store() {
+            server.set("store", IMAGE_STORE);
+        } else {
+            server.set("store", &format!("file:{}", layout.file("store").display()));
+        }
     }
 }
 
@@ -274,26 +304,45 @@ fn warn_about_kept(file: &SettingsFile, setting: &str, expected: &str) {
     ));
 }
 
-/// Warns if a standby would be a second active server. This is no error, because a variable can name the store.
-fn warn_about_separate_store(layout: &Layout, args: &InitArgs, server: &SettingsFile) -> anyhow::Result<()> {
+/// Keeps a standby from becoming a second active server. A standby has the certificate of another first name.
+fn guard_standby(layout: &Layout, args: &InitArgs, server: &mut SettingsFile) -> anyhow::Result<()> {
     let hosts = certificates::hosts(&read_certificates(&layout.file(CERTIFICATE))?);
-    let is_separate = server
-        .get("store")
-        .is_none_or(|store| store.starts_with("file:") || store == "memory");
-    if is_separate
-        && let (Some(first), Some(own_name)) = (hosts.first(), args.names.first())
-        && *first != own_name.host
-    {
+    let (Some(first), Some(own_name)) = (hosts.first(), args.names.first()) else {
+        return Ok(());
+    };
+    if *first == own_name.host {
+        return Ok(());
+    }
+
+    // A server that `init` has set up before may run on its folder, and has to start again.
+    if server.get("tls-cert").is_none() {
+        let comment = format!("This is a standby of {first}, so store has to name their shared database.");
+        server.enable_if_missing("require-database", &comment);
+    }
+    // This is no error, because a variable can name the store.
+    let store = parse_store(&server.get("store").unwrap_or_default());
+    if !store.as_ref().is_ok_and(is_database) {
+        let setting = if has_image_store() {
+            "TICKETLOCK_STORE".to_owned()
+        } else {
+            format!("store in {}", server.path.display())
+        };
         print_message(&format!(
             "warning: this server has a store of its own, so its locks do not exclude those of {first}. \
-             For a standby, set store in {} to their shared database before you start it",
-            server.path.display()
+             For a standby, set {setting} to their shared database before you start it"
         ));
     }
     Ok(())
 }
 
-fn write_files(layout: &Layout, new_files: &NewFiles, owner: Ownership, for_server: Ownership) -> anyhow::Result<()> {
+/// A renewal changes no owner or mode, on which the running server may depend.
+fn write_files(
+    layout: &Layout,
+    args: &InitArgs,
+    new_files: &NewFiles,
+    owner: Ownership,
+    for_server: Ownership,
+) -> anyhow::Result<()> {
     for (name, ownership) in [
         (AUTHORITY_KEY, owner),
         (AUTHORITY, owner.with_mode(PUBLIC)),
@@ -303,10 +352,35 @@ fn write_files(layout: &Layout, new_files: &NewFiles, owner: Ownership, for_serv
     ] {
         let path = layout.file(name);
         match new_files.get(name) {
-            Some(text) => files::write(&path, text, ownership)?,
-            None if path.exists() => files::keep(&path, ownership)?,
-            None => {}
+            Some(text) => files::update(&path, text, ownership)?,
+            None if !path.exists() => {}
+            None if args.renew => files::report("kept", &path),
+            None => files::keep(&path, ownership)?,
         }
+    }
+    Ok(())
+}
+
+/// Tells the user what an IP address in the certificate means for the authority.
+fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<()> {
+    let hosts = certificates::hosts(&read_certificates(&layout.file(CERTIFICATE))?);
+    if !hosts.iter().any(|host| certificates::is_address(host)) {
+        return Ok(());
+    }
+
+    if new_files.contains_key(AUTHORITY) {
+        print_message(&format!(
+            "this authority can sign for any IP address, because gRPC's C library accepts no limit on addresses. \
+             Of host names, it can only sign those given here and the names below them. Keep {AUTHORITY_KEY} secret, \
+             above all if a browser trusts {AUTHORITY}"
+        ));
+    } else if certificates::lists_addresses(&read_certificates(&layout.file(AUTHORITY))?) {
+        print_message(&format!(
+            "gRPC's C library, which stubs for Python, Ruby and C++ use, refuses this authority's limit on IP \
+             addresses. To lift it, move {AUTHORITY} and {CERTIFICATE} away, and run `init {}` without --renew. \
+             Other clients need no change: see docs/operate/certificates.md",
+            hosts.join(" ")
+        ));
     }
     Ok(())
 }

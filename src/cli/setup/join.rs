@@ -5,27 +5,32 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use futures_util::future::join_all;
 use rustix::process::geteuid;
 use ticketlock::clock::Clock;
 use ticketlock_client::{ClientTls, Error};
 use ticketlock_input::{pem, without_secrets};
 
+use super::account::Account;
 use super::certificates::to_pem;
 use super::files::{self, Ownership, PRIVATE, PUBLIC};
+use super::layout::CLIENT_SETTINGS;
 use super::prompt::read_invitation;
 use super::settings_file::SettingsFile;
 use crate::cli::act::action::confirm;
-use crate::cli::args::connection::{HOST_FILE, builder_for, user_file};
+use crate::cli::args::connection::{ACCOUNTS_FOLDER, FILE_IN_HOME, HOST_FILE, builder_for, client_files, user_file};
 use crate::cli::args::setup::JoinArgs;
 use crate::cli::client::RETRY_PAUSE;
 use crate::cli::invitation::{Invitation, parse_unexpired};
 use crate::cli::output::{print_line, print_message, printable, shell_word};
+use crate::cli::read::survey;
 
 /// These names differ from those of a server, which can have its files in the same folder.
 const AUTHORITY: &str = "client-ca.pem";
 const TOKEN: &str = "client.token";
 const VARIABLES: &str = "client.env";
+const WITHOUT_HOME: &str = "Root can join for an account without a home, with `sudo ticketlock join --user NAME`";
 /// A server reads its access file every 5 s, so it can refuse a new invitation at first.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -35,10 +40,14 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
             invitation. If this was one, end it with `ticketlock invite --remove`, and create another";
         return Err(Error::Argument(problem.to_owned()).into());
     }
-    let (path, folder_mode) = if geteuid().is_root() {
-        (PathBuf::from(HOST_FILE), 0o755)
-    } else {
-        (user_file().context("this user has no home directory; set HOME")?, 0o700)
+    let account = find_account(&args)?;
+    let (path, folder_mode) = match &account {
+        Some(account) => (account_file(account)?, 0o755),
+        None if geteuid().is_root() => (PathBuf::from(HOST_FILE), 0o755),
+        None => (
+            user_file().with_context(|| format!("this user has no home directory; set HOME. {WITHOUT_HOME}"))?,
+            0o700,
+        ),
     };
     ensure!(
         args.config.is_none(),
@@ -47,10 +56,14 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     );
 
     let invitation = parse_unexpired(&read_invitation()?).map_err(|error| Error::Argument(error.to_string()))?;
-    let url = try_connection(&invitation, &SettingsFile::read(&path)?).await?;
+    let tls = tls_of(&invitation, &SettingsFile::read(&path)?);
+    let url = try_connection(&invitation, &tls).await?;
 
     let folder = path.parent().unwrap_or(&path);
-    let _lock = files::lock_folder(folder, folder_mode)?;
+    let _lock = match files::lock_folder(folder, folder_mode) {
+        Err(error) if !geteuid().is_root() => bail!("{error:#}. {WITHOUT_HOME}"),
+        locked => locked?,
+    };
     let settings = SettingsFile::read(&path)?;
     if !args.replace
         && let Some(conflict) = find_conflict(&invitation, &settings)
@@ -59,28 +72,95 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
             std::io::stdin().is_terminal() && confirm(&format!("{conflict}. Use the invitation instead?"))?;
         ensure!(
             is_confirmed,
-            "{conflict}; to use the invitation instead, run `ticketlock join --replace`"
+            "{conflict}; to use the invitation instead, repeat this `join` with --replace"
         );
     }
 
-    save(&invitation, folder, settings)?;
-    print_line(&describe(&invitation, folder, &url))?;
+    save(&invitation, folder, settings, account.as_ref())?;
+    print_line(&describe(&invitation, folder, &url, account.as_ref()))?;
+    warn_about_stores(&invitation, &tls, &url).await;
+    if account.is_none() {
+        warn_about_variables();
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the account of `--user`, unless that is the caller's own.
+fn find_account(args: &JoinArgs) -> anyhow::Result<Option<Account>> {
+    let Some(name) = &args.user else { return Ok(None) };
+    let Some(account) = Account::find(name) else {
+        let name = without_secrets(name);
+        let problem = format!("--user: this machine has no account {name:?}; check the name, or create it first");
+        return Err(Error::Argument(problem).into());
+    };
+    if account.user == geteuid().as_raw() {
+        return Ok(None);
+    }
+    ensure!(
+        geteuid().is_root(),
+        "--user: only root can join for another account; use sudo"
+    );
+    Ok(Some(account))
+}
+
+/// Returns the path for the settings of an account. Fails if its commands would not use them.
+///
+/// The folder belongs to root, so that the account can neither redirect root's writes nor add variables to a service.
+fn account_file(account: &Account) -> anyhow::Result<PathBuf> {
+    let name = &account.name;
+    if let Some(own) = account.home().map(|home| home.join(FILE_IN_HOME)) {
+        ensure!(
+            !own.exists(),
+            "--user: {} would hide the new settings; move it away, or run `ticketlock join` as {name}",
+            own.display()
+        );
+    }
+
+    let folder = Path::new(ACCOUNTS_FOLDER).join(name);
+    for parent in folder.ancestors() {
+        if let Ok(ownership) = Ownership::of(parent) {
+            ensure!(
+                account.may_enter(ownership),
+                "--user: {name} may not enter {}; allow that with `chmod a+x`",
+                parent.display()
+            );
+        }
+    }
+    Ok(folder.join(CLIENT_SETTINGS))
+}
+
+async fn warn_about_stores(invitation: &Invitation, tls: &ClientTls, active_url: &str) {
+    let mut urls = invitation.endpoints.clone();
+    if !urls.iter().any(|url| url == active_url) {
+        urls.push(active_url.to_owned());
+    }
+    // This needs no access token, which a standby may not know yet.
+    let ask = |url| survey::ask(url, |builder| Ok(builder.tls(tls.clone())));
+    let answers = join_all(urls.iter().map(String::as_str).map(ask)).await;
+    if let Some(warning) = survey::find_different_stores(answers.iter().flatten()) {
+        print_message(&format!("warning: {}", printable(&warning)));
+    }
+}
+
+fn warn_about_variables() {
     for setting in ["endpoint", "ca", "token", "token-file", "config", "invitation"] {
         let variable = variable_of(setting);
         if std::env::var_os(&variable).is_some() {
             print_message(&format!("warning: {variable} is set, and overrides these settings"));
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the URL of the active server, after it has accepted the access token.
-async fn try_connection(invitation: &Invitation, settings: &SettingsFile) -> anyhow::Result<String> {
+fn tls_of(invitation: &Invitation, settings: &SettingsFile) -> ClientTls {
     let mut tls = ClientTls::new().ca_certificates(invitation.authorities());
     if let (Some(certificate), Some(key)) = (settings.get("cert"), settings.get("cert-key")) {
         tls = tls.certificate(certificate, key);
     }
+    tls
+}
 
+/// Returns the URL of the active server, after it has accepted the access token.
+async fn try_connection(invitation: &Invitation, tls: &ClientTls) -> anyhow::Result<String> {
     let clock = Clock::new();
     let end = clock.now().after(RELOAD_TIMEOUT);
     loop {
@@ -92,6 +172,12 @@ async fn try_connection(invitation: &Invitation, settings: &SettingsFile) -> any
 
         let is_refused =
             matches!(&error, Error::Connect(failures) if failures.iter().any(|failure| !failure.is_retryable));
+        if !is_refused && invitation.authorities().is_empty() {
+            return Err(error).context(
+                "not joined; check that the server of this invitation runs. If it has a private authority, ask for \
+                 an invitation that contains it, because `join` otherwise only trusts those of this system",
+            );
+        }
         if !is_refused {
             return Err(error).context(
                 "not joined; check that the server of this invitation runs, and was restarted after `init`. \
@@ -110,8 +196,9 @@ async fn try_connection(invitation: &Invitation, settings: &SettingsFile) -> any
 /// Describes the settings that the invitation would displace, unless they are for the same server and identity.
 fn find_conflict(invitation: &Invitation, settings: &SettingsFile) -> Option<String> {
     if !settings.path.exists() {
-        // The file of a user hides that of the machine.
-        return find_other_server(invitation, &SettingsFile::read(Path::new(HOST_FILE)).ok()?);
+        // The file of a user hides those that root has written.
+        let hidden = client_files().find(|file| file.exists())?;
+        return find_other_server(invitation, &SettingsFile::read(&hidden).ok()?);
     }
     if let Some(conflict) = find_other_server(invitation, settings) {
         return Some(conflict);
@@ -141,7 +228,12 @@ fn find_other_server(invitation: &Invitation, settings: &SettingsFile) -> Option
 }
 
 /// Order: the authority comes first, so that an interruption does not send the new access token to an earlier server.
-fn save(invitation: &Invitation, folder: &Path, mut settings: SettingsFile) -> anyhow::Result<()> {
+fn save(
+    invitation: &Invitation,
+    folder: &Path,
+    mut settings: SettingsFile,
+    account: Option<&Account>,
+) -> anyhow::Result<()> {
     let public = Ownership::of(folder)?.with_mode(PUBLIC);
     let mut values = vec![("endpoint", invitation.endpoints.join(","))];
     let authorities = invitation.authorities();
@@ -154,10 +246,13 @@ fn save(invitation: &Invitation, folder: &Path, mut settings: SettingsFile) -> a
 
     // A user or a group that was given the earlier access token keeps its access.
     let token_file = folder.join(TOKEN);
-    let secret = match Ownership::of(&token_file) {
+    let mut secret = match Ownership::of(&token_file) {
         Ok(earlier) => earlier.with_mode(earlier.mode & 0o640),
         Err(_) => public.with_mode(PRIVATE),
     };
+    if let Some(account) = account {
+        secret.user = account.user;
+    }
     files::write(&token_file, &format!("{}\n", invitation.token), secret)?;
     values.push(("token-file", token_file.display().to_string()));
 
@@ -202,7 +297,7 @@ fn quoted(value: &str) -> String {
     format!("\"{escaped}\"")
 }
 
-fn describe(invitation: &Invitation, folder: &Path, url: &str) -> String {
+fn describe(invitation: &Invitation, folder: &Path, url: &str, account: Option<&Account>) -> String {
     let url = printable(url);
     let mut text = format!("\nJoined {url} as {:?}. The invitation is for\n", invitation.identity);
     for right in &invitation.rights {
@@ -210,7 +305,11 @@ fn describe(invitation: &Invitation, folder: &Path, url: &str) -> String {
     }
 
     let variables = folder.join(VARIABLES).display().to_string();
-    text += "\nThe command now uses this server. Programs with a client library need these variables:\n";
+    text += "\nThe command now uses this server";
+    if let Some(account) = account {
+        text += &format!(" if {} runs it", account.name);
+    }
+    text += ". Programs with a client library need these variables:\n";
     text += &format!("  in a shell:        set -a; . {}; set +a\n", shell_word(&variables));
     text += &format!("  in a systemd unit: EnvironmentFile={variables}\n");
 

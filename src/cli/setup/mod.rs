@@ -3,6 +3,7 @@
 //! They only write what people can also write by hand. Each checks all that it can before its first change.
 
 mod access_file;
+mod account;
 mod certificates;
 mod destination;
 mod files;

@@ -81,6 +81,14 @@ impl SettingsFile {
         }
     }
 
+    /// Turns a switch on, below a comment, unless the file already mentions it.
+    pub fn enable_if_missing(&mut self, name: &str, comment: &str) {
+        if self.get(name).is_none() {
+            self.added += &format!("# {comment}\n{name} = true\n");
+            self.is_changed = true;
+        }
+    }
+
     pub fn remove(&mut self, name: &str) {
         let mut spans = Vec::new();
         for (key, value) in self.table() {
@@ -98,14 +106,12 @@ impl SettingsFile {
             files::report("kept", &self.path);
             return Ok(());
         }
-        let target = self.path.canonicalize().unwrap_or(self.path);
-        let ownership = Ownership::of(&target).unwrap_or(if_new);
         let text = if self.added.is_empty() {
             self.kept
         } else {
             with_lines(&self.kept, &self.added)
         };
-        files::write(&target, &text, ownership)
+        files::update(&self.path, &text, if_new)
     }
 
     fn span_of_value(&self, name: &str) -> Option<Range<usize>> {

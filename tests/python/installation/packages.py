@@ -104,6 +104,13 @@ class PackagesTest(HostsTest):
             server.follow(block)
         self.assertIn("holiday", server.type("ticketlock freezes"))
 
+    def test_the_package_renews_an_old_certificate(self) -> None:
+        JobHost(self, 1).run("""apt install -y ./ticketlock_*.deb
+            faketime -f -800d ticketlock init locks.example.com; cp /etc/ticketlock/server.pem earlier.pem
+            systemctl restart ticketlock; systemctl is-active ticketlock-renew.timer
+            systemctl start ticketlock-renew.service; ticketlock health
+            ! cmp earlier.pem /etc/ticketlock/server.pem""")
+
     def test_three_commands_work_without_root(self) -> None:
         hosts = [JobHost(self, number) for number in (1, 2)]
         for host in hosts:
@@ -170,6 +177,7 @@ class PackagesTest(HostsTest):
         host.run("""dpkg --install earlier.deb; systemd-analyze verify --man=no ticketlock.service
             token=$(ticketlock lock demo --detach --ttl 10m); echo '# mine' >>/etc/ticketlock.toml
             dpkg --install ticketlock_*.deb; systemctl is-enabled ticketlock; grep mine /etc/ticketlock.toml
+            systemctl is-active ticketlock-renew.timer
             ticketlock unlock demo --token "$token"; ticketlock lock demo --quiet true""")
 
     def test_the_static_program_locks_over_tls_without_any_library(self) -> None:

@@ -9,8 +9,10 @@ import unittest
 from pathlib import Path
 from unittest.mock import patch
 
+import grpc
 from agents.clients import COMMAND, Agent, Commands
 from playwright.sync_api import Error, sync_playwright
+from processes import BOUND_SECONDS, binary
 from support.commands import run
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
@@ -44,6 +46,16 @@ def grpcurl(ca: Path, url: str, status: int) -> str:
     ).stdout
 
 
+def call_with_c_library(ca: Path, url: str) -> None:
+    credentials = grpc.ssl_channel_credentials(ca.read_bytes())
+    with grpc.secure_channel(
+        url.removeprefix("https://"), credentials, [("grpc.enable_http_proxy", 0)]
+    ) as channel:
+        channel.unary_unary("/ticketlock.v1.LockService/GetServerInfo")(
+            b"", timeout=BOUND_SECONDS
+        )
+
+
 class CertificateTest(unittest.TestCase):
     def setUp(self) -> None:
         # The authority has other constraints for names, for addresses, and for both.
@@ -75,6 +87,48 @@ class CertificateTest(unittest.TestCase):
         url = self.impostor.urls[1]
         run("curl", "--noproxy", "*", "--cacert", self.site.ca, url, status=60)
         self.assertIn("unknown authority", grpcurl(self.site.ca, url, status=1))
+
+    def test_wget_and_the_c_library_of_grpc(self) -> None:
+        for site in self.sites:
+            for url in site.urls:
+                call_with_c_library(site.ca, url)
+                run(
+                    "wget",
+                    "--no-proxy",
+                    f"--ca-certificate={site.ca}",
+                    "--output-document=-",
+                    f"{url}/v1/server",
+                )
+
+    def test_a_limit_on_addresses_is_only_lifted_on_request(self) -> None:
+        site = self.site
+        # Version 0.5.0 has created such authorities.
+        extensions = site.folder / "extensions"
+        extensions.write_text(
+            "nameConstraints = critical, permitted;DNS:localhost, permitted;IP:127.0.0.1/255.255.255.255"
+        )
+        limited = run(
+            "openssl",
+            "x509",
+            f"-in={site.ca}",
+            f"-key={site.folder}/ca.key",
+            f"-extfile={extensions}",
+        ).stdout
+        site.ca.write_text(limited)
+        user = User(self)
+        user.run("join", stdin=site.run("invite", "jobs"))
+        self.assertRaises(grpc.RpcError, call_with_c_library, site.ca, site.urls[1])
+
+        repeated = run(binary("TICKETLOCK_BIN"), "init", "--dir", site.folder, *HOSTS)
+        self.assertIn("move ca.pem and server.pem away", repeated.stderr)
+        self.assertEqual(site.ca.read_text(), limited)
+
+        site.ca.unlink()
+        (site.folder / "server.pem").unlink()
+        site.run("init", *HOSTS)
+        site.server.expect("new connections use the new certificate")
+        call_with_c_library(site.ca, site.urls[1])
+        user.run("lock", "jobs/a", "true")
 
     def test_chromium(self) -> None:
         home = Path(self.enterContext(tempfile.TemporaryDirectory()))

@@ -7,8 +7,9 @@ import textwrap
 import unittest
 from pathlib import Path
 
-from processes import BOUND_SECONDS, Child, binary
+from processes import BOUND_SECONDS, Child, Server, binary, free_port
 from support.commands import run
+from support.etcd import running_etcd
 from support.pauses import wait_for
 
 from invitations.site import Site, User, check_no_secret
@@ -52,7 +53,9 @@ class JoinTest(unittest.TestCase):
 
         impostor = Site(self, "localhost")
         misled = self.site.run("invite", "jobs", "--address", *impostor.urls)
-        self.assertIn("certificate", self.user.run("join", stdin=misled, status=69))
+        refusal = self.user.run("join", stdin=misled, status=69)
+        self.assertIn("certificate", refusal)
+        self.assertNotRegex(refusal, "--ca|TICKETLOCK_CA")
 
         self.site.run("invite", "--remove", "jobs")
         self.site.server.stop()
@@ -81,6 +84,32 @@ class JoinTest(unittest.TestCase):
         self.user.run("join", "--replace", stdin=other.invitation)
         self.assertIn(other.urls[0], self.user.run("health"))
         self.assertIn(own, settings.read_text())
+
+    def test_two_servers_with_different_stores_are_named(self) -> None:
+        port = free_port()
+        settings = f"--config={self.site.folder}/ticketlock.toml"
+        urls = f"{self.site.urls[0]},https://localhost:{port}"
+        line = self.site.run("invite", "jobs", "--address", urls)
+        with Server(settings, listen=f"127.0.0.1:{port}"):
+            self.assertIn("different stores", self.user.run("join", stdin=line))
+            self.site.server.expect("the new tokens and rules apply")
+            self.assertRegex(self.user.run("health"), "WARNING .* different stores")
+            self.assertIn('"different_stores"', self.user.run("health", "-o", "json"))
+        self.assertNotIn("WARNING", self.user.run("health"))
+
+    def test_standbys_and_partitions_have_no_different_stores(self) -> None:
+        database = self.enterContext(running_etcd(self.site.folder / "etcd"))
+
+        def serve(parameters: str) -> str:
+            server = self.enterContext(Server(store=f"{database}?{parameters}"))
+            return f"http://{server.grpc}"
+
+        urls = ",".join(
+            serve(f"partition={name}") for name in ("default", "default", "orders")
+        )
+        self.assertNotIn("different", self.user.run("health", f"--endpoint={urls}"))
+        urls += "," + serve("partition=default&prefix=other/")
+        self.assertIn("different", self.user.run("health", f"--endpoint={urls}"))
 
     def test_the_files_of_root_get_advice(self) -> None:
         self.user.run("join", stdin=self.site.invitation)

@@ -1,0 +1,45 @@
+//! The container image names its volume in a variable, which would override the configuration file unnoticed.
+
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
+use ticketlock::config::values::{StoreUrl, parse_store};
+
+pub const IMAGE_STORE: &str = "file:/data";
+
+pub fn has_image_store() -> bool {
+    std::env::var_os("TICKETLOCK_STORE").is_some_and(|store| store == IMAGE_STORE)
+}
+
+/// True for a store that several servers can share.
+pub fn is_database(store: &StoreUrl) -> bool {
+    matches!(store, StoreUrl::Postgres(_) | StoreUrl::Etcd(_))
+}
+
+/// Returns the store of the configuration file, if the image's variable would replace it with another one.
+pub fn find_overridden(command: &Command, given: &ArgMatches) -> Option<StoreUrl> {
+    let option = command
+        .get_arguments()
+        .find(|option| option.get_long() == Some("store"))?;
+    if !has_image_store() || given.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine) {
+        return None;
+    }
+    let configured = parse_store(option.get_default_values().first()?.to_str()?).ok()?;
+    (parse_store(IMAGE_STORE).as_ref() != Ok(&configured)).then_some(configured)
+}
+
+/// Neither store is safe to choose: other servers use the database, and the volume can have locks that are held.
+pub fn describe_conflict(source: &str) -> String {
+    format!(
+        "{source} names a database, but the image's variable TICKETLOCK_STORE={IMAGE_STORE} would override it, so \
+         two servers could grant the same lock. To use the database, put its URL into --store or TICKETLOCK_STORE; \
+         docs/operate/backups.md shows how to move existing locks there. To keep a single server on its volume, \
+         add --store {IMAGE_STORE}, or remove the setting"
+    )
+}
+
+pub fn describe_unused(source: &str) -> String {
+    format!(
+        "{source} names a folder with a store, but the image's variable TICKETLOCK_STORE={IMAGE_STORE} overrides it. \
+         To use that folder, name it with --store"
+    )
+}
