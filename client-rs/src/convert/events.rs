@@ -57,6 +57,7 @@ fn event_details(wire: &v1::LockEvent) -> EventDetails {
     EventDetails {
         winner: refused.winner.map(|winner| JobSummary::new(*winner)),
         freeze: refused.freeze.map(|freeze| Freeze::new(*freeze)),
+        is_paused: refused.paused,
         is_stopped: wire.stopped,
         revoked: wire.revoked.clone().map(|operator| Revocation {
             by: operator.by,

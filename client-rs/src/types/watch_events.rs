@@ -68,6 +68,9 @@ pub struct EventDetails {
     pub winner: Option<JobSummary>,
     /// Set if the key was frozen when the wait timed out.
     pub freeze: Option<Freeze>,
+    /// True if the server granted nothing when the wait timed out, because it may have forgotten locks. Servers up to
+    /// version 0.5.0 do not report this.
+    pub is_paused: bool,
     /// True if the work was [stopped on purpose](crate::Guard::unlock_stopped).
     pub is_stopped: bool,
     /// Set if a run has stopped and unlocked because an operator has asked for its lock.

@@ -24,7 +24,7 @@ pub enum Cause {
     Frozen(Arc<Freeze>),
     /// Only in a [`Skip`](crate::job::Skip): the job has not run, although no other request has won (R6).
     Missed(Miss),
-    /// Only in a [`Miss`]: nothing was granted, because the store may have forgotten locks (S2).
+    /// Nothing was granted, because the store may have forgotten locks (S2).
     Paused,
 }
 

@@ -4,7 +4,7 @@
 //! JSON has the names of the API instead, some of which mean something else: there, a cancelled request is `REVOKED`.
 
 use ticketlock_client::{
-    EventDetails, EventEnd, LockEvent, LockEventKind, LostReason, Obstacle, Outcome, OutcomeStatus, RefusedReason,
+    EventDetails, EventEnd, LockEvent, LockEventKind, LostReason, Outcome, OutcomeStatus, RefusedReason,
 };
 
 pub const WAITING: &str = "waiting";
@@ -62,13 +62,10 @@ fn of_refusal(reason: RefusedReason, details: &EventDetails) -> &'static str {
 pub fn unusual_cause(event: &LockEvent, details: &EventDetails) -> Option<&'static str> {
     match &event.end {
         _ if details.freeze.is_some() => Some("frozen"),
+        _ if details.is_paused => Some("paused"),
         _ if event.kind == LockEventKind::Withdrawn => Some("unconfirmed"),
         Some(EventEnd::Lost(LostReason::MaxHold)) => Some("max-hold"),
         Some(EventEnd::Refused(RefusedReason::NotAcked, _)) => Some("unconfirmed"),
-        Some(EventEnd::Refused(
-            RefusedReason::WouldWait | RefusedReason::WaitTimeout,
-            Some(Obstacle::Operator { by, .. }),
-        )) if by == "server" => Some("paused"),
         Some(EventEnd::Refused(RefusedReason::WouldWait, _)) => Some("busy"),
         Some(EventEnd::Refused(RefusedReason::Deadlock, _)) => Some("deadlock"),
         _ => None,

@@ -47,7 +47,7 @@ export function endText({ lost, refused, outcome, stopped, revoked }) {
 }
 
 /** Says why a wait has ended without a grant. */
-function refusalText({ reason, obstacle, freeze, winner }) {
+function refusalText({ reason, obstacle, freeze, paused, winner }) {
   const operator = obstacle?.operator;
   if (freeze) return `timed out: frozen ${freezeText(freeze)}`;
   if (reason === "REFUSED_REASON_REVOKED" && operator)
@@ -58,7 +58,7 @@ function refusalText({ reason, obstacle, freeze, winner }) {
     return `skipped: sequence ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
     return `replaced by a newer request of ${ownerText(winner.owner)}`;
-  if (operator?.by === "server") return `timed out: ${operator.message}`;
+  if (paused) return "timed out: paused, because locks may have been forgotten";
   return reasonText(reason);
 }
 

@@ -61,10 +61,11 @@ pub(in crate::grpc) fn refusal(
         }
         Some(Cause::Paused) => v1::Refused {
             reason,
-            obstacle: Some(operator(
-                "server",
-                "paused, because locks may have been forgotten".to_owned(),
-            )),
+            obstacle: Some(match obstacle {
+                Some(obstacle) => visible_obstacle(obstacle, caller),
+                None => operator("server", "paused, because locks may have been forgotten".to_owned()),
+            }),
+            paused: true,
             ..v1::Refused::default()
         },
         _ => v1::Refused {

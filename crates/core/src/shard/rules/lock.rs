@@ -94,7 +94,7 @@ impl Shard {
         {
             self.record_busy(request, step);
             let event = refused(RefusedReason::WouldWait, Some(obstacle));
-            self.push_final_event(request, event, self.frozen_cause(&request.spec.key).as_ref(), step);
+            self.push_final_event(request, event, self.busy_cause(&request.spec.key).as_ref(), step);
             return Ok(None);
         }
 
@@ -153,7 +153,7 @@ impl Shard {
     }
 
     fn waiting_try(&self, request: &Request, obstacle: Option<Obstacle>) -> Tried {
-        Tried::refused(RefusedReason::WouldWait, obstacle, self.frozen_cause(&request.spec.key))
+        Tried::refused(RefusedReason::WouldWait, obstacle, self.busy_cause(&request.spec.key))
     }
 
     /// Skips the request if it is a job that must not run, and returns the cause (R2 to R4).

@@ -37,12 +37,11 @@ impl Shard {
             return;
         };
 
-        let has_timed_out = *reason == EndReason::Refused(RefusedReason::WaitTimeout);
         let cause = match cause {
             Some(cause) if cause.winner().is_some() => Arc::clone(cause),
             _ => Arc::new(Cause::Missed(Miss {
                 reason: reason.clone(),
-                cause: cause.cloned().or_else(|| self.paused_cause().filter(|_| has_timed_out)),
+                cause: cause.cloned(),
                 token: ticket.hold.as_ref().map(|hold| hold.token),
             })),
         };
@@ -59,7 +58,7 @@ impl Shard {
         let Some(job) = &request.options.job else { return };
         let spec = &request.spec;
         let cause = Cause::Missed(Miss {
-            cause: self.frozen_cause(&spec.key).or_else(|| self.paused_cause()),
+            cause: self.busy_cause(&spec.key),
             ..Miss::new(EndReason::Refused(RefusedReason::WouldWait))
         });
 
@@ -70,7 +69,12 @@ impl Shard {
         }
     }
 
-    fn paused_cause(&self) -> Option<Arc<Cause>> {
+    /// Returns the freeze or the pause because of which a new request for this key would have to wait.
+    pub(crate) fn busy_cause(&self, key: &str) -> Option<Arc<Cause>> {
+        self.frozen_cause(key).or_else(|| self.paused_cause())
+    }
+
+    pub(crate) fn paused_cause(&self) -> Option<Arc<Cause>> {
         self.pause_end.map(|_| Arc::new(Cause::Paused))
     }
 

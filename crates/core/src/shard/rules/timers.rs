@@ -112,7 +112,8 @@ impl Shard {
         if ticket.wait.timeout_at <= now {
             let cause = self
                 .frozen_cause(&ticket.spec.key)
-                .filter(|_| ticket.promotion.is_none());
+                .filter(|_| ticket.promotion.is_none())
+                .or_else(|| self.paused_cause());
             self.end_wait_because(index, RefusedReason::WaitTimeout, None, cause, step);
         } else if ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, step);
