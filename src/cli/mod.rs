@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use ticketlock_client::{ConnectFailure, Error};
 
-use act::{by_number, drain, forget, freeze, hold, pool, queue};
+use act::{by_number, drain, end_pause, forget, freeze, hold, pool, queue};
 use args::Command;
 use args::connection::DEFAULT_ENDPOINT;
 use exit::block_on;
@@ -125,6 +125,7 @@ async fn run(command: Command, settings: Settings) -> anyhow::Result<ExitCode> {
         Command::Cancel(cancel) => queue::cancel(cancel).await,
         Command::Promote(promote) => queue::promote(promote).await,
         Command::Forget(args) => forget::run(args).await,
+        Command::EndPause(args) => end_pause::run(args).await,
         Command::Freeze(args) => freeze::freeze(args).await,
         Command::Thaw(thaw) => freeze::thaw(thaw).await,
         Command::Freezes(list) => freeze::list(list).await,

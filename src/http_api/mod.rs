@@ -94,6 +94,7 @@ const ROUTES: &[Route] = &[
     Route::get("/v1/pools", "ListPools"),
     Route::post("/v1/promote", "Promote"),
     Route::post("/v1/forget", "Forget"),
+    Route::post("/v1/end-pause", "EndPause"),
 ];
 
 impl Route {

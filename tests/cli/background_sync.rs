@@ -64,6 +64,8 @@ fn witness_of(store: &Path) -> PathBuf {
     Path::new("/dev/shm").join(name)
 }
 
+/// Only Linux has a witness. Other systems pause after each kill.
+#[cfg(target_os = "linux")]
 #[test]
 fn a_kill_and_a_clean_stop_need_no_pause() {
     let store = tempfile::tempdir().expect("a directory");
@@ -122,6 +124,21 @@ fn the_history_names_the_pause_that_a_job_has_met() {
 }
 
 #[test]
+fn an_operator_ends_the_pause() {
+    let store = copy_of_killed(LONG_BOUND);
+    let server = serve(store.path(), &[]);
+    assert_eq!(exit_code(&server.run(&["end-pause", "-y", "--reason="])), 64);
+    assert!(is_paused(&server));
+
+    let end_pause = ["end-pause", "-y", "--reason=all holders are stopped"];
+    assert_eq!(exit_code(&server.run(&end_pause)), 0);
+    assert_eq!(try_lock(&server, "key"), 0);
+    assert_eq!(exit_code(&server.run(&end_pause)), 75);
+    end(server, Signal::TERM);
+    assert!(!is_paused(&serve(store.path(), &[])));
+}
+
+#[test]
 fn a_waiter_is_granted_after_the_whole_bound() {
     let store = copy_of_killed(&["--sync", "background", "--unsynced-lease-max", "3s"]);
     let started = Instant::now();
@@ -132,6 +149,7 @@ fn a_waiter_is_granted_after_the_whole_bound() {
 }
 
 /// The witness of the release 0.4 names no boot.
+#[cfg(target_os = "linux")]
 #[test]
 fn a_witness_without_the_present_boot_proves_nothing() {
     let present = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("Linux");
@@ -172,7 +190,9 @@ fn only_its_identity_renews_and_unlocks_by_token_during_a_pause() {
     let server = serve(&store, &[LONG_BOUND, &["--access", &access]].concat());
     let tokens = ["renew", "unlock"].map(|key| (key, take_plain_lock(&server, key, ann.trim())));
     end(server, Signal::KILL);
-    std::fs::remove_file(witness_of(&store)).expect("a witness");
+    if cfg!(target_os = "linux") {
+        std::fs::remove_file(witness_of(&store)).expect("a witness");
+    }
 
     let server = serve(&store, &["--access", &access]);
     for (action, token) in tokens {

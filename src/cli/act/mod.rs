@@ -1,9 +1,10 @@
 //! The subcommands that change a lock without running a command, those for queues, freezes, pools and the record of
-//! jobs, and `drain`.
+//! jobs, `end-pause` and `drain`.
 
 pub mod action;
 pub mod by_number;
 pub mod drain;
+pub mod end_pause;
 mod followers;
 pub mod forget;
 pub mod freeze;

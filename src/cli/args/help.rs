@@ -22,7 +22,10 @@ const GROUPS: [(&str, &str); 6] = [
         "For operators",
         "freeze thaw freezes promote cancel revoke force-unlock forget pool hold extend release",
     ),
-    ("For running a server", "health drain new-token backup restore inspect"),
+    (
+        "For running a server",
+        "health drain end-pause new-token backup restore inspect",
+    ),
     ("For large installations", "partitions move bench verify"),
 ];
 

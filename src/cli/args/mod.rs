@@ -19,6 +19,7 @@ use ticketlock::config::values::{StoreUrl, parse_duration, parse_positive, parse
 
 use clap_complete::engine::ArgValueCompleter;
 
+use super::act::end_pause::EndPauseArgs;
 use super::act::forget::ForgetArgs;
 use super::act::freeze::{FreezeArgs, FreezesArgs, ThawArgs};
 use super::act::hold::{ExtendArgs, HoldArgs, ReleaseArgs};
@@ -81,6 +82,8 @@ pub enum Command {
     Promote(PromoteArgs),
     /// Let a job run again that an earlier success would skip.
     Forget(ForgetArgs),
+    /// Grant locks again although the store may have forgotten holders.
+    EndPause(EndPauseArgs),
     /// Stop all grants for the keys with a prefix, with a reason and an end.
     ///
     /// `ticketlock thaw` ends the freeze earlier.
@@ -166,6 +169,7 @@ impl Command {
             | Self::Revoke(RevokeArgs { connection, .. })
             | Self::Promote(PromoteArgs { connection, .. })
             | Self::Forget(ForgetArgs { connection, .. })
+            | Self::EndPause(EndPauseArgs { connection, .. })
             | Self::Freeze(FreezeArgs { connection, .. })
             | Self::Thaw(ThawArgs { connection, .. })
             | Self::Pool(PoolArgs { connection, .. })

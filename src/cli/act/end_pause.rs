@@ -1,0 +1,56 @@
+//! The subcommand `end-pause`, which lets a server grant locks again before all forgotten leases have ended.
+
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+
+use serde_json::json;
+
+use super::action::{as_operator, confirm, print_result};
+use crate::cli::args::connection::ConnectionArgs;
+use crate::cli::exit;
+use crate::cli::output::json::ms;
+use crate::cli::output::{Format, short_duration};
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  ticketlock end-pause --reason \"the migration is stopped\"\n\n\
+    First stop each \"forgotten holder\" in the log of the server that began the pause, or all holders if it names none. \
+    Otherwise, a lock can get a second holder. This needs the permission `revoke` for all keys.\n\n\
+    Exit status: 0 ended, 75 there is no pause, 69 server unavailable."
+)]
+pub struct EndPauseArgs {
+    /// Reason, which the server writes to its audit log.
+    #[arg(long)]
+    reason: String,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+    /// Format of the output.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+}
+
+pub async fn run(args: EndPauseArgs) -> anyhow::Result<ExitCode> {
+    let question = "The keys of forgotten holders will be granted again. Have you stopped these holders?";
+    if !args.yes && std::io::stdin().is_terminal() && !confirm(question)? {
+        return Ok(ExitCode::FAILURE);
+    }
+
+    let (left, server) = as_operator(&args.connection, async |client| {
+        let left = client.end_pause(&args.reason, client.owner()).await?;
+        Ok((left, client.server_url()))
+    })
+    .await?;
+
+    let (message, code) = match left {
+        Some(left) => (format!("ended the pause {} early", short_duration(left)), 0),
+        None => (
+            "nothing was changed, because this server has no pause. To end a freeze, use `ticketlock thaw`".to_owned(),
+            exit::NOT_ACQUIRED,
+        ),
+    };
+    let object = json!({ "server": server, "ended": left.is_some(), "pause_left_ms": left.map(ms) });
+    print_result(args.output, &server, &message, &object, code)
+}
