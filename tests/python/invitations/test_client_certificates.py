@@ -34,7 +34,7 @@ def strictly_checked_certificate(site: Site, host: str) -> bytes | None:
 
 
 def grpcurl(ca: Path, url: str, status: int) -> str:
-    # A server with an access file refuses reflection.
+    # Reflection would need an access token.
     return run(
         TARGET / "tools/bin/grpcurl",
         f"-cacert={ca}",
