@@ -1,6 +1,6 @@
 // What operators can do. Each action has the name of its command.
 
-import { call } from "./api.js";
+import { call, listPermitted } from "./api.js";
 import {
   freezeConsequences,
   nextSentences,
@@ -13,6 +13,7 @@ import { describe } from "./versions.js";
 
 const STOP =
   "The holder is told so, and ticketlock lock then ends its command.";
+const RESTORE = "To restore it, freeze the same keys again until that time.";
 /** The number of keys whose waiters the dialog for a thaw names. */
 const QUEUES_SHOWN = 10;
 /** The longest freeze that the server accepts. */
@@ -64,8 +65,8 @@ const hasScope = (freeze, { key, is_exact = false }) =>
   freeze.prefix === key && freeze.is_exact === is_exact;
 
 /** Returns the freeze of exactly these keys, as `present`. */
-async function findFreeze(subject) {
-  const { freezes } = await call("freezes", { prefix: subject.key });
+export async function findFreeze(subject) {
+  const { freezes } = await listPermitted("freezes", { prefix: subject.key });
   return { present: freezes.find((freeze) => hasScope(freeze, subject)) };
 }
 
@@ -101,8 +102,12 @@ async function findQueues(subject) {
   };
 }
 
-function thawWarning({ queues = [], hasMoreQueues }) {
-  const sentences = nextSentences(queues);
+function thawWarning({ present, queues = [], hasMoreQueues }) {
+  const sentences = [
+    `This freeze was set ${freezeText(present)}.`,
+    RESTORE,
+    ...nextSentences(queues),
+  ];
   if (hasMoreQueues) sentences.push("Further keys go on, too.");
   return sentences.join(" ");
 }
@@ -300,8 +305,9 @@ export const ACTIONS = {
     fields: scopeFields,
     operands: scopeOperands,
     consequences: thawConsequences,
-    result: ({ thawed, scope }) =>
-      thawed && `The freeze has ended.${otherPartitions(scope)}`,
+    result: ({ thawed, ended, scope }) =>
+      thawed &&
+      `The freeze has ended. It was set ${[...new Set(ended.map(freezeText))].join("; ")}. ${RESTORE}${otherPartitions(scope)}`,
   },
   "forget id": {
     label: "Forget an id",

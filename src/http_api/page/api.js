@@ -57,3 +57,7 @@ export async function call(path, query, { body, token = state.token } = {}) {
   error.status = response.status;
   throw error;
 }
+
+/** As `call`, for a list. It has those keys with the prefix that the user may inspect. */
+export const listPermitted = (path, query) =>
+  call(path, { ...query, only_permitted: true });

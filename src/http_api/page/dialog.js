@@ -1,15 +1,15 @@
 // The dialog that asks for the reason of an action, and performs it.
 
-import { ACTIONS } from "./actions.js";
+import { ACTIONS, findFreeze } from "./actions.js";
 import { call } from "./api.js";
 import { $, button, element } from "./elements.js";
 import { openSignIn } from "./session.js";
-import { may, request, state } from "./state.js";
+import { may, proposedPrefix, request, state } from "./state.js";
 import { quoted, shownKey, visible } from "./text.js";
 
 const GONE = "Nothing was changed, because that has ended in the meantime.";
 const UNSEEN =
-  "Nothing was changed, because these keys have a freeze that you have not seen yet. Confirm again to shorten it.";
+  "Nothing was changed, because these keys have a freeze that you have not seen yet. Read it, and confirm again.";
 const MINUTE_MS = 60 * 1000;
 const HOUR_MS = 60 * MINUTE_MS;
 /** The longest time that the dialog offers for a hold or a freeze. */
@@ -73,7 +73,7 @@ function openAction(chosen) {
   $("skip").checked = false;
   showInput("keep", subject.canKeep);
   $("keep").checked = Boolean(subject.canKeep && subject.isHotfix);
-  $("key").value = subject.key;
+  $("key").value = proposedPrefix(action.permission, subject.key);
   $("members").value = subject.members ?? "";
   $("once").value = subject.once ?? "";
   $("number").value = "";
@@ -221,20 +221,23 @@ async function send(action, subject) {
   $("action").close();
 }
 
-/** Shortens a freeze, unless it is another one than the dialog has shown. That can have changed while the dialog was open. */
-async function shortenFreeze(chosen, subject) {
-  const { present } = await chosen.action.lookUp(subject);
+/** Shortens or thaws a freeze, unless it is another one than the dialog has shown. That can have changed while the dialog was open. */
+async function endFreezeEarly(chosen, subject) {
+  const { present } = await findFreeze(subject);
   // The user can have closed the dialog or changed the key in the meantime.
   const isWanted =
     $("action").open && pending === chosen && entered().key === subject.key;
   if (!isWanted) return;
-  chosen.facts = { present };
+  if (present) chosen.facts = { ...chosen.facts, present };
   updateAction();
   if (present && JSON.stringify(present) !== JSON.stringify(subject.present)) {
     $("action-problem").textContent = UNSEEN;
     return;
   }
-  await send(chosen.action, entered());
+  await send(chosen.action, {
+    ...entered(),
+    shortens: Boolean(present) && entered().shortens,
+  });
 }
 
 /** Performs the action of the dialog. After a failure, the dialog stays open and shows the problem. */
@@ -243,8 +246,8 @@ async function perform(event) {
   if ($("confirm").hidden || $("confirm").disabled) return;
   $("confirm").disabled = true;
   try {
-    if (entered().shortens) {
-      await shortenFreeze(pending, entered());
+    if (entered().shortens || pending.name === "thaw") {
+      await endFreezeEarly(pending, entered());
     } else {
       await send(pending.action, entered());
     }

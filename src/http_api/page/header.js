@@ -2,7 +2,7 @@
 
 import { base } from "./api.js";
 import { $, element, patch } from "./elements.js";
-import { currentPlace, link, rootOf, state } from "./state.js";
+import { currentPlace, homePrefix, link, state } from "./state.js";
 import { counted, seconds, shownKey, visible } from "./text.js";
 import { exactTime } from "./times.js";
 
@@ -80,7 +80,7 @@ function serverNotices({ is_active, warnings, since_take_over }) {
 export function renderHeader() {
   const { server, token } = state;
   const place = currentPlace();
-  const prefix = rootOf(place.key || place.prefix);
+  const prefix = homePrefix();
   const name = visible(server?.name || location.host);
   const current = place.key ? "locks" : place.view;
   $("home").href = link({ prefix });

@@ -5,7 +5,7 @@ import { updateAction } from "./dialog.js";
 import { $, clicks, patch } from "./elements.js";
 import { renderHeader } from "./header.js";
 import { keepToken, renderSignIn, restoreToken, signOut } from "./session.js";
-import { currentPlace, link, may, prefixesOf, rootOf, state } from "./state.js";
+import { currentPlace, homePrefix, isForbidden, link, state } from "./state.js";
 import { exactTime } from "./times.js";
 import { freezesView } from "./views/freezes.js";
 import { jobsView } from "./views/jobs.js";
@@ -33,19 +33,16 @@ const viewOf = (place) =>
 let requests = 0;
 let timer = 0;
 
-/** Returns the place of the address. If the user may not see all of its keys, it is first changed to some that the user may see. */
+/** Returns the place of the address. If that is above or beside the keys of the user, it is first changed to them. */
 function allowedPlace() {
   const place = currentPlace();
-  if (
-    place.key ||
-    may("inspect", place.prefix) ||
-    !prefixesOf("inspect").length
-  )
-    return place;
+  const isWithin =
+    place.prefix.startsWith(homePrefix()) && !isForbidden(place.prefix);
+  if (place.key || isWithin) return place;
   history.replaceState(
     history.state,
     "",
-    link({ ...place, prefix: rootOf(place.prefix) }),
+    link({ ...place, prefix: homePrefix() }),
   );
   return currentPlace();
 }
@@ -161,7 +158,7 @@ function search() {
   const place = currentPlace();
   const address = link({
     view: "locks",
-    prefix: rootOf(place.key || place.prefix),
+    prefix: homePrefix(),
     search: $("query").value,
   });
   if (place.search) {

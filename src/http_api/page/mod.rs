@@ -20,6 +20,7 @@ const SCRIPT: &str = concat!(
     include_str!("elements.js"),
     include_str!("icons.js"),
     include_str!("versions.js"),
+    include_str!("invitation.js"),
     include_str!("session.js"),
     include_str!("header.js"),
     include_str!("consequences.js"),

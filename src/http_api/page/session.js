@@ -10,7 +10,9 @@
 
 import { base, call } from "./api.js";
 import { $ } from "./elements.js";
+import { readInvitation } from "./invitation.js";
 import { request, state } from "./state.js";
+import { visible } from "./text.js";
 
 const STORAGE_KEY = `ticketlock ${base}`;
 /** The random bytes that hide the stored token. */
@@ -86,15 +88,29 @@ export function renderSignIn() {
   if (!$("sign-in").matches(":modal")) $("sign-in").open = state.needsToken;
 }
 
+/** Returns the token of what the user has pasted, if the server accepts it. */
+async function checkedToken(text) {
+  const invitation = readInvitation(text);
+  const token = invitation?.token ?? text.trim();
+  if (!/^[ -~]+$/.test(token))
+    throw new Error(
+      "This is not a token: it contains other characters than ASCII.",
+    );
+  try {
+    state.server = await call("server", {}, { token });
+  } catch (error) {
+    if (invitation && error.status === 401)
+      error.message += ` This invitation is for ${visible(invitation.endpoints.join(", "))}. If that is this server, ask for a new one.`;
+    throw error;
+  }
+  return token;
+}
+
 async function signIn(event) {
   event.preventDefault();
-  const token = $("token").value.trim();
+  let token;
   try {
-    if (!/^[ -~]+$/.test(token))
-      throw new Error(
-        "This is not a token: it contains other characters than ASCII.",
-      );
-    state.server = await call("server", {}, { token });
+    token = await checkedToken($("token").value);
   } catch (error) {
     $("sign-in-problem").textContent = error.message;
     return;

@@ -1,5 +1,8 @@
 // What the page knows, and the place that its address names.
 
+/** The server names at most this many prefixes for each permission. */
+const PREFIXES_MAX = 100;
+
 export const state = {
   token: "",
   /** The reason why the page has dropped the token. */
@@ -53,14 +56,35 @@ export const prefixesOf = (permission) =>
 export const may = (permission, key) =>
   prefixesOf(permission).some((prefix) => key.startsWith(prefix));
 
-/** Returns the shortest prefix of a key that the user may inspect, or else any prefix that the user may inspect. */
-export function rootOf(key) {
+/** Returns the prefixes that the user may inspect, without those that begin with another one. */
+export function rootPrefixes() {
   const prefixes = prefixesOf("inspect");
+  return prefixes.filter(
+    (prefix) =>
+      !prefixes.some((other) => other !== prefix && prefix.startsWith(other)),
+  );
+}
+
+/** Returns the prefix at which the views show all keys of the user. */
+export function homePrefix() {
+  const roots = rootPrefixes();
+  return roots.length === 1 ? roots[0] : "";
+}
+
+/** True if the user may inspect some keys, but certainly none with this prefix. */
+export function isForbidden(prefix) {
+  const prefixes = prefixesOf("inspect");
+  if (!prefixes.length || prefixes.length >= PREFIXES_MAX) return false;
+  return !prefixes.some(
+    (own) => own.startsWith(prefix) || prefix.startsWith(own),
+  );
+}
+
+/** Proposes the start of a key: `prefix`, or a longer one if the user only has the permission there. */
+export function proposedPrefix(permission, prefix) {
+  if (may(permission, prefix)) return prefix;
   return (
-    prefixes.find((prefix) => key.startsWith(prefix)) ??
-    prefixes.find((prefix) => prefix.startsWith(key)) ??
-    prefixes[0] ??
-    ""
+    prefixesOf(permission).find((longer) => longer.startsWith(prefix)) ?? prefix
   );
 }
 

@@ -1,10 +1,13 @@
 """Tests that the web page gives the true reasons for waits and skips, and says what freezes and promotions do."""
 
+import re
 import shutil
 import urllib.error
 from typing import Any
 
 from playwright.sync_api import expect
+from processes import Server
+from support.clocks import Clock
 
 from page.site import PageTest
 
@@ -248,6 +251,92 @@ class ExplanationsTest(PageTest):
         expect(self.page.locator("#result")).to_contain_text(
             "Still frozen: all keys that start with deploy/webhooks"
         )
+
+    def test_a_thaw_first_says_whose_freeze_it_ends(self) -> None:
+        """That also holds if a colleague replaces the freeze while the dialog is open."""
+        self.freeze("deploy/", "the sale")
+        self.page.goto(f"{self.url}/#view=freezes")
+        self.sign_in("no-pool")
+        self.open_action("Thaw")
+        warning = self.page.locator("#action-warning")
+        expect(warning).to_contain_text(
+            re.compile(r"set by ops until .*\d.*: the sale\. To restore it")
+        )
+
+        self.post(
+            "freeze",
+            "no-hold-token",
+            prefix="deploy/",
+            duration="600s",
+            reason="the audit",
+        )
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#action-problem")).to_contain_text("not seen yet")
+        expect(warning).to_contain_text("set by no-hold until")
+        self.screenshot("thaw")
+        self.page.locator("#confirm").click()
+        expect(self.page.locator("#result")).to_contain_text(
+            "The freeze has ended. It was set by no-hold until"
+        )
+
+    def test_a_leader_and_its_stand_in_need_no_attention(self) -> None:
+        """More leaders than fit into a list do not hide the long wait for another key."""
+        clock = Clock(self.folder, 0, wall_only=False)
+        server = self.stack.enter_context(
+            Server("--permanent-prefixes=leader/", prefix=clock.prefix)
+        )
+        self.url = f"http://{server.grpc}"
+        for _ in range(3):
+            self.run_job("leader/0")
+        for key in [*(f"leader/{number}" for number in range(51)), "report"]:
+            self.request_lock(key, "first")
+            self.request_lock(key, "second")
+        clock.set_offset(90)
+
+        self.page.goto(self.url)
+        expect(self.rows("Needs attention")).to_have_text(
+            [re.compile("^Long waitreport")]
+        )
+        self.open_key("leader/0")
+        expect(self.page.locator("#verdict")).to_contain_text("held permanently")
+
+    def test_a_version_is_not_live_after_a_later_job_of_it_has_failed(self) -> None:
+        def deploy(number: int, status: str = "SUCCESS", **fields: Any) -> None:
+            self.run_job(
+                "web",
+                status,
+                newest=True,
+                sequence=number,
+                metadata={"commit": f"c{number}"},
+                **fields,
+            )
+
+        incomplete = self.region("May be incomplete")
+        deploy(6)
+        deploy(7)
+        deploy(7, "FAILURE")
+        deploy(8, "FAILURE")
+        self.open_key("web")
+        expect(incomplete).to_contain_text("commit c7sequence 7")
+        expect(incomplete).to_contain_text("Before: commit c6")
+        expect(self.page.locator("#view")).not_to_contain_text("live", ignore_case=True)
+        self.screenshot("incomplete")
+
+        deploy(7)
+        deploy(8, "FAILURE")
+        expect(self.region("Live")).to_contain_text("commit c7sequence 7")
+
+        # The jobs of a rollback have no sequence.
+        self.run_job("web", metadata={"commit": "c6"})
+        self.run_job("web", "FAILURE", metadata={"commit": "c6"})
+        expect(incomplete.locator("strong")).to_have_text("commit c6")
+
+        deploy(9)
+        self.freeze("web", "the sale")
+        with self.assertRaises(urllib.error.HTTPError) as refused:
+            deploy(9, wait_timeout="0.01s")
+        refused.exception.close()
+        expect(incomplete).to_contain_text("timed out: frozen")
 
     def test_promote_names_and_skips_the_overtaken(self) -> None:
         """Skipping needs the permission `cancel`, and leaves later requests in the queue."""

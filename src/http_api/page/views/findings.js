@@ -123,8 +123,11 @@ const longWaitFinding = (row) =>
     text: row.holder ? ["held by ", clientAndCommand(row.holder)] : "not held",
   });
 
-const isLongWait = ({ waiter, freeze }) =>
-  !freeze && seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
+/** Waiting is intended during a freeze, and for the stand-ins of a leader. */
+function isLongWait({ holder, waiter, freeze, is_permanent }) {
+  if (freeze || (is_permanent && holder)) return false;
+  return seconds(waiter?.waited) >= LONG_WAIT_SECONDS;
+}
 
 /**
  * Returns all that needs attention, the most urgent first. Each key only appears for its first reason. The optional map

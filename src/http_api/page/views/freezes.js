@@ -1,6 +1,6 @@
 // The list of freezes.
 
-import { call } from "../api.js";
+import { listPermitted } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, moment, note, table } from "../elements.js";
 import { state } from "../state.js";
@@ -29,7 +29,7 @@ export const FREEZE_COLUMNS = [
 ];
 
 export const freezesView = {
-  load: ({ prefix, offset }) => call("freezes", { prefix, offset }),
+  load: ({ prefix, offset }) => listPermitted("freezes", { prefix, offset }),
   render: ({ freezes, total, scope }, place) => [
     heading(
       "Freezes",

@@ -1,6 +1,6 @@
 // The latest runs and skips of each key that has recorded some.
 
-import { call } from "../api.js";
+import { listPermitted } from "../api.js";
 import { element, moment, note, table } from "../elements.js";
 import {
   correctionText,
@@ -207,7 +207,7 @@ function problemsFirst({ overdue, current, jobs, without_runs }) {
 }
 
 export const jobsView = {
-  load: ({ prefix, offset }) => call("jobs", { prefix, offset }),
+  load: ({ prefix, offset }) => listPermitted("jobs", { prefix, offset }),
   loadExtra() {
     const unusual = state.data.current.filter((job) => job.now?.is_unusual);
     return loadBlockers(unusual.map((job) => job.key));

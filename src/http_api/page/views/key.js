@@ -35,7 +35,7 @@ import {
 import { poolSection, poolSentence } from "./pools.js";
 import {
   isDeployment,
-  latestSuccess,
+  liveRun,
   recordTiles,
   skipRules,
   skipSentence,
@@ -104,8 +104,9 @@ function holdSentence(summary, skipsRequests) {
 }
 
 /** Says whether the length of the current hold is normal for its key, if that is known. */
-function assessment({ usual_hold, is_unusual }, isDeadlock) {
+function assessment({ usual_hold, is_unusual, is_permanent }, isDeadlock) {
   if (isDeadlock) return "It is stuck in a deadlock.";
+  if (is_permanent) return "This key is meant to be held permanently.";
   if (!usual_hold) return null;
   const usual = age(seconds(usual_hold));
   if (is_unusual) return `That is much longer than the usual ${usual}.`;
@@ -279,7 +280,7 @@ export const keyView = {
     return { ...report, why, pool, events, runs, freezes };
   },
   render(report) {
-    const { summary, lock, why, pool, runs } = report;
+    const { summary, lock, why, pool } = report;
     const { key } = summary;
     const hidden = (total, shown) =>
       total > shown.length && `and ${count(total - shown.length)} more`;
@@ -294,7 +295,6 @@ export const keyView = {
       note(`place ${count(Number(client.position) + 1)} in the queue`),
       note(`ticket ${client.ticket}`, "minor"),
     ];
-    const live = isDeployment(lock) ? latestSuccess(runs) : null;
     return [
       heading(
         shownKey(key),
@@ -322,7 +322,7 @@ export const keyView = {
         lock.waiters,
         { rowsShown: 10, footer: hidden(lock.waiters_total, lock.waiters) },
       ),
-      timeline(report, live) ??
+      timeline(report, liveRun(report)) ??
         element(
           "p",
           { class: "muted" },

@@ -1,6 +1,6 @@
 // The keys that are in use: as folders, or as one list if they are sorted or searched.
 
-import { call } from "../api.js";
+import { call, listPermitted } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge, icon } from "../icons.js";
@@ -237,15 +237,15 @@ export const locksView = {
       is_reversed: Boolean(reversed),
     };
     const [page, { freezes }] = await Promise.all([
-      call("browse", query),
-      call("freezes", { prefix }),
+      listPermitted("browse", query),
+      listPermitted("freezes", { prefix }),
     ]);
     return { ...page, freezes };
   },
   loadExtra: ({ prefix, search }) =>
     search
       ? call("history", { key: search, limit: 1 })
-      : call("overview", { prefix }),
+      : listPermitted("overview", { prefix }),
   render(data, place, extra) {
     const { rows, total, next_offset, scope, freezes, are_counts_exact } = data;
     const least = are_counts_exact ? "" : "at least ";

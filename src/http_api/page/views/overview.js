@@ -1,10 +1,10 @@
 // The first screen: what needs attention, and how busy the server is.
 
-import { call } from "../api.js";
+import { call, listPermitted } from "../api.js";
 import { element, moment, note, table } from "../elements.js";
 import { endText } from "../endings.js";
 import { badge, icon } from "../icons.js";
-import { link, state } from "../state.js";
+import { link, proposedPrefix, state } from "../state.js";
 import { count, freezeText, isFree, quoted } from "../text.js";
 import { pastJob, versionCell } from "../versions.js";
 import { blockerNote, loadBlockers } from "./blockers.js";
@@ -105,6 +105,7 @@ function totals(
 
 /** Returns the section that tells a new user how to take a lock. */
 function firstSteps({ prefix }) {
+  const key = `${proposedPrefix("inspect", prefix)}demo`;
   const token = state.server.has_access_file ? "TICKETLOCK_TOKEN=… " : "";
   return element(
     "section",
@@ -118,8 +119,10 @@ function firstSteps({ prefix }) {
     element(
       "pre",
       { tabindex: 0 },
-      `${token}ticketlock lock ${quoted(`${prefix}demo`)} --endpoint ${quoted(location.origin)} -- sleep 60`,
+      `${token}ticketlock lock ${quoted(key)} --endpoint ${quoted(location.origin)} -- sleep 60`,
     ),
+    token &&
+      note("After ticketlock join, leave out the token and the endpoint."),
   );
 }
 
@@ -156,11 +159,11 @@ async function loadDetails(keys) {
 }
 
 export const overviewView = {
-  load: ({ prefix }) => call("overview", { prefix }),
+  load: ({ prefix }) => listPermitted("overview", { prefix }),
   async loadExtra({ prefix }) {
     const { unusual, skipped_jobs, manual } = state.data;
     const [pools, blockers, skippedLocks, manualLocks] = await Promise.all([
-      call("pools", { prefix }),
+      listPermitted("pools", { prefix }),
       loadBlockers(unusual.map((row) => row.key)),
       loadDetails(skipped_jobs.map(({ event }) => event.key)),
       loadDetails(manual.map((row) => row.key)),

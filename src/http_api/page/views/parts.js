@@ -2,7 +2,7 @@
 
 import { actionButton } from "../dialog.js";
 import { element, moment, note } from "../elements.js";
-import { link, may, prefixesOf, rootOf, splitOwner, state } from "../state.js";
+import { homePrefix, link, rootPrefixes, splitOwner, state } from "../state.js";
 import { age, count, modeText, scopeText, seconds, shownKey } from "../text.js";
 import { endTime, timeText } from "../times.js";
 
@@ -43,7 +43,7 @@ export function clientLink(client) {
       class: "client",
       href: link({
         view: "locks",
-        prefix: rootOf(state.place.key || state.place.prefix),
+        prefix: homePrefix(),
         client,
       }),
     },
@@ -54,23 +54,21 @@ export function clientLink(client) {
 /** Returns the heading of a view. Each folder of its prefix or key links to the keys in it. */
 export function heading(title, { view, prefix, key }, ...controls) {
   const path = key || prefix;
-  const root = rootOf(path);
   // "a/b/c" has the parts "a/", "b/" and "c". The last part of a key is not a folder.
   const parts = path.match(/[^/]*\/|[^/]+$/g) ?? [];
   const folders = key ? parts.slice(0, -1) : parts;
   const crumb = (label, target) => {
     const isCurrent = target === path && !key;
-    if (isCurrent || !may("inspect", target)) return element("span", {}, label);
+    if (isCurrent || !target.startsWith(homePrefix()))
+      return element("span", {}, label);
     return element("a", { href: link({ view, prefix: target }) }, label);
   };
   const crumbs = folders.map((name, index) => {
     const target = folders.slice(0, index + 1).join("");
     return crumb(shownKey(name), target);
   });
-  // A user who may only inspect some prefixes has no common folder for them, so each gets a link.
-  const others = prefixesOf("inspect")
-    .filter((other) => other !== root && rootOf(other) === other)
-    .map((other) => crumb(shownKey(other), other));
+  const roots = rootPrefixes();
+  const hasSeveralRoots = roots.length > 1;
   return element(
     "div",
     { class: "heading" },
@@ -79,14 +77,19 @@ export function heading(title, { view, prefix, key }, ...controls) {
       element(
         "nav",
         { class: "crumbs", "aria-label": "Folders" },
-        crumb("all keys", ""),
+        crumb(hasSeveralRoots ? "your keys" : "all keys", ""),
         crumbs,
       ),
-    others.length > 0 &&
+    !path &&
+      hasSeveralRoots &&
       element(
         "nav",
-        { class: "crumbs others", "aria-label": "Your other keys" },
-        others,
+        { class: "roots muted", "aria-label": "Your keys" },
+        "Your keys: ",
+        roots.map((root, index) => [
+          index > 0 && ", ",
+          crumb(shownKey(root), root),
+        ]),
       ),
     buttons(controls),
   );
@@ -170,5 +173,9 @@ export const frozenKeys = ({ prefix, is_exact }) =>
         scopeText(prefix),
       );
 
-export const thawButton = ({ prefix, is_exact }) =>
-  actionButton("thaw", prefix, { is_exact, title: prefix || "all keys" });
+export const thawButton = (freeze) =>
+  actionButton("thaw", freeze.prefix, {
+    is_exact: freeze.is_exact,
+    title: freeze.prefix || "all keys",
+    present: freeze,
+  });

@@ -1,6 +1,6 @@
 // Pools: their members, who has each, and who waits.
 
-import { call } from "../api.js";
+import { listPermitted } from "../api.js";
 import { actionButton } from "../dialog.js";
 import { element, note, table } from "../elements.js";
 import { badge } from "../icons.js";
@@ -140,7 +140,7 @@ export function poolSection(pool, title, summary) {
 }
 
 export const poolsView = {
-  load: ({ prefix, offset }) => call("pools", { prefix, offset }),
+  load: ({ prefix, offset }) => listPermitted("pools", { prefix, offset }),
   render: ({ pools, total, scope }, place) => [
     heading(
       "Pools",

@@ -2,7 +2,13 @@
 
 import { actionButton } from "../dialog.js";
 import { element, moment, note } from "../elements.js";
-import { correctionText, endText, isTooLow, resultKind } from "../endings.js";
+import {
+  correctionText,
+  endText,
+  isFailure,
+  isTooLow,
+  resultKind,
+} from "../endings.js";
 import { isManual } from "../text.js";
 import {
   describe,
@@ -29,13 +35,43 @@ export const isDeployment = ({ jobs, holders, waiters }) =>
   [...holders, ...waiters].some((client) => client.sequence != null);
 
 /** Returns the latest of the `runs` that has done its work. A rollback or a hotfix counts, although it has no sequence. */
-export const latestSuccess = (runs) =>
+const latestSuccess = (runs) =>
   runs.find(
     ({ event, run }) =>
       event.outcome?.status === "OUTCOME_STATUS_SUCCESS" &&
       !event.stopped &&
       run.correction?.forgotten_once == null,
   );
+
+/** True if another job has the sequence of a success. Without sequences, as in a rollback, the commit decides. */
+function isSameDeployment({ run, event }, other) {
+  const { sequence, metadata } = pastJob(other);
+  if (sequence != null)
+    return [run.sequence, run.correction?.lowered_from].includes(sequence);
+  const { commit } = event.metadata;
+  return run.sequence == null && Boolean(commit) && commit === metadata.commit;
+}
+
+/** Returns the entries of a history that have ended after a run. If the history does not reach back to it, all have. */
+function entriesAfter(entries, { event }) {
+  const index = entries.findIndex((past) => past.event.ticket === event.ticket);
+  return index < 0 ? entries : entries.slice(0, index);
+}
+
+/** Returns a job of the same deployment that has not done its work since a success, such as the rollout after a migration. */
+function unfinishedJob(success, { runs, events }) {
+  const failed = entriesAfter(runs, success).filter(
+    ({ event }) => isFailure(event) || event.stopped,
+  );
+  const missed = entriesAfter(events, success).filter((past) => past.missed);
+  return [...failed, ...missed].find((past) => isSameDeployment(success, past));
+}
+
+/** Returns the run whose version is deployed, or nothing if that is not known. */
+export function liveRun(report) {
+  const success = isDeployment(report.lock) && latestSuccess(report.runs);
+  return success && !unfinishedJob(success, report) ? success : null;
+}
 
 /** Returns a tile that names a job by its version, or else by its command or its owner. */
 function jobTile(title, job, ...details) {
@@ -86,9 +122,30 @@ function outOfOrderNotes(success, runs, highest) {
   ];
 }
 
-function successTile(lock, runs) {
+function incompleteTile(success, unfinished, runs) {
+  const previous = latestSuccess(
+    runs.filter((past) => !isSameDeployment(success, past)),
+  );
+  const replaced = previous && versionText(pastJob(previous));
+  return jobTile(
+    "May be incomplete",
+    pastJob(unfinished),
+    note(
+      `One of its jobs has succeeded, but not a later one: ${endText(unfinished.event)}`,
+      "bad",
+    ),
+    originNote(unfinished),
+    replaced && note(`Before: ${replaced}`),
+  );
+}
+
+function successTile(report) {
+  const { lock, runs } = report;
   const success = latestSuccess(runs);
   if (!success) return null;
+  const unfinished = isDeployment(lock) && unfinishedJob(success, report);
+  if (unfinished) return incompleteTile(success, unfinished, runs);
+
   const [latest] = runs;
   const isOutOfOrder = lock.jobs?.highest && success.run.sequence == null;
   return jobTile(
@@ -168,10 +225,11 @@ function skipTile(lock, events) {
 }
 
 /** Returns the tiles for the jobs of a key. The jobs of a pool have nothing to do with each other, so it gets none. */
-export function recordTiles({ lock, runs, events }) {
+export function recordTiles(report) {
+  const { lock, events } = report;
   if (lock.has_pool) return null;
   const tiles = [
-    successTile(lock, runs),
+    successTile(report),
     isDeployment(lock) && upcomingTiles(lock),
     skipTile(lock, events),
   ].flat();
