@@ -19,6 +19,7 @@ mod setup;
 mod signals;
 mod standby;
 mod supervisor;
+mod system;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -9,8 +9,9 @@ use std::time::Duration;
 use rustix::process::Signal;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::iterator::{Signals, SignalsInfo};
-use signal_hook::low_level::siginfo::Cause;
 use tokio::sync::mpsc;
+
+use super::system::{self, SignalSource};
 
 /// Signals that `ticketlock lock` forwards to its command. Other signals have their default effect, for example those
 /// of Ctrl-Z and `fg`.
@@ -32,7 +33,9 @@ pub fn is_termination(signal: Signal) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub struct ReceivedSignal {
     pub signal: Signal,
-    /// Id of the process that sent the signal. `None` if the terminal sent it, to the whole process group.
+    /// What the system says about the sender. It does not know which processes belong to the command.
+    pub source: SignalSource,
+    /// Id of the process that sent the signal, if the system names one.
     pub sender: Option<i32>,
 }
 
@@ -48,7 +51,7 @@ pub struct ForwardedSignals {
 
 impl ForwardedSignals {
     pub fn listen() -> io::Result<Self> {
-        let handled = FORWARDED.into_iter().filter(|signal| !is_ignored(*signal));
+        let handled = FORWARDED.into_iter().filter(|signal| !system::is_ignored(*signal));
         let has_unread_termination = Arc::default();
         // Order: handlers run in the order of their registration, so the flag is set before the signal can be read.
         for signal in handled.clone().filter(|signal| is_termination(*signal)) {
@@ -62,13 +65,10 @@ impl ForwardedSignals {
                 let Some(signal) = Signal::from_named_raw(origin.signal) else {
                     continue;
                 };
-                let sender_pid = match (origin.cause, origin.process) {
-                    (Cause::Sent(_), Some(process)) => Some(process.pid),
-                    _ => None,
-                };
                 let received = ReceivedSignal {
                     signal,
-                    sender: sender_pid,
+                    source: system::source_of(&origin),
+                    sender: origin.process.map(|process| process.pid),
                 };
                 if sender.send(received).is_err() {
                     return;
@@ -127,22 +127,6 @@ impl ForwardedSignals {
 /// not report the exit status of children.
 pub fn handle_child_signals() -> io::Result<()> {
     signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default()).map(drop)
-}
-
-/// Returns true if the program was started with this signal ignored.
-pub fn is_ignored(signal: Signal) -> bool {
-    is_ignored_by("self", signal)
-}
-
-/// Returns true if the process with this name in `/proc` ignores the signal.
-pub fn is_ignored_by(process: impl std::fmt::Display, signal: Signal) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    // This line has a hexadecimal mask, whose lowest bit stands for signal 1.
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .unwrap_or(0);
-    mask & (1 << (signal.as_raw() - 1)) != 0
 }
 
 /// Receives the signals of the server: SIGHUP, and those that ask it to stop. They do not end the process any more as

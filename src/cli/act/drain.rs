@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use rustix::process::Pid;
 use serde_json::json;
 use ticketlock_client::platform::{BootClock, Clock as _};
 use ticketlock_client::{Client, Drained, Error};
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 use crate::cli::args::DrainArgs;
 use crate::cli::client::operator_builder;
 use crate::cli::output::Format;
-use crate::cli::supervisor::processes;
+use crate::cli::system;
 
 /// Pause between two checks if the server still responds.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -51,8 +52,10 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
 /// Waits until the process of the drained server has exited. `requested_at` is the time of the request on the boot
 /// clock.
 async fn wait_for_exit(client: &Client, drained: &Drained, requested_at: Duration) -> anyhow::Result<()> {
-    if ticketlock::pid_space().is_some_and(|space| space == drained.pid_space) {
-        return processes::wait_for_exit(drained.pid).await;
+    if ticketlock::pid_space().is_some_and(|space| space == drained.pid_space)
+        && let Some(pid) = i32::try_from(drained.pid).ok().and_then(Pid::from_raw)
+    {
+        return system::wait_for_exit(pid).await;
     }
     // The server runs on another machine or in another container. It has exited when nothing responds at its address,
     // or when the server there was started after the request.

@@ -14,7 +14,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub const HELP: &str = "\
 Add this to the file that your shell reads at startup:
-  bash  source <(ticketlock completions bash)
+  bash  eval \"$(ticketlock completions bash)\"
   zsh   source <(ticketlock completions zsh)
   fish  ticketlock completions fish | source
 

@@ -8,14 +8,15 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use rustix::process::{Signal, getpid, getsid};
+use rustix::process::{Pid, Signal, getpid, getsid};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
 use crate::cli::signals::{self, ReceivedSignal};
 use crate::cli::supervisor::cleanup::OpenRequest;
-use crate::cli::supervisor::ipc::{self, Job, Message, SignalSource};
+use crate::cli::supervisor::ipc::{self, Job, Message};
 use crate::cli::supervisor::processes;
+use crate::cli::system::{self, SignalSource};
 
 /// The supervisor of a command. If this process exits, the supervisor kills the command and ends its lock request.
 pub struct SupervisedCommand {
@@ -55,11 +56,12 @@ impl SupervisedCommand {
     /// Starts the supervisor, but not the command yet.
     pub fn prepare() -> anyhow::Result<Self> {
         // If the supervisor is killed, the command becomes a child of this process.
-        processes::adopt_orphans();
+        system::adopt_orphans();
         signals::handle_child_signals()?;
 
         let (socket, theirs) = UnixStream::pair()?;
-        let supervisor = Command::new(path_of_this_program()?)
+        let program = system::path_of_this_program().context("cannot find the executable file of this program")?;
+        let supervisor = Command::new(program)
             .arg(ipc::SUPERVISOR_ARGUMENT)
             .stdin(OwnedFd::from(theirs))
             .spawn()
@@ -154,10 +156,9 @@ impl SupervisedCommand {
             None if received.signal == Signal::HUP && getsid(None).is_ok_and(|leader| leader == getpid()) => {
                 SignalSource::Other
             }
-            None => SignalSource::Terminal,
             // A command can send a signal to its own process group, which is ours. It may have ended since.
             Some(sender) if Some(sender) == self.pid || processes::is_descendant(sender) => SignalSource::Command,
-            Some(_) => SignalSource::Other,
+            _ => received.source,
         };
 
         if signals::is_termination(received.signal) && source != SignalSource::Command {
@@ -189,7 +190,12 @@ impl SupervisedCommand {
     pub async fn next_event(&mut self) -> CommandEvent {
         while let Some(message) = self.messages.recv().await {
             match message {
-                Message::Started(pid) => self.pid = Some(pid),
+                Message::Started(pid) => {
+                    self.pid = Some(pid);
+                    if let Some(command) = Pid::from_raw(pid) {
+                        system::track_command(command);
+                    }
+                }
                 Message::Ended(code) => return CommandEvent::Ended(code),
                 _ => return CommandEvent::Expiring,
             }
@@ -202,12 +208,4 @@ impl SupervisedCommand {
         }
         CommandEvent::SupervisorKilled
     }
-}
-
-/// Returns a path to this program. On Linux, it works even if the file was replaced or deleted after the start.
-fn path_of_this_program() -> anyhow::Result<std::path::PathBuf> {
-    if cfg!(target_os = "linux") {
-        return Ok("/proc/self/exe".into());
-    }
-    std::env::current_exe().context("cannot find the executable file of this program")
 }

@@ -19,6 +19,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use super::cleanup::OpenRequest;
+use crate::cli::system::SignalSource;
 
 /// Makes this program a supervisor.
 pub const SUPERVISOR_ARGUMENT: &str = "__supervisor";
@@ -48,16 +49,6 @@ pub enum Message {
     Expiring,
     /// From the supervisor: the command has ended with this exit code, and all processes that had to end with it.
     Ended(u8),
-}
-
-/// The sender of a signal to `ticketlock lock`.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-pub enum SignalSource {
-    /// The terminal, which sends it to the whole process group.
-    Terminal,
-    /// A process of the command, which must not get its own signal back.
-    Command,
-    Other,
 }
 
 /// A command, and the way in which the supervisor ends it.

@@ -32,9 +32,9 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process
 use ticketlock_client::platform::{BootClock, Clock as _};
 
 use super::exit::block_on;
+use super::system::{self, Process, SignalSource};
 use super::{exit, signals};
-use ipc::{Job, Message, SignalSource};
-use processes::Process;
+use ipc::{Job, Message};
 use signal_probe::{SENDING_TIME, Witness};
 use start::start_command;
 
@@ -88,7 +88,12 @@ type CaughtSignals = HashMap<i32, Arc<AtomicBool>>;
 pub fn main() -> anyhow::Result<ExitCode> {
     let caught = catch_signals()?;
     signals::handle_child_signals()?;
-    processes::adopt_orphans();
+    system::adopt_orphans();
+
+    // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the
+    // command.
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let relay = relay::start(&socket)?;
 
     // Survive a SIGKILL for the process group during the wait. The session must stay the same until the command has
     // inherited it.
@@ -97,15 +102,12 @@ pub fn main() -> anyhow::Result<ExitCode> {
         setpgid(None, None)?;
     }
 
-    // The standard input of this process is the socket to `ticketlock lock`, which sends the standard input of the
-    // command.
-    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let relay = relay::start(&socket)?;
     let mut request = None;
     while let Some((message, files)) = ipc::receive(&socket) {
         match message {
             Message::Request(latest) => request = Some(latest),
             Message::Start(job) => {
+                system::claim_group_of_parent();
                 // Order: a signal that was passed on must also prevent the start, because it may have come too late.
                 relay.close();
                 if let Some(signal) = caught_stop_signal(&caught) {
@@ -156,7 +158,8 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
     for flag in caught.values() {
         flag.store(false, Ordering::SeqCst);
     }
-    processes::avoid_oom_killer();
+    system::avoid_oom_killer();
+    system::track_command(command);
 
     let (sender, events) = channel();
     start_message_thread(socket.try_clone()?, &sender)?;
@@ -191,7 +194,7 @@ fn catch_signals() -> io::Result<CaughtSignals> {
     let mut caught = CaughtSignals::new();
     let others = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::PIPE];
     for signal in signals::FORWARDED.into_iter().chain(others) {
-        if !signals::is_ignored(signal) {
+        if !system::is_ignored(signal) {
             let flag = caught.entry(signal.as_raw()).or_default();
             signal_hook::flag::register(signal.as_raw(), Arc::clone(flag))?;
         }
@@ -352,10 +355,10 @@ impl Supervisor<'_> {
                 return code;
             }
 
-            // There is no need to poll for the end of the last descendant. It has become a child by then, so its end is
-            // an event.
+            let poll_every = system::EXIT_CHECK_EVERY.filter(|_| self.exit_code.is_some());
+            let poll_at = poll_every.map(|interval| now + interval);
             let clean_up_end = clean_up_end.filter(|end| *end > now);
-            let deadlines = [self.kill_at.or(expiring_at), self.ask_at, clean_up_end];
+            let deadlines = [self.kill_at.or(expiring_at), self.ask_at, clean_up_end, poll_at];
             let pause = match deadlines.into_iter().flatten().min() {
                 Some(next) => next.saturating_sub(now).clamp(processes::KILL_PAUSE, CHECK_EVERY),
                 None => CHECK_EVERY,
@@ -420,7 +423,7 @@ impl Supervisor<'_> {
                 self.resolve_signal(signal, source);
                 // A command in the foreground decides itself what Ctrl-C means for its processes.
                 let is_in_foreground = || processes::group_of(self.command) == Some(self.group);
-                if source == SignalSource::Other || (source == SignalSource::Terminal && !is_in_foreground()) {
+                if source == SignalSource::Other || (source != SignalSource::Command && !is_in_foreground()) {
                     self.note_request(signal);
                 }
             }
@@ -430,12 +433,18 @@ impl Supervisor<'_> {
                 };
                 self.note_request(signal);
                 if self.exit_code.is_none() {
+                    // Order: some systems can only find the children of the command while it lives.
+                    system::descendants();
                     let _ = kill_process(self.command, signal);
                 }
             }
             SupervisorEvent::Message(..) => {}
-            SupervisorEvent::Signal(reported, receivers) => {
+            SupervisorEvent::Signal(mut reported, receivers) => {
                 self.unresolved_signals -= 1;
+                if reported.source == SignalSource::PossiblyTerminal && receivers != Receivers::Group {
+                    reported.source = SignalSource::Other;
+                    self.note_request(reported.signal);
+                }
                 self.forward_signal(reported.signal, reported.source, receivers);
             }
             SupervisorEvent::ParentExited => {
@@ -456,7 +465,7 @@ impl Supervisor<'_> {
 
     /// Returns the living processes of the command.
     fn processes(&self) -> impl Iterator<Item = Process> {
-        processes::descendants()
+        system::descendants()
             .into_iter()
             .filter(|process| Some(process.pid) != self.witness)
     }
@@ -562,7 +571,7 @@ impl Supervisor<'_> {
             if is_target && signals::is_termination(signal) && source == SignalSource::Other {
                 let _ = kill_process(process.pid, Signal::CONT);
             }
-            if (is_target || has_received) && !signals::is_ignored_by(process.pid.as_raw_nonzero(), signal) {
+            if (is_target || has_received) && !system::may_ignore(process.pid, signal) {
                 asked.insert(process.pid, BootClock.now());
             }
         }

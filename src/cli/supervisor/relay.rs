@@ -10,13 +10,13 @@ use rustix::net::{SendFlags, send};
 use rustix::process::{Signal, getppid, kill_process};
 use signal_hook::iterator::{Handle, Signals};
 
-use crate::cli::signals;
+use crate::cli::{signals, system};
 
 /// Returns the signals that tell this process to stop.
 pub fn stop_signals() -> impl Iterator<Item = Signal> {
     signals::FORWARDED
         .into_iter()
-        .filter(|signal| signals::is_termination(*signal) && !signals::is_ignored(*signal))
+        .filter(|signal| signals::is_termination(*signal) && !system::is_ignored(*signal))
 }
 
 /// Passes the [`stop_signals`] on to `ticketlock lock`, until the returned handle is closed. `socket` leads to that
