@@ -43,7 +43,8 @@
 #   test-clients     tests the clients for Go and Java with the oldest and the newest libraries, and with Go's race detector.
 #   test-databases   runs the tests of databases on MySQL, Valkey, Redis, a newer PostgreSQL and etcd, and PgBouncer.
 #   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine.
-#   test-systems     compiles the crates for macOS, Windows and Linux on arm64.
+#   test-systems     compiles the crates for macOS, Windows and Linux on arm64, and the tests for macOS.
+#   test-portable    runs the tests of the command on Linux, with the code that handles processes and signals on macOS.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
 #   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
@@ -75,7 +76,7 @@ SUITES = $(addprefix test-,integration long chart pipelines crates outside kuber
 .DEFAULT_GOAL := help
 .PHONY: help run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
-  image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
+  test-portable image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -125,6 +126,14 @@ test-clients: test-programs
 test-systems:
 	scripts/test-systems.sh
 	@echo "make test-systems: passed"
+
+# The last build puts the usual program back.
+test-portable:
+	scripts/prepare.sh test
+	trap 'cargo build --locked' EXIT; \
+	  $(CARGO_TEST) --features ticketlock/portable --test cli; \
+	  $(ISOLATED) TICKETLOCK_BIN="$(TARGET)"/debug/ticketlock PYTHONPATH=tests/python "$(TARGET)"/venv/bin/python -B -m unittest test_terminal
+	@echo "make test-portable: passed"
 
 # ticketlock-migrate declares a later version, which its database needs.
 OLDEST_RUST = $(TARGET)/tools/oldest-rust/bin

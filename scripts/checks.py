@@ -50,6 +50,7 @@ LEVELS = {
         "test-databases",
         "test-stubs",
         "test-systems",
+        "test-portable",
         "abuse",
         "soak",
         "test-repeated",

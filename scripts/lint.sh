@@ -31,4 +31,5 @@ cargo clippy --workspace --all-targets --locked -- -D warnings
 further=$(scripts/run_tests.py --targets)
 read -ra further <<<"$further"
 cargo clippy --workspace "${further[@]}" --locked -- -D warnings
+cargo clippy --workspace --features ticketlock/portable --bin ticketlock --locked -- -D warnings
 cargo clippy --workspace --features ticketlock-fuzz/shuttle --test interleavings --locked -- -D warnings

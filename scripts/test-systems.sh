@@ -38,7 +38,8 @@ compile() {
 recipes=(-p ticketlock-client -p ticketlock-recipes -Fticketlock-recipes/{etcd,mysql,postgres,redis,json,yaml,toml})
 all=("${recipes[@]}" -pticketlock{,-content,-fencing,-migrate} -Fticketlock-recipes/embedded -Fticketlock-fencing/{client,object-store})
 
-macos() { compile aarch64-apple-darwin aarch64-macos "${all[@]}"; }
+# Everything that `cargo test --workspace` builds, which enables the features above.
+macos() { compile aarch64-apple-darwin aarch64-macos --workspace --all-targets; }
 
 windows() { compile x86_64-pc-windows-msvc x86_64-windows-gnu "${recipes[@]}"; }
 

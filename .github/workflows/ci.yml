@@ -67,6 +67,22 @@ jobs:
       - if: failure()
         run: docker compose logs
 
+  macos:
+    needs: format
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo build --locked
+      - name: Start the server as the README does, and run a command under a lock
+        run: |
+          cargo run -- serve &
+          target/debug/ticketlock lock deploy/web --wait 60s -- echo deploying
+          target/debug/ticketlock drain
+      - run: cargo test --workspace --no-fail-fast
+
   release:
     if: github.ref_type == 'tag'
     needs: test

@@ -110,6 +110,7 @@ async fn operations_are_recorded() {
 }
 
 /// Goal: with a full disk, nobody can act without a record, and locks continue to work.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn operations_without_record_are_refused() {
     let server = start_server(config(|config| config.audit_log = Some("/dev/full".into()))).await;

@@ -23,7 +23,7 @@ fn a_signal_for_the_supervisor_ends_the_wait() {
     let server = ServerProcess::start();
     check(&server, "lock k --detach --ttl 10m", 0);
     let mut job = LockJob::start(&server, &["--wait=60s", "true"], "waiting for");
-    job.wait_for_thread("relay");
+    job.wait_for_supervisor();
 
     job.signal("supervisor", Signal::TERM);
     assert_eq!(job.child.wait().expect("it ends").code(), Some(143));

@@ -9,7 +9,7 @@ use std::process::{Child, ChildStderr, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::built::binary;
 use test_support::cli_server::{ServerProcess, exit_code};
-use test_support::programs::{isolated, quoted_binary, ticketlock_command};
+use test_support::programs::{closed_output, isolated, quoted_binary, ticketlock_command};
 use test_support::wait::wait_until;
 
 fn text(bytes: &[u8]) -> String {
@@ -98,10 +98,11 @@ fn a_token_is_enough_to_unlock_and_an_unprinted_lock_is_released() {
     );
     assert_eq!(exit_code(&server.run(&["unlock", "k", "--token", &token])), 0);
 
-    let full = File::options().write(true).open("/dev/full").expect("Linux has it");
-    let (reader, closed) = std::io::pipe().expect("a pipe");
-    drop(reader);
-    for output in [Stdio::from(full), Stdio::from(closed)] {
+    let mut outputs = vec![closed_output()];
+    if cfg!(target_os = "linux") {
+        outputs.push(File::create("/dev/full").expect("a device").into());
+    }
+    for output in outputs {
         let mut unread = server.command(&["lock", "k", "--detach", "--ttl", "1h"]);
         let status = unread.stdout(output).status().expect("the process runs");
         assert_eq!(status.code(), Some(1));
@@ -233,6 +234,8 @@ fn the_exit_code_is_correct_if_sigchld_is_ignored() {
     assert_eq!(exit_code(&output.expect("the process runs")), 3);
 }
 
+/// Only Linux finds a process that leaves both its parent and its group at once.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[test]
 fn a_signal_ends_the_processes_that_tree_waits_for() {
     let server = ServerProcess::start();
@@ -335,7 +338,7 @@ fn a_shell_completes_keys_and_options() {
         exit_code(&server.run(&["lock", "deploy/web", "--detach", "--ttl", "1h"])),
         0
     );
-    let script = "source <(ticketlock completions bash)
+    let script = "eval \"$(ticketlock completions bash)\"
         complete() { COMP_WORDS=(ticketlock \"$@\"); COMP_CWORD=$#; _clap_complete_ticketlock ticketlock \"${!#}\"; echo \"${COMPREPLY[@]}\"; }
         complete show dep
         complete lock --new";

@@ -39,7 +39,7 @@ async fn serve_tunnel(near: TcpStream, upstream: String) -> std::io::Result<()> 
 /// Runs `ticketlock lock` with only these variables.
 async fn lock(endpoint: &str, variables: &[(&str, &str)]) -> Output {
     let mut command = Command::from(ticketlock_command());
-    command.args(["lock", "k", "--no-wait", "--endpoint", endpoint, "/bin/true"]);
+    command.args(["lock", "k", "--no-wait", "--endpoint", endpoint, "/bin/sh", "-c", ":"]);
     command.env_clear().envs(variables.iter().copied());
     command.output().await.expect("the command runs")
 }

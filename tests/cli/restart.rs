@@ -3,13 +3,13 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::ServerProcess;
+use test_support::proxy::Proxy;
 use test_support::wait::wait_until;
 
 /// Starts `ticketlock lock` with a command that writes its fencing token to `token_file`, and runs until `end_file` exists.
@@ -118,39 +118,25 @@ fn commands_continue_after_a_server_restart() {
     );
 }
 
-/// Returns the ports from which clients are connected to this server.
-fn client_ports(server: &ServerProcess) -> BTreeSet<String> {
-    let port = server
-        .endpoint
-        .rsplit(':')
-        .next()
-        .and_then(|port| port.parse::<u16>().ok());
-    let remote = format!(":{:04X}", port.expect("a port"));
-    let table = fs::read_to_string("/proc/net/tcp").expect("the connections of this machine");
-    let connected = table.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        match fields.as_slice() {
-            [_, local, to, "01", ..] if to.ends_with(&remote) => Some((*local).to_owned()),
-            _ => None,
-        }
-    });
-    connected.collect()
-}
-
 /// Goal: if a server did not respond for so long that its clients have connected again, it does not release their locks while their
 /// commands run.
 #[test]
 fn a_lock_survives_a_server_that_hangs() {
     let dir = tempfile::tempdir().expect("a directory");
     let (token_file, end_file) = (dir.path().join("token"), dir.path().join("end"));
-    let server = ServerProcess::start();
+    let mut server = ServerProcess::start();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let address = server.endpoint.trim_start_matches("http://").parse();
+    let proxy = runtime.block_on(Proxy::start(address.expect("an address")));
+    server.endpoint = format!("http://{}", proxy.address);
+
     let mut holder = start_lock(&server, &token_file, &end_file);
     wait_until("the command runs", || token_file.exists());
-    let before = client_ports(&server);
+    let before = proxy.accepted_connections();
     let pid = Pid::from_child(&server.child);
     kill_process(pid, Signal::STOP).expect("the process runs");
     wait_until("the holder has connected again", || {
-        !client_ports(&server).is_subset(&before)
+        proxy.accepted_connections() > before
     });
     kill_process(pid, Signal::CONT).expect("the process exists");
     let second = server.run(&["lock", "key", "--wait", "0s", "--", "true"]);

@@ -139,6 +139,24 @@ class TerminalTest(unittest.TestCase):
             terminal.prompt()
             terminal.wait_for_exit()
 
+    def test_an_interrupt_arrives_once_from_the_keyboard_and_from_kill(self):
+        script = (
+            "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [s.SIGINT]); print('ready'); s.sigwait([s.SIGINT]);"
+            "print('twice' if s.sigtimedwait([s.SIGINT], 1) else 'once')"
+        )
+        lock = ["lock", "once", "--endpoint", f"http://{self.server.grpc}", "--", "python3", "-c", script]
+        for sender in ["keyboard", "kill"]:
+            with self.subTest(sender):
+                process = pexpect.spawn(binary("TICKETLOCK_BIN"), lock, timeout=BOUND_SECONDS, preexec_fn=default_signals)
+                self.addCleanup(process.close, force=True)
+                process.expect("ready")
+                if sender == "keyboard":
+                    process.sendintr()
+                else:
+                    process.kill(signal.SIGINT)
+                self.assertEqual(process.expect(["once", "twice"]), 0)
+                process.expect(pexpect.EOF)
+
     def test_ctrl_z_and_fg(self):
         def suspend(terminal):
             terminal.shell.sendcontrol("z")

@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
+use test_support::wait::wait_until;
 
 /// Prints the names of the signals that it receives, and `end` a second after the first one.
 const SIGNAL_PRINTER: &str = "
@@ -15,6 +16,16 @@ while received:
     print(signal.Signals(received.si_signo).name, flush=True)
     received = signal.sigtimedwait(caught, 1)
 print('end')";
+
+/// Waits until the supervisor can also tell that a signal has reached all processes.
+fn wait_for_signal_thread(job: &LockJob) {
+    let folder = format!("/proc/{}/task", job.wait_for_supervisor().as_raw_nonzero());
+    wait_until("the supervisor has started its thread for signals", || {
+        let threads = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+        let mut names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
+        names.any(|name| name == "signals\n")
+    });
+}
 
 /// Goal: a program receives each signal once, whoever else receives it, also in its own group, and below a shell that the signal ends.
 #[test]
@@ -30,7 +41,7 @@ fn a_signal_arrives_once() {
                 scope.spawn(move || {
                     let args = ["--shared", "--", "sh", "-c", script, SIGNAL_PRINTER];
                     let mut job = LockJob::start(server, &args, "ready");
-                    job.wait_for_supervisor();
+                    wait_for_signal_thread(&job);
                     job.signal(target, signal);
                     let printed: Vec<String> = job.lines.by_ref().map_while(Result::ok).collect();
                     assert_eq!(printed, [name, "end"], "{target}: {script}");

@@ -2,7 +2,8 @@
 //! These copies and the generated code are up to date.
 
 use std::fs;
-use std::process::Command;
+
+use ring::digest::{SHA256, digest};
 
 use crate::source_files::root;
 
@@ -34,11 +35,12 @@ fn copies_are_files_and_up_to_date() {
 /// Goal: neither a .proto file nor its code has changed since `make generate`.
 #[test]
 fn generated_code_is_up_to_date() {
-    let output = Command::new("sha256sum")
-        .args(["-c", "tools/proto-check/SHA256SUMS"])
-        .current_dir(root())
-        .output()
-        .expect("sha256sum runs");
-    let results = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "run `make generate`:\n{results}");
+    let sums = fs::read_to_string(root().join("tools/proto-check/SHA256SUMS")).expect("the checksums");
+    assert!(!sums.is_empty(), "run `make generate`");
+    for line in sums.lines() {
+        let (expected, path) = line.split_once("  ").expect("a checksum and a path");
+        let sum = digest(&SHA256, &fs::read(root().join(path)).expect(path));
+        let found: String = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(found, expected, "{path} has changed: run `make generate`");
+    }
 }

@@ -163,14 +163,17 @@ fn stopped_process_does_not_block_other_requests() {
         let error = file.write(exclusive(2), b"second").expect_err("locked").to_string();
         assert!(error.contains("state.fence.turn: another thread or process"), "{error}");
     }
-    let waiting_threads = || {
-        let threads = fs::read_dir("/proc/self/task").expect("Linux has it");
-        let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
-        names.filter(|name| name == "file-lock\n").count()
-    };
-    // A thread only gets its name when it runs for the first time.
-    wait_until("a thread waits", || waiting_threads() > 0);
-    assert_eq!(waiting_threads(), 1);
+    // Other systems do not list the threads of a process in files.
+    if cfg!(target_os = "linux") {
+        let waiting_threads = || {
+            let threads = fs::read_dir("/proc/self/task").expect("Linux has it");
+            let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+            names.filter(|name| name == "file-lock\n").count()
+        };
+        // A thread only gets its name when it runs for the first time.
+        wait_until("a thread waits", || waiting_threads() > 0);
+        assert_eq!(waiting_threads(), 1);
+    }
     drop(stopped);
     assert_eq!(file.read(exclusive(1)).expect("the fence was not changed"), b"first");
 }

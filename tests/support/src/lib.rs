@@ -27,6 +27,7 @@ pub mod examples;
 #[cfg(feature = "server")]
 pub mod faulty_store;
 pub mod lock_job;
+mod open_files;
 pub mod ports;
 pub mod process_tree;
 pub mod programs;

@@ -2,9 +2,9 @@
 
 use std::io::{BufRead as _, BufReader, Lines, PipeReader};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 
 use crate::cli_server::ServerProcess;
 use crate::process_tree::with_descendants;
@@ -19,8 +19,12 @@ pub struct LockJob {
 impl LockJob {
     /// Starts the job, and waits for a line with this text.
     pub fn start(server: &ServerProcess, args: &[&str], first: &str) -> Self {
+        Self::spawn(server.command(&[&["lock", "k"], args].concat()), first)
+    }
+
+    /// As [`start`](Self::start), for any command that runs `ticketlock lock`.
+    pub fn spawn(mut command: Command, first: &str) -> Self {
         let (reader, writer) = std::io::pipe().expect("a pipe");
-        let mut command = server.command(&[&["lock", "k"], args].concat());
         command
             .stdin(Stdio::piped())
             .stdout(writer.try_clone().expect("a copy"))
@@ -39,22 +43,14 @@ impl LockJob {
         assert!(found, "no line with {text:?}");
     }
 
-    /// Waits until the supervisor can tell who else receives a signal. On a busy machine, the command can be ready before that.
-    pub fn wait_for_supervisor(&self) {
-        self.wait_for_thread("signals");
-    }
-
-    /// Waits until the supervisor has a thread with this name.
-    pub fn wait_for_thread(&self, thread_name: &str) {
-        let processes = with_descendants(self.pid());
-        let supervisor = processes.get(1).expect("a supervisor").as_raw_nonzero();
-        wait_until(&format!("the supervisor has started its thread {thread_name}"), || {
-            let threads = std::fs::read_dir(format!("/proc/{supervisor}/task")).expect("the supervisor runs");
-            let mut names = threads
-                .flatten()
-                .flat_map(|it| std::fs::read_to_string(it.path().join("comm")));
-            names.any(|name| name.trim_end() == thread_name)
+    /// Waits until the supervisor handles signals, and returns its id. It leaves the job's process group then: once for
+    /// the wait, and again after it has started the command. On a busy machine, the command can be ready before that.
+    pub fn wait_for_supervisor(&self) -> Pid {
+        let supervisor = *with_descendants(self.pid()).get(1).expect("a supervisor");
+        wait_until("the supervisor has its own process group", || {
+            getpgid(Some(supervisor)) == Ok(supervisor)
         });
+        supervisor
     }
 
     fn pid(&self) -> Pid {

@@ -1,14 +1,18 @@
 //! Commands that do not depend on the settings of the user who runs the tests.
 
 use std::ffi::OsStr;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::built::binary;
 
 /// Returns a command without the user's `SHELL` and `TICKETLOCK_*`. Use it for each program that is or starts a client
 /// or a server.
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
+    crate::open_files::raise_limit();
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("TICKETLOCK_") {
@@ -37,6 +41,13 @@ pub fn serve_command(options: &[&str]) -> Command {
 /// Returns the path of `ticketlock` as one word of a shell script.
 pub fn quoted_binary() -> String {
     format!("'{}'", binary().replace('\'', r"'\''"))
+}
+
+/// Returns an output that refuses each write. A pipe would work as long as a child of another test has its other end.
+pub fn closed_output() -> Stdio {
+    let (output, _reader) = UnixStream::pair().expect("sockets");
+    output.shutdown(Shutdown::Write).expect("it is connected");
+    OwnedFd::from(output).into()
 }
 
 /// Shifts the clocks of a command by an offset such as `+2d`.

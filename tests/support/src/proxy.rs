@@ -41,6 +41,7 @@ pub struct Proxy {
 struct Shared {
     cut: Notify,
     request_bytes: AtomicUsize,
+    accepted_connections: AtomicUsize,
     ended_connections: AtomicUsize,
 }
 
@@ -65,6 +66,11 @@ impl Proxy {
         self.shared.cut.notify_waiters();
     }
 
+    /// Returns the number of connections that clients have opened.
+    pub fn accepted_connections(&self) -> usize {
+        self.shared.accepted_connections.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of connections that were closed or broken.
     pub fn ended_connections(&self) -> usize {
         self.shared.ended_connections.load(Ordering::Relaxed)
@@ -78,6 +84,7 @@ impl Proxy {
 
 async fn accept(listener: TcpListener, server: SocketAddr, link: watch::Receiver<Link>, shared: Arc<Shared>) {
     while let Ok((near, _)) = listener.accept().await {
+        shared.accepted_connections.fetch_add(1, Ordering::Relaxed);
         let (mut link, shared) = (link.clone(), Arc::clone(&shared));
         if *link.borrow() == Link::Forgotten {
             let (open, receiver) = watch::channel(Link::Open);

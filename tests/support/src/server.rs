@@ -63,6 +63,7 @@ pub async fn start_file_server(dir: &Path, address: Option<SocketAddr>) -> TestS
 
 /// Starts a server on a port that the test has already opened.
 pub async fn start_server_on(listener: TcpListener, store: Arc<dyn Store>, config: ServerConfig) -> TestServer {
+    crate::open_files::raise_limit();
     let server = Server::start(store, config, IdSource::system()).await.expect("starts");
     let (service, reloader) = (server.service().clone(), server.reloader());
     let telemetry = Arc::clone(server.telemetry());

@@ -41,7 +41,8 @@ async fn id_of_another_process_is_detected() {
     let id_file = File::create(env.directory.path().join("nodes/n-node-b")).expect("created");
     flock(&id_file, FlockOperation::LockExclusive).expect("locked");
     assert!(env.node("node-b").is_id_shared());
-    let host_name = fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux has it");
+    let printed = Command::new("uname").arg("-n").output().expect("it runs");
+    let host_name = String::from_utf8_lossy(&printed.stdout);
     assert_eq!(ClientConfig::for_this_host(&env.url).node_id, host_name.trim_end());
 }
 
@@ -189,7 +190,7 @@ async fn references_return_after_older_counts_were_restored() {
     let [(released, old), (kept, new), (lost, newest)] = ["released", "kept", "lost"].map(layer);
     let [counts, copy] = ["counts", "copy"].map(|name| env.directory.path().join(name));
     pull(&a, &released, &old).await;
-    let copied = Command::new("cp").arg("--archive").args([&counts, &copy]).status();
+    let copied = Command::new("cp").arg("-pR").args([&counts, &copy]).status();
     assert!(copied.expect("it runs").success());
     a.release(&released).await.expect("released");
     pull(&b, &kept, &new).await;

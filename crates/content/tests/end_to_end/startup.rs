@@ -1,19 +1,21 @@
 //! Checks of the directory when a node is opened.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use ticketlock_content::Node;
 
 use crate::environment::{TEST_TIMEOUT, TestEnvironment, content, pull};
 
-/// Goal: if content could not be moved from `partial` to `blobs`, the node cannot be opened.
+/// Goal: if content could not be moved from `partial` to `blobs`, the node cannot be opened. Only Linux has a second file
+/// system that everybody can write to.
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_on_different_file_systems_are_rejected() {
     let env = TestEnvironment::new().await;
     let other = tempfile::tempdir_in("/dev/shm").expect("a file system in memory");
-    symlink(other.path(), env.directory.path().join("partial")).expect("linked");
+    std::os::unix::fs::symlink(other.path(), env.directory.path().join("partial")).expect("linked");
     let error = env
         .builder("node-a")
         .open()
