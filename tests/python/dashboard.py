@@ -108,8 +108,8 @@ def find_format_problems(dashboard):
     found = []
     if dashboard["schemaVersion"] != 39:
         found.append(f"schemaVersion is {dashboard['schemaVersion']}, but must be 39")
-    if [item["name"] for item in dashboard["__inputs"]] != ["DS_PROMETHEUS"]:
-        found.append("__inputs must only contain DS_PROMETHEUS")
+    if "__inputs" in dashboard:
+        found.append("__inputs lets an import replace the variable for the data source")
     names = [variable["name"] for variable in dashboard["templating"]["list"]]
     if names != ["DS_PROMETHEUS", "job", "instance", "prefix", "page"]:
         found.append(f"the variables are {names}, but must be DS_PROMETHEUS, job, instance, prefix and page")
@@ -126,7 +126,7 @@ def find_format_problems(dashboard):
         for target in panel["targets"]:
             if target["datasource"]["uid"] != "${DS_PROMETHEUS}" or panel["datasource"]["uid"] != "${DS_PROMETHEUS}":
                 found.append(f"{title}: the data source is not ${{DS_PROMETHEUS}}")
-            if re.search(r"\brate\([^[]*\[(?!\$__rate_interval\])", target["expr"]):
+            if target["range"] and re.search(r"\brate\([^[]*\[(?!\$__rate_interval\])", target["expr"]):
                 found.append(f"{title}: the interval of a rate is not $__rate_interval")
             selectors = re.findall(METRIC.pattern + r"\{([^}]*)\}", target["expr"])
             if len(selectors) != len(METRIC.findall(target["expr"])) or any(

@@ -17,7 +17,8 @@ GRAFANA = dashboard.PATH.parents[1]
 SCRAPES_MIN = 12
 BOUND_SECONDS = 90.0
 # Panels that show zero for a healthy server.
-ZERO_PANELS = {"Store failures", "Prefixes being moved", "Warnings", "Monitored jobs", "Monitored prefixes"}
+ZERO_PANELS = {"Store failures", "Prefixes being moved", "Warnings", "Monitored jobs"}
+PANELS_WITH_DEFAULT = {"Ready", "Warnings", "Monitored jobs"}
 
 CONFIG = """
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}
@@ -105,7 +106,8 @@ class DashboardTest(unittest.TestCase):
             found = self.find_problems(select_panels(renamed, f"{name}_renamed"))
             missing = [line for line in found if f"{name}_renamed" in line and "no such metric" in line]
             empty = [line for line in found if f"{name}_renamed" in line and "no data" in line]
-            self.assertTrue(missing and (empty or name == "ticketlock_ready"), f"renaming {name} was not noticed: {found}")
+            titles = {title for title, expr, _ in dashboard.queries(renamed) if f"{name}_renamed" in expr}
+            self.assertTrue(missing and (empty or titles <= PANELS_WITH_DEFAULT), f"renaming {name} was not noticed: {found}")
 
     def test_an_unknown_variable_is_noticed(self):
         """The check above detects a query with an undefined variable."""

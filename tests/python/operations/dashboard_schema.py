@@ -20,7 +20,7 @@ PANEL_OPTIONS = {
 }
 CUSTOM_FIELD_CONFIG = {"table": table.FieldConfig, "timeseries": timeseries.FieldConfig}
 # Grafana adds these fields when it exports a dashboard, and reads them in the import dialog. They are not part of the schema.
-EXPORT_FIELDS = {"__inputs", "__requires"}
+EXPORT_FIELDS = {"__requires"}
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ class Screen:
             "instance": ".+",
             "prefix": self.prefix,
             "__rate_interval": "2m",
-            "__range": "30m",
+            "__interval": "2m",
         }
         query = dashboard.expand(expression, variables)
         return self.prometheus.api("query", query=query)["result"]

@@ -1,10 +1,13 @@
 """Tests that the dashboard file matches Grafana's schema and has the intended layout. These tests start no processes."""
 
 import itertools
+import re
 import unittest
 from typing import Any
 
 import dashboard
+import yaml
+from support.paths import ROOT
 
 from operations import dashboard_schema
 
@@ -13,11 +16,9 @@ Json = dict[str, Any]
 GRID_WIDTH = 24
 SCREEN_HEIGHT = 20
 FIRST_SCREEN = [
-    *("Ready", "Accepts new locks", "Servers", "Warnings"),
-    *("Monitored jobs", "Monitored prefixes", "Grants", "Waiting"),
-    *("Holder: oldest hold with waiters", "Store: mean commit time"),
-    *("Frozen waiters", "Freezes", "Losses", "Who waits now"),
-    *("Acquisition rate", "Contention", "Wait time by prefix", "Hold time by prefix"),
+    *("Ready", "Servers", "Warnings", "Monitored jobs", "Grants", "Waiting"),
+    *("Acquisition rate", "Contention", "Mean hold time"),
+    *("Timeouts and refusals", "Who waits now"),
 ]
 
 REMOVE = object()
@@ -30,9 +31,9 @@ DEFECTS: list[tuple[str, str, object, str]] = [
     ("", "graphTooltip", True, "not one of"),
     ("", "tags", "ticketlock", "not of type list"),
     ("", "templating.list.1.type", "querry", "not one of"),
-    ("Overview", "colapsed", True, "unknown field"),
-    ("Overview", "collapsed", "false", "not of type bool"),
-    ("Overview", "panels", REMOVE, "missing field"),
+    ("Do the jobs run?", "colapsed", True, "unknown field"),
+    ("Do the jobs run?", "collapsed", "false", "not of type bool"),
+    ("Do the jobs run?", "panels", REMOVE, "missing field"),
     ("Ready", "options.graphMode", "bars", "not one of"),
     ("Ready", "options.legend", {}, "unknown field"),
     (
@@ -41,11 +42,16 @@ DEFECTS: list[tuple[str, str, object, str]] = [
         "ready",
         "unknown field",
     ),
-    ("Hold time", "type", "timeserie", "not one of"),
-    ("Hold time", "gridPos.w", 7.5, "not of type int"),
-    ("Hold time", "gridPos.h", None, "not of type int"),
-    ("Hold time", "fieldConfig.defaults.min", False, "not of type float"),
-    ("Hold time", "fieldConfig.defaults.thresholds.mode", "relative", "not one of"),
+    ("Hold time of all keys", "type", "timeserie", "not one of"),
+    ("Hold time of all keys", "gridPos.w", 7.5, "not of type int"),
+    ("Hold time of all keys", "gridPos.h", None, "not of type int"),
+    ("Hold time of all keys", "fieldConfig.defaults.min", False, "not of type float"),
+    (
+        "Hold time of all keys",
+        "fieldConfig.defaults.thresholds.mode",
+        "relative",
+        "not one of",
+    ),
     ("Commit latency", "titel", "Commits", "unknown field"),
     ("Commit latency", "options.legend.placement", "left", "not one of"),
     ("Commit latency", "fieldConfig.defaults.custom.drawStyle", "curve", "not one of"),
@@ -74,6 +80,21 @@ class SchemaTest(unittest.TestCase):
                 self.assertRegex(found[0], rf"\.{path.split('.')[-1]}: .*{expected}")
 
 
+class GuideTest(unittest.TestCase):
+    def test_the_guide_fits_beside_other_jobs_and_data_sources(self) -> None:
+        guide = (ROOT / "docs/operate/monitoring.md").read_text()
+        settings: Json = {}
+        for file in re.findall(r"<<END\n(.*?)\nEND", guide, re.DOTALL):
+            settings |= yaml.safe_load(file)
+        (job,) = settings["scrape_configs"]
+        (source,) = settings["datasources"]
+        selected = dashboard.load()["templating"]["list"][0]["current"]
+
+        self.assertEqual(job["scrape_interval"], source["jsonData"]["timeInterval"])
+        self.assertEqual(source["name"], "Ticketlock")
+        self.assertEqual(source["uid"], selected["value"])
+
+
 class LayoutTest(unittest.TestCase):
     def setUp(self) -> None:
         self.board = dashboard.load()
@@ -89,10 +110,8 @@ class LayoutTest(unittest.TestCase):
 
     def test_all_other_panels_are_in_collapsed_rows(self) -> None:
         """In Grafana's format, a collapsed row contains its panels, and an open row is followed by them."""
-        overview, *others = self.rows
-        self.assertEqual((overview["collapsed"], overview["panels"]), (False, []))
-        self.assertEqual(self.board["panels"][-len(others) :], others)
-        for row in others:
+        self.assertEqual(self.board["panels"][-len(self.rows) :], self.rows)
+        for row in self.rows:
             self.assertTrue(
                 row["collapsed"] and row["title"] and row["panels"], row["title"]
             )
@@ -108,10 +127,17 @@ class LayoutTest(unittest.TestCase):
         for panel in dashboard.panels(self.board):
             with self.subTest(panel["title"]):
                 if panel["type"] == "timeseries":
-                    self.assertEqual(panel["options"]["legend"]["calcs"], ["max"])
+                    self.assertEqual(panel["options"]["legend"]["calcs"], [])
                     continue
                 for target in panel["targets"]:
                     self.assertTrue(target["instant"] and not target["range"])
+
+    def test_the_present_state_does_not_depend_on_the_time_range(self) -> None:
+        """Grafana derives all its variables for intervals from that range."""
+        for panel in dashboard.panels(self.board):
+            for target in panel["targets"]:
+                if target["instant"]:
+                    self.assertNotIn("$__", target["expr"], panel["title"])
 
     def test_ids_and_titles_are_unique(self) -> None:
         for key in ("id", "title"):

@@ -31,8 +31,8 @@ ALERTS = ROOT / "grafana/alerts.yml"
 HOUR = 3600
 DAY = 24 * HOUR
 TIMEOUT_SECONDS = 100
-HOLDER = "Holder: oldest hold with waiters"
-STORE = "Store: mean commit time"
+# The value for which the panel "Ready" shows "no grants".
+NO_GRANTS = 0.5
 # A busy machine can really cause these alerts.
 SPEED_ALERTS = {"SlowHandoff", "SlowCommits", "SlowDatabase"}
 
@@ -59,6 +59,20 @@ class Line:
             if response.HasField("granted"):
                 self.token = response.granted.fencing_token
             self.streams.append(stream)
+
+    def time_out(self, count: int) -> None:
+        request = pb.LockRequest(
+            key=self.key, owner="impatient", wait_timeout=milliseconds(1)
+        )
+        for _ in range(count):
+            *_, last = self.locks.Lock(request, timeout=BOUND_SECONDS)
+            assert last.refused.reason == pb.REFUSED_REASON_WAIT_TIMEOUT, last
+
+    def try_in_vain(self, count: int) -> None:
+        request = pb.TryLockRequest(key=self.key, owner="impatient")
+        for _ in range(count):
+            response = self.locks.TryLock(request, timeout=BOUND_SECONDS)
+            assert response.HasField("refused"), response
 
     def take_turns(self, count: int) -> None:
         """In each turn, a client joins, and the holder unlocks."""
@@ -174,6 +188,32 @@ class IncidentsTest(unittest.TestCase):
         self.screen = dataclasses.replace(self.screen, prefix="search/")
         self.expect("Waiting", "waiting", 0)
 
+    def test_four_of_five_requests_time_out(self) -> None:
+        """The refusals of the other prefix are visible, too, but they are intended, and raise no alert."""
+        server = self.start("--permanent-prefixes=search/leader")
+        command(server, "freeze", "search/frozen", "--for=1h", "--reason=test")
+        self.line(server, "search/frozen").time_out(20)
+        leader = self.line(server, "search/leader")
+        leader.join()
+        leader.time_out(20)
+        index = self.line(server, "search/index")
+        index.join()
+        index.try_in_vain(20)
+
+        ledger = self.line(server, "billing/ledger")
+        ledger.take_turns(9)
+        ledger.join()
+        ledger.time_out(40)
+
+        for title in ("Contention", "Timeouts and refusals"):
+            self.expect(title, "billing/", 0.79, 0.81)
+            self.expect(title, "search/", 0.96, 0.97)
+        self.expect("Warnings", "many timeouts", 1)
+        self.until("Warnings", lambda shown: "frozen keys" in shown)
+        self.expect_alerts("Timeouts")
+        alerts = self.screen.query('ALERTS{job="$job", alertname="TicketlockTimeouts"}')
+        self.assertEqual({it["metric"]["prefix"] for it in alerts}, {"billing/"})
+
     def test_a_holder_is_stuck(self) -> None:
         clock = Clock(self.folder, 0, wall_only=False)
         server = self.start(prefix=clock.prefix)
@@ -182,9 +222,10 @@ class IncidentsTest(unittest.TestCase):
         clock.set_offset(6 * HOUR)
         self.line(server, "billing/ledger").take_turns(20)
 
-        self.expect(HOLDER, HOLDER.lower(), 6 * HOUR, 6.1 * HOUR)
+        self.expect("Who waits now", "search/ Blocking hold", 6 * HOUR, 6.1 * HOUR)
         self.expect("Who waits now", "search/ Waiting", 5)
         self.expect("Contention", "search/", 0.6, 1)
+        self.until("Warnings", lambda shown: "long wait" in shown)
         self.expect_alerts("HeldTooLong", "WaitingTooLong")
 
     def test_each_sync_takes_600_ms(self) -> None:
@@ -200,7 +241,7 @@ class IncidentsTest(unittest.TestCase):
         line.join()
         line.take_turns(3)
 
-        self.expect(STORE, STORE.lower(), 0.6, 10)
+        self.expect("Commit latency", "mean", 0.6, 10)
         self.expect("Hand-off latency", "mean", 0.6, 10)
         self.expect("Warnings", "slow_commits", 1)
         self.expect_alerts("SlowCommits", "SlowHandoff")
@@ -211,15 +252,15 @@ class IncidentsTest(unittest.TestCase):
         run("cc", "-shared", "-fPIC", "-o", library, source)
         prefix = ["env", "-C", str(self.folder), f"LD_PRELOAD={library}"]
         server = self.start(store="file:store", prefix=prefix)
-        self.expect("Accepts new locks", "accepts new locks", 1)
+        self.expect("Ready", "ready", 1)
 
         (self.folder / "hanging").touch()
         job = ("lock", f"--endpoint=http://{server.grpc}", "backup", "--", "true")
         with Child(binary("TICKETLOCK_BIN"), *job):
             self.expect("Warnings", "hanging_commit", 1)
-            self.expect("Accepts new locks", "accepts new locks", 0)
+            self.expect("Ready", "ready", NO_GRANTS)
             (self.folder / "hanging").unlink()
-            self.expect("Accepts new locks", "accepts new locks", 1)
+            self.expect("Ready", "ready", 1)
 
     def test_each_hold_takes_5_hours(self) -> None:
         clock = Clock(self.folder, 0, wall_only=False)
@@ -231,22 +272,23 @@ class IncidentsTest(unittest.TestCase):
             line.take_turns(1)
         clock.set_offset(19 * HOUR + 600)
 
-        self.expect("Hold time by prefix", "billing/ mean", 5 * HOUR, 5.1 * HOUR)
-        self.expect("Hold time by prefix", "billing/ p99", 5 * HOUR, 8 * HOUR)
-        self.expect("Hold time", "p50", 4 * HOUR, 6.1 * HOUR)
+        self.expect("Mean hold time", "billing/", 5 * HOUR, 5.1 * HOUR)
+        self.expect("Hold time, p99", "billing/", 5 * HOUR, 8 * HOUR)
+        self.expect("Hold time of all keys", "p50", 4 * HOUR, 6.1 * HOUR)
         self.expect_alerts("HeldTooLong")
 
     def test_the_server_is_dead(self) -> None:
         server = self.start()
         self.line(server, "search/index").take_turns(20)
         self.expect("Grants", "grants", 0.01, 20)
-        self.expect("Accepts new locks", "accepts new locks", 1)
+        self.expect("Ready", "ready", 1)
         self.expect_alerts()
         server.process.kill()
 
         self.expect("Servers", server.http, -1)
         self.expect("Ready", "ready", 0)
-        for title in ("Accepts new locks", "Warnings", "Grants", HOLDER, STORE):
+        self.expect("Warnings", "server down", 1)
+        for title in ("Monitored jobs", "Grants", "Waiting", "Who waits now"):
             self.until(title, lambda shown: not shown)
         self.expect_alerts("Down")
 
@@ -262,6 +304,11 @@ class IncidentsTest(unittest.TestCase):
         self.expect("Warnings", "cannot_take_over", 1)
         self.expect("Servers", standby.http, 0)
         self.expect_alerts("StandbyCannotTakeOver")
+
+        standby.process.kill()
+        self.expect("Warnings", "server down", 1)
+        self.assertNotIn("none", self.screen.panel("Warnings"))
+        self.expect("Ready", "ready", 1)
 
     def test_the_certificate_has_expired(self) -> None:
         clock = Clock(self.folder, -11 * DAY, wall_only=True)
@@ -287,11 +334,12 @@ class IncidentsTest(unittest.TestCase):
         )
         for key in ("jobs/backup", "jobs/monthly"):
             command(server, "lock", key, "true")
-        self.expect("Monitored jobs", "all", 0)
+        self.expect("Monitored jobs", "all jobs", 0)
         clock.set_offset(0)
 
         self.until("Monitored jobs", lambda shown: shown == {"jobs/backup": 1})
         self.assertIn("overdue", command(server, "show", "jobs/backup"))
+        self.until("Warnings", lambda shown: "overdue job" in shown)
         self.expect_alerts("JobOverdue")
 
 
