@@ -81,7 +81,7 @@ def exposed_names(metrics_text):
     return {re.split(r"[{ ]", line, maxsplit=1)[0] for line in lines if line and not line.startswith("#")}
 
 
-def variables(dashboard, prometheus):
+def variables(dashboard, prometheus, start, end):
     """Returns the variables with all their values selected, and the macros that Grafana would set at one scrape per second."""
     values = {"__rate_interval": "5s", "__interval": "1s", "__range": "30s"}
     for variable in dashboard["templating"]["list"]:
@@ -89,8 +89,8 @@ def variables(dashboard, prometheus):
             continue
         query = expand(variable["query"]["query"], values)
         if query.startswith("query_result"):
-            results = prometheus.api("query", query=query.removeprefix("query_result"))["result"]
-            labels = " ".join(f'{name}="{value}"' for result in results for name, value in result["metric"].items())
+            results = prometheus.series(query.removeprefix("query_result"), start, end)
+            labels = " ".join(f'{name}="{value}"' for metric, _ in results for name, value in metric.items())
             found = re.findall(variable["regex"].strip("/"), labels)
         else:
             found = prometheus.label_values(query)
@@ -144,7 +144,7 @@ def find_missing_data(dashboard, prometheus, exposed, start, end, quiet=()):
     for name in sorted(metric_names(dashboard)):
         if name not in exposed | PARTITION_METRICS:
             found.append(f"{name}: no such metric in /metrics")
-    values = variables(dashboard, prometheus)
+    values = variables(dashboard, prometheus, start, end)
     for variable in dashboard["templating"]["list"]:
         if values.get(variable["name"]) == "":
             found.append(f"{variable['name']}: no data for {variable['query']['query']}")
