@@ -139,6 +139,12 @@ class LayoutTest(unittest.TestCase):
                 if target["instant"]:
                     self.assertNotIn("$__", target["expr"], panel["title"])
 
+    def test_idle_prefixes_come_last_in_the_table(self) -> None:
+        """Only five rows are visible, and a stuck holder has no waiters if they give up quickly."""
+        order = find_panel(self.board, "Who waits now")["options"]["sortBy"]
+        descending = [it["displayName"] for it in order if it["desc"]]
+        self.assertEqual(descending, ["Waiting", "Oldest hold", "Held"])
+
     def test_ids_and_titles_are_unique(self) -> None:
         for key in ("id", "title"):
             values = [
