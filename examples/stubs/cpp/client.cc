@@ -28,7 +28,8 @@ void Work(int step, uint64_t token) {
 
 std::string Variable(const char* name) {
   const char* value = std::getenv(name);
-  return value == nullptr ? "" : value;
+  const std::string text = value == nullptr ? "" : value;
+  return text.substr(0, text.find('\r'));
 }
 
 std::string ReadFile(const std::string& path) {

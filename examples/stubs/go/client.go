@@ -31,9 +31,13 @@ func work(step int, token uint64) error {
 	return nil
 }
 
+func variable(name string) string {
+	return strings.TrimSpace(os.Getenv(name))
+}
+
 // connect uses the variables that `ticketlock join` writes, or else a local server.
 func connect() (*grpc.ClientConn, error) {
-	endpoint, _, _ := strings.Cut(os.Getenv("TICKETLOCK_ENDPOINT"), ",")
+	endpoint, _, _ := strings.Cut(variable("TICKETLOCK_ENDPOINT"), ",")
 	if endpoint == "" {
 		endpoint = "http://127.0.0.1:8476"
 	}
@@ -52,7 +56,7 @@ func transportFor(endpoint string) (credentials.TransportCredentials, error) {
 	if !strings.HasPrefix(endpoint, "https://") {
 		return insecure.NewCredentials(), nil
 	}
-	if ca := os.Getenv("TICKETLOCK_CA"); ca != "" {
+	if ca := variable("TICKETLOCK_CA"); ca != "" {
 		return credentials.NewClientTLSFromFile(ca, "")
 	}
 	return credentials.NewTLS(nil), nil
@@ -64,8 +68,8 @@ type authorization struct{}
 func (authorization) RequireTransportSecurity() bool { return false }
 
 func (authorization) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	secret := os.Getenv("TICKETLOCK_TOKEN")
-	if file := os.Getenv("TICKETLOCK_TOKEN_FILE"); file != "" {
+	secret := variable("TICKETLOCK_TOKEN")
+	if file := variable("TICKETLOCK_TOKEN_FILE"); file != "" {
 		content, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err

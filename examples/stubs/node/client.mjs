@@ -23,11 +23,12 @@ async function work(step, token) {
 
 /** Uses the variables that `ticketlock join` writes, or else a local server. */
 function connect(LockService) {
-  const endpoints = process.env.TICKETLOCK_ENDPOINT || "http://127.0.0.1:8476";
+  const endpoints =
+    process.env.TICKETLOCK_ENDPOINT?.trim() || "http://127.0.0.1:8476";
   const [endpoint] = endpoints.split(",");
   let credentials = grpc.credentials.createInsecure();
   if (endpoint.startsWith("https://")) {
-    const ca = process.env.TICKETLOCK_CA;
+    const ca = process.env.TICKETLOCK_CA?.trim();
     credentials = grpc.credentials.createSsl(ca ? readFileSync(ca) : null);
   }
   const address = endpoint.replace(/^https?:\/\/|\/$/g, "");
@@ -36,7 +37,7 @@ function connect(LockService) {
 
 /** Returns the metadata with the access token, if there is one. */
 function authorization() {
-  const file = process.env.TICKETLOCK_TOKEN_FILE;
+  const file = process.env.TICKETLOCK_TOKEN_FILE?.trim();
   const secret = file
     ? readFileSync(file, "utf8")
     : process.env.TICKETLOCK_TOKEN;

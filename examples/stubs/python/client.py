@@ -26,21 +26,25 @@ def work(step: int, token: int) -> None:
     time.sleep(1)  # Your work. It may block.
 
 
+def variable(name: str) -> str:
+    return os.environ.get(name, "").strip()
+
+
 def connect() -> grpc.Channel:
     """Uses the variables that `ticketlock join` writes, or else a local server."""
-    endpoints = os.environ.get("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
+    endpoints = variable("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
     scheme, _, address = endpoints.split(",")[0].rstrip("/").rpartition("://")
     if scheme != "https":
         return grpc.insecure_channel(address, KEEPALIVE)
-    ca = os.environ.get("TICKETLOCK_CA")
+    ca = variable("TICKETLOCK_CA")
     tls = grpc.ssl_channel_credentials(Path(ca).read_bytes() if ca else None)
     return grpc.secure_channel(address, tls, KEEPALIVE)
 
 
 def authorization() -> list[tuple[str, str]]:
     """Returns the metadata with the access token, if there is one."""
-    secret = os.environ.get("TICKETLOCK_TOKEN")
-    if file := os.environ.get("TICKETLOCK_TOKEN_FILE"):
+    secret = variable("TICKETLOCK_TOKEN")
+    if file := variable("TICKETLOCK_TOKEN_FILE"):
         secret = Path(file).read_text("utf-8-sig")
     return [("authorization", f"Bearer {secret.strip()}")] if secret else []
 

@@ -21,7 +21,8 @@ def work(step, token)
 end
 
 def variable(name)
-  ENV[name] unless ENV[name] == ""
+  value = ENV.fetch(name, "").strip
+  value unless value.empty?
 end
 
 # Uses the variables that `ticketlock join` writes, or else a local server.

@@ -50,6 +50,12 @@ def other_settings(scene: Scene) -> None:
     complete(scene.start(TICKETLOCK_TOKEN_FILE=str(file), TICKETLOCK_ENDPOINT=servers))
 
 
+def variables_from_windows(scene: Scene) -> None:
+    """A shell that loads a file with CRLF leaves a carriage return in each value."""
+    names = "TICKETLOCK_ENDPOINT", "TICKETLOCK_CA", "TICKETLOCK_TOKEN_FILE"
+    complete(scene.start(**{name: f"{scene.site.variables[name]}\r" for name in names}))
+
+
 def wait_and_garbage_collection(scene: Scene) -> None:
     """The second program waits during all steps of the first one, each of which collects garbage."""
     holder = scene.start()
@@ -190,6 +196,7 @@ QUICK = [
     as_printed,
     local_server,
     other_settings,
+    variables_from_windows,
     wait_and_garbage_collection,
     refusal,
     loss,
