@@ -61,10 +61,20 @@ fn in_parentheses(obstacle: Option<&Obstacle>) -> String {
 }
 
 fn join_failures(failures: &[ConnectFailure]) -> String {
-    let texts = failures
-        .iter()
-        .map(|failure| format!("{}: {}", failure.endpoint, failure.message));
-    texts.collect::<Vec<_>>().join("; ")
+    let mut texts = Vec::new();
+    let mut previous = None;
+    for failure in failures {
+        // A refusal comes with long advice, which is the same for all addresses of a server.
+        let is_repeated = !failure.is_retryable && previous == Some(&failure.message);
+        let message = if is_repeated {
+            "the same problem"
+        } else {
+            &failure.message
+        };
+        texts.push(format!("{}: {message}", failure.endpoint));
+        previous = Some(&failure.message);
+    }
+    texts.join("; ")
 }
 
 /// The client's reaction to an error of a lock request.

@@ -205,7 +205,8 @@ fn find_conflict(invitation: &Invitation, settings: &SettingsFile) -> Option<Str
     }
 
     let variables = ticketlock_input::read_text(&settings.path.with_file_name(VARIABLES)).unwrap_or_default();
-    let is_other = settings.get("token-file").is_some() && !variables.starts_with(&heading(invitation));
+    let has_identity = variables.lines().any(|line| line == identity_comment(invitation));
+    let is_other = settings.get("token-file").is_some() && !has_identity;
     is_other.then(|| {
         format!(
             "{} has an access token that is not from an invitation of {:?}",
@@ -261,7 +262,7 @@ fn save(
             values.push((setting, value));
         }
     }
-    let mut variables = heading(invitation);
+    let mut variables = format!("{FIRST_LINE}\n{}\n", identity_comment(invitation));
     for (setting, value) in values {
         settings.set(setting, &value);
         variables += &format!("{}={}\n", variable_of(setting), quoted(&value));
@@ -270,10 +271,14 @@ fn save(
     settings.save(public)
 }
 
-/// The first line of the file with the variables, by which the next `join` recognises the identity.
-fn heading(invitation: &Invitation) -> String {
+/// Begins the file with the variables. If an editor adds a byte order mark, this line is no comment any more. So it has
+/// nothing that a shell would expand, and it has a `=`, without which `node --env-file` would skip the first variable.
+const FIRST_LINE: &str = "# Each setting has the form NAME=VALUE.";
+
+/// The line in the file with the variables by which the next `join` recognises the identity.
+fn identity_comment(invitation: &Invitation) -> String {
     format!(
-        "# Written by `ticketlock join` for the identity {:?}.\n",
+        "# Written by `ticketlock join` for the identity {:?}.",
         invitation.identity
     )
 }

@@ -63,6 +63,31 @@ class JoinTest(unittest.TestCase):
         self.assertIn("was removed", self.user.run("join", stdin=line, status=69))
         self.assertFalse(self.user.folder.exists())
 
+    def test_variables_that_were_saved_on_windows(self) -> None:
+        self.user.run("join", stdin=self.site.invitation)
+        file = self.user.folder / "client.env"
+        file.write_text(file.read_text(), "utf-8-sig", newline="\r\n")
+
+        script = 'ticketlock() { echo "has run" >&2; }; . "$0"'
+        self.assertNotIn(
+            "has run", run("sh", "-c", script, file, merge_stderr=True).stdout
+        )
+        node = run(
+            "node", f"--env-file={file}", "-p", "process.env.TICKETLOCK_ENDPOINT"
+        )
+        self.assertEqual(node.stdout.split(), self.site.urls)
+        self.user.run("join", stdin=self.site.invitation)
+
+    def test_a_refusal_at_two_addresses_is_explained_once(self) -> None:
+        site = Site(self, "localhost", "127.0.0.1")
+        self.user.run("join", stdin=site.invitation)
+        (self.user.folder / "client.token").write_text("unknown")
+
+        refusal = self.user.run("lock", "jobs/a", "true", status=69)
+        self.assertEqual(refusal.count("the token is unknown"), 1, refusal)
+        for url in site.urls:
+            self.assertIn(url, refusal)
+
     def test_other_settings_are_only_replaced_on_request(self) -> None:
         self.assertIn(
             '"jobs/": acquire, inspect',
