@@ -33,6 +33,24 @@ fn operators_change_their_own_reservations() {
 }
 
 #[test]
+fn a_change_without_effect_names_its_cause_and_the_choices() {
+    let server = ServerProcess::start();
+    check(&server, "pool set k --capacity 1", 0);
+    reserve(&server, "ann");
+    reserve(&server, "bob");
+    let state = show(&server, "k");
+    let held = format!("--ticket {} of ann", state["holders"][0]["ticket"]);
+    let waiting = format!("--ticket {} of bob", state["waiters"][0]["ticket"]);
+
+    for action in ["extend --for 1h", "release"] {
+        let refusal = |target: &str| check(&server, &format!("{action} {target} --reason r --owner joe"), 75);
+        assert_has(&refusal("typo"), &["nobody holds this key"]);
+        assert_has(&refusal("k"), &["several holds", &held, &waiting]);
+        assert_has(&refusal("k --ticket 12"), &["the ticket 12", &held, &waiting]);
+    }
+}
+
+#[test]
 fn a_change_of_a_colleagues_reservation_is_reported_and_recorded() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = format!("file:{}", folder.path().display());

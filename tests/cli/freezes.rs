@@ -225,7 +225,7 @@ fn a_promotion_names_what_follows_and_offers_to_freeze_the_key() {
     assert_has(&check(&server, "thaw deploy/web", 75), &[way_out]);
     assert_has(
         &check(&server, "thaw --key deploy/web", 0),
-        &["go on now", "later (ticket", "sequence=7"],
+        &["as soon as no holder blocks them", "later (ticket", "sequence=7"],
     );
 }
 

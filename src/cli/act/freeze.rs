@@ -241,12 +241,14 @@ fn report_ended(thawed: &Thawed) {
 }
 
 fn report_queues(thawed: &Thawed) {
-    let when = if thawed.waiters_total > 0 {
-        "now"
-    } else {
-        "as soon as no freeze stops them"
-    };
     for queue in &thawed.queues {
+        let when = if thawed.waiters_total == 0 {
+            "as soon as no freeze stops them"
+        } else if queue.info.holders_total > 0 {
+            "as soon as no holder blocks them"
+        } else {
+            "now"
+        };
         let key = shown_key(&queue.info.key);
         print_message(&format!("{key}: these go on {when}:{}", followers::lines(queue, None)));
     }

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use clap_complete::engine::ArgValueCompleter;
 use serde_json::{Value, json};
 use ticketlock::config::values::parse_positive;
-use ticketlock_client::{Client, Error, ForeignHold, ManualHold};
+use ticketlock_client::{Client, Error, ForeignHold, LockInfo, ManualHold};
 
-use super::action::{as_operator, print_result};
+use super::action::{as_operator, print_result, read_state};
 use super::pool::NO_POOL;
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
@@ -192,7 +192,10 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let object = with_field(object, "foreign", foreign.map(foreign_json));
     match until {
         Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
-        None => print_result(*output, key, &not_found("extend"), &object, exit::NOT_ACQUIRED),
+        None => {
+            let message = not_found("extend", &target.manual, target.ticket).await;
+            print_result(*output, key, &message, &object, exit::NOT_ACQUIRED)
+        }
     }
 }
 
@@ -228,7 +231,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         // The response does not say whether the hold had the lock, or still waited for it.
         ("the hold has ended".to_owned(), 0)
     } else {
-        (not_found("release"), exit::NOT_ACQUIRED)
+        (not_found("release", &manual, ticket).await, exit::NOT_ACQUIRED)
     };
     let object = json!({ "key": key, "released": released.is_some() });
     let object = with_field(object, "foreign", foreign.map(foreign_json));
@@ -262,10 +265,40 @@ fn foreign_json(hold: &ForeignHold) -> Value {
     })
 }
 
-fn not_found(subcommand: &str) -> String {
-    format!(
-        "nothing was changed, because the key has several holds by hand, or no such hold. Choose one with --ticket: `ticketlock show` \
-         has their numbers. {}",
-        counterpart(subcommand).unwrap_or_default()
-    )
+/// Explains why `extend` or `release` has found nothing to change.
+async fn not_found(subcommand: &str, manual: &ManualArgs, ticket: Option<u64>) -> String {
+    let advice = counterpart(subcommand).unwrap_or_default();
+    let state = read_state(&manual.connection, &manual.key).await;
+    let cause = match (state.as_ref().and_then(manual_holds), ticket) {
+        (None, _) => format!(
+            "the key has several holds by hand, or no such hold. Choose one with --ticket: `ticketlock show` has their \
+             numbers. {advice}"
+        ),
+        (Some(holds), _) if holds.is_empty() => {
+            format!("nobody holds this key by hand: compare its spelling with `ticketlock ls`. {advice}")
+        }
+        (Some(holds), Some(ticket)) => format!(
+            "no hold by hand has the ticket {ticket}. The key has {}",
+            holds.join(", ")
+        ),
+        (Some(holds), None) => format!("the key has several holds by hand. Choose one: {}", holds.join(", ")),
+    };
+    format!("nothing was changed, because {cause}")
+}
+
+/// Describes each hold by hand, including those that wait. Returns `None` if the server has shortened its lists.
+fn manual_holds(info: &LockInfo) -> Option<Vec<String>> {
+    let listed = info.holders.len() + info.waiters.len();
+    if (listed as u64) < info.holders_total + info.waiters_total {
+        return None;
+    }
+
+    let mut holds = Vec::new();
+    for holder in info.holders.iter().filter(|holder| holder.is_manual()) {
+        holds.push(format!("--ticket {} of {}", holder.ticket, holder.owner));
+    }
+    for waiter in info.waiters.iter().filter(|waiter| waiter.address == "by hand") {
+        holds.push(format!("--ticket {} of {} in the queue", waiter.ticket, waiter.owner));
+    }
+    Some(holds)
 }
