@@ -4,7 +4,7 @@
 
 use std::io::Write as _;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::side_by_side;
@@ -50,6 +50,27 @@ fn tree_waits_for_a_slow_clean_up() {
         job.expect("saved");
         assert_eq!(job.child.wait().expect("it ends").code(), Some(143));
     });
+}
+
+#[test]
+fn a_slow_clean_up_names_its_process() {
+    let server = ServerProcess::start();
+    let mut job = LockJob::start(
+        &server,
+        &["--tree", "--verbose", "--grace=1m", "-c", ENDLESS_CLEAN_UP],
+        "ready",
+    );
+    job.signal("wrapper", Signal::TERM);
+
+    let mut lines = job.lines.by_ref().map_while(Result::ok);
+    let report = lines
+        .find(|line| line.contains("--tree waits up to"))
+        .expect("a report");
+    let (_, pid) = report.rsplit_once("pid ").expect("a process");
+    let pid = Pid::from_raw(pid.parse().expect("a number")).expect("an id");
+    kill_process(pid, Signal::KILL).expect("the process runs");
+    check(&server, "lock k --wait 30s true", 0);
+    assert_eq!(job.child.wait().expect("it ends").code(), Some(143));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod shared_connection;
 mod shown_command;
 mod supervised_command;
 
+use std::io::{IsTerminal as _, stderr};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -23,9 +24,9 @@ use tokio::time::{sleep, timeout};
 use super::args::connection::HOST_FILE;
 use super::args::{LockArgs, OnLost};
 use super::exit;
-use super::output::{print_message, printable, printable_lines, short_duration};
+use super::output::{names_and_more, print_message, printable, printable_lines, short_duration};
 use super::signals::{self, ForwardedSignals};
-use super::supervisor::ipc::Job;
+use super::supervisor::ipc::{CleanUp, Job};
 use acquire::{KILL_MARGIN, Refusal, command_line, connect, wait_for_lock};
 use detach::detach;
 use nesting::outer_keys;
@@ -319,6 +320,7 @@ async fn wait_for_command(
                         lost_reason = Some(reason);
                     }
                 }
+                CommandEvent::SlowCleanUp(clean_up) => report_clean_up(args, &clean_up),
                 CommandEvent::Ended(code) => return CommandEnd { code: Some(code), lost_reason },
                 CommandEvent::SupervisorKilled => return CommandEnd { code: None, lost_reason },
             },
@@ -348,6 +350,22 @@ async fn wait_for_command(
             () = sleep(update_every) => {}
         }
     }
+}
+
+/// Tells a user who has stopped the command why this program has not exited yet.
+fn report_clean_up(args: &LockArgs, clean_up: &CleanUp) {
+    let is_watched = args.verbose || stderr().is_terminal();
+    if args.quiet || !is_watched {
+        return;
+    }
+
+    let pids = clean_up.pids.iter().map(ToString::to_string).collect();
+    print_message(&format!(
+        "{}: the command has ended, but --tree waits up to {} for its processes: pid {}",
+        printable(&args.key),
+        short_duration(clean_up.time_left),
+        names_and_more(pids, clean_up.total)
+    ));
 }
 
 /// Prints why the lock was lost. Called at the time when the command is asked to end.

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::cli::signals::{self, ReceivedSignal};
 use crate::cli::supervisor::cleanup::OpenRequest;
-use crate::cli::supervisor::ipc::{self, Job, Message};
+use crate::cli::supervisor::ipc::{self, CleanUp, Job, Message};
 use crate::cli::supervisor::processes;
 use crate::cli::system::{self, SignalSource};
 
@@ -46,6 +46,8 @@ pub enum Stop {
 pub enum CommandEvent {
     /// The lease is about to end, so the supervisor ends the command.
     Expiring,
+    /// The command was stopped, but its processes still keep the lock.
+    SlowCleanUp(CleanUp),
     /// The command has ended with this exit code, and all processes that had to end with it.
     Ended(u8),
     /// The supervisor was killed, and then the command, too.
@@ -196,6 +198,7 @@ impl SupervisedCommand {
                         system::track_command(command);
                     }
                 }
+                Message::SlowCleanUp(clean_up) => return CommandEvent::SlowCleanUp(clean_up),
                 Message::Ended(code) => return CommandEvent::Ended(code),
                 _ => return CommandEvent::Expiring,
             }

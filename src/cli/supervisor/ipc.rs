@@ -47,8 +47,21 @@ pub enum Message {
     Started(i32),
     /// From the supervisor: the lease is about to end, so the supervisor ends the command.
     Expiring,
+    /// From the supervisor: the command was stopped, but its processes still keep the lock.
+    SlowCleanUp(CleanUp),
     /// From the supervisor: the command has ended with this exit code, and all processes that had to end with it.
     Ended(u8),
+}
+
+/// The processes that a stopped command has left behind with `--tree`.
+#[derive(Deserialize, Serialize)]
+pub struct CleanUp {
+    /// The ids of the first few processes.
+    pub pids: Vec<i32>,
+    /// The number of all processes.
+    pub total: u64,
+    /// The time after which the supervisor ends them.
+    pub time_left: Duration,
 }
 
 /// A command, and the way in which the supervisor ends it.

@@ -34,7 +34,7 @@ use ticketlock_client::platform::{BootClock, Clock as _};
 use super::exit::block_on;
 use super::system::{self, Process, SignalSource};
 use super::{exit, signals};
-use ipc::{Job, Message};
+use ipc::{CleanUp, Job, Message};
 use signal_probe::{SENDING_TIME, Witness};
 use start::start_command;
 
@@ -47,6 +47,10 @@ const READ_TIME: Duration = Duration::from_millis(20);
 /// Bound: with `--tree`, the processes that a stopped command has left behind keep the lock for this time, to clean up.
 /// GitLab's shell executor waits as long for a cancelled job. [`Job::clean_up_limit`] replaces it.
 const CLEAN_UP_TIME: Duration = Duration::from_secs(10 * 60);
+/// A clean-up that takes longer is reported, because the program would seem to ignore Ctrl-C.
+const SLOW_CLEAN_UP_TIME: Duration = Duration::from_secs(2);
+/// Bound: processes that this report names.
+const PROCESSES_NAMED_MAX: usize = 5;
 /// Two reports of a signal within this time can be about the same signal.
 const SAME_SIGNAL_TIME: Duration = Duration::from_secs(5);
 
@@ -176,6 +180,7 @@ fn supervise(job: Job, files: Vec<OwnedFd>, socket: &UnixStream, group: i32, cau
         _connection: files.next(),
         ask_at: None,
         clean_up_start: None,
+        has_reported_clean_up: false,
         kill_at: None,
         asked: HashMap::new(),
         was_asked_to_end: false,
@@ -297,6 +302,7 @@ struct Supervisor<'a> {
     ask_at: Option<Duration>,
     /// Start of the [`CLEAN_UP_TIME`]. During it, the lease is watched as if the command still ran.
     clean_up_start: Option<Duration>,
+    has_reported_clean_up: bool,
     /// Time at which all processes are killed. Set when the lock is lost or about to be lost.
     kill_at: Option<Duration>,
     /// The processes that a request to end has reached, with the time of the latest one.
@@ -338,6 +344,7 @@ impl Supervisor<'_> {
                 if let Some(start) = self.clean_up_start {
                     self.ask_at = Some(now + CHECK_EVERY);
                     self.ask_to_clean_up(start);
+                    self.report_slow_clean_up(now.saturating_sub(start), clean_up_time);
                 } else {
                     self.ask_at = None;
                     self.ask_to_end();
@@ -533,6 +540,23 @@ impl Supervisor<'_> {
                 self.asked.insert(process.pid, BootClock.now());
             }
             let _ = kill_process(process.pid, Signal::CONT);
+        }
+    }
+
+    /// Tells `ticketlock lock` once which processes delay its exit.
+    fn report_slow_clean_up(&mut self, elapsed: Duration, limit: Duration) {
+        if self.has_reported_clean_up || self.kill_at.is_some() || elapsed < SLOW_CLEAN_UP_TIME {
+            return;
+        }
+        self.has_reported_clean_up = true;
+
+        let mut pids = Vec::from_iter(self.processes().map(|process| process.pid.as_raw_nonzero().get()));
+        let total = pids.len() as u64;
+        pids.truncate(PROCESSES_NAMED_MAX);
+        if total > 0 {
+            let time_left = limit.saturating_sub(elapsed);
+            let clean_up = CleanUp { pids, total, time_left };
+            let _ = ipc::send(self.socket, &Message::SlowCleanUp(clean_up), &[]);
         }
     }
 
