@@ -77,12 +77,22 @@ pub enum StoreUrl {
 pub fn parse_store_or_directory(text: &str) -> Result<StoreUrl, String> {
     if text.contains("://") || text.starts_with("file:") || text.trim() == "memory:" {
         parse_store(text)
-    } else if text.contains([':', '=']) && without_secrets(text) != text && !file::exists(text.as_ref()) {
-        // A mistyped URL with a password must not become the name of a directory.
+    } else if is_mistyped_url(text) && !file::exists(text.as_ref()) {
+        // A mistyped URL must not become the name of a directory.
         parse_store(text)
     } else {
         Ok(StoreUrl::File(file::resolve(text.as_ref())?))
     }
+}
+
+/// Returns true if a text has a password, or begins almost like the URL of a database.
+fn is_mistyped_url(text: &str) -> bool {
+    let has_password = text.contains([':', '=']) && without_secrets(text) != text;
+    let has_scheme = ["postgres", "postgresql", "etcd"]
+        .into_iter()
+        .filter_map(|scheme| text.strip_prefix(scheme))
+        .any(|rest| rest.starts_with([':', ';']) || rest.starts_with("//"));
+    has_password || has_scheme
 }
 
 pub fn parse_store(url: &str) -> Result<StoreUrl, String> {

@@ -124,6 +124,25 @@ fn the_history_names_the_pause_that_a_job_has_met() {
 }
 
 #[test]
+fn a_list_and_a_backup_warn_of_forgotten_holders() {
+    let store = copy_of_killed(LONG_BOUND);
+    let server = serve(store.path(), &[]);
+    let backups = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| backups.path().join(name).display().to_string();
+    let warns = |args: &[&str]| {
+        let output = server.run(args);
+        assert_eq!(exit_code(&output), 0, "{args:?}");
+        String::from_utf8_lossy(&output.stderr).contains("can lack holders")
+    };
+    assert!(warns(&["ls"]));
+    assert!(warns(&["backup", &path("during")]));
+
+    assert_eq!(exit_code(&server.run(&["end-pause", "-y", "--reason=test"])), 0);
+    assert!(!warns(&["ls"]));
+    assert!(!warns(&["backup", &path("after")]));
+}
+
+#[test]
 fn an_operator_ends_the_pause() {
     let store = copy_of_killed(LONG_BOUND);
     let server = serve(store.path(), &[]);

@@ -158,7 +158,13 @@ fn only_a_new_standby_requires_a_database() {
 
     fs::remove_file(site.path("ticketlock.toml")).expect("a file");
     site.run("init b.example.com", 0);
-    assert_has(&check(&[], 78), &["require-database: a standby needs the database"]);
+    assert_has(
+        &check(&[], 78),
+        &[
+            "require-database: a standby needs the database",
+            "Set the store to its URL (",
+        ],
+    );
     check(&["--store=memory:"], 78);
     check(&["--store=postgres://ann@127.0.0.1/locks"], 0);
 

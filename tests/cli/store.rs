@@ -107,6 +107,37 @@ fn a_backup_can_be_restored() {
     assert!(none.contains("the memory store does not support backups"), "{none}");
 }
 
+#[test]
+fn a_mistyped_restore_creates_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let text = |name: &str| dir.path().join(name).display().to_string();
+    let server = ServerProcess::start_with(&format!("file:{}", text("store")), "127.0.0.1:0");
+    acquire(&server, "k");
+    stdout_of(server.run(&["backup", &text("copy")]));
+    let restore = |file: &str, store: &str| {
+        let mut command = ticketlock_command();
+        command.current_dir(&dir).args(["restore", file, store]);
+        command.output().expect("the process runs")
+    };
+
+    for url in [
+        "postgres//ann@127.0.0.1/locks",
+        "postgresql:/127.0.0.1/locks",
+        "postgres;//127.0.0.1",
+        "etcd:127.0.0.1",
+    ] {
+        assert_eq!(restore("copy", url).status.code(), Some(64), "{url}");
+    }
+    let swapped = stderr_of_failure(restore("store", "copy"));
+    assert!(swapped.contains("ticketlock restore FILE STORE"), "{swapped}");
+    assert_eq!(fs::read_dir(&dir).expect("a directory").count(), 2);
+
+    // A directory may have the name of a database.
+    stdout_of(restore("copy", "postgres/locks"));
+    let shown = stdout_of(run(&["inspect", &text("postgres/locks")]));
+    assert!(shown.contains("1 holder, 0 waiters"), "{shown}");
+}
+
 /// The original is restarted quickly after the backup, and the same backup is restored twice.
 #[test]
 fn tokens_never_fall_after_a_restore() {

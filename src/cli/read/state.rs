@@ -63,8 +63,20 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
         rows.extend(ls_rows(info));
     }
     write!(std::io::stdout(), "{}", table(&rows))?;
+    print_pause(&client).await;
     print_freezes(&client, &args.prefix).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Mentions a pause, during which a key that is not listed is neither free nor certain to have no holder.
+async fn print_pause(client: &Client) {
+    if let Ok(Some(left)) = client.paused_for().await {
+        print_message(&format!(
+            "this list can lack holders that a crash may have made the server forget, so it grants nothing for {}: \
+             see `ticketlock end-pause --help`",
+            short_duration(left)
+        ));
+    }
 }
 
 /// Mentions the freezes of the listed prefix, because they also stop keys that are not listed. An older server has

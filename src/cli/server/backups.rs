@@ -18,7 +18,9 @@ use super::socket::SocketServer;
 use super::store_owner::create_for_service;
 use crate::cli::args::{BackupArgs, InspectArgs, RestoreArgs};
 use crate::cli::client::operator_builder;
-use crate::cli::output::{Format, print_json, print_line, print_message, printable_json, shell_word, short_duration};
+use crate::cli::output::{
+    Format, counted, print_json, print_line, print_message, printable_json, shell_word, short_duration,
+};
 use crate::cli::settings::{IMAGE_STORE, has_image_store};
 
 /// Clocks that differ by less than this need no warning.
@@ -35,6 +37,8 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
         Some(local) => local.client,
         None => operator_builder(&args.connection).connect().await?,
     };
+    // Order: a pause that ends during the backup must still be reported.
+    let pause = client.paused_for().await;
     let mut chunks = client.backup().await?;
     // The file has a random name, is only readable for this user, and is removed after an error.
     let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -47,6 +51,14 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     file.as_file().sync_all().with_context(written)?;
     file.persist_noclobber(&args.file).with_context(written)?;
 
+    if let Ok(Some(left)) = pause {
+        print_message(&format!(
+            "warning: this backup can lack holders that a crash may have made the server forget. The server pauses \
+             for another {}, but a restored one would grant their locks at once, so stop them before a restore",
+            short_duration(left)
+        ));
+    }
+
     let mut stdout = std::io::stdout().lock();
     match args.output {
         Format::Table => writeln!(stdout, "{path}: {bytes} bytes")?,
@@ -58,6 +70,10 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let _log = show_store_warnings()?;
     let file = args.file.display();
+    anyhow::ensure!(
+        !args.file.is_dir(),
+        "{file} is a directory. Name the file of the backup first, and then the new store: ticketlock restore FILE STORE"
+    );
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
     anyhow::ensure!(
         !backup.starts_with(b"redb"),
@@ -216,7 +232,12 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
     }
 
     writeln!(stdout, "intact: store {id}, {shards} shards")?;
-    writeln!(stdout, "{} holders, {} waiters", holders.len(), waiters.len())?;
+    writeln!(
+        stdout,
+        "{}, {}",
+        counted(holders.len() as u64, "holder"),
+        counted(waiters.len() as u64, "waiter")
+    )?;
     for holder in &holders {
         writeln!(
             stdout,

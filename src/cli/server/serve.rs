@@ -271,8 +271,8 @@ fn check_database(args: &ServeArgs, settings: &Settings, problems: &mut Vec<Stri
     problems.extend(settings.store_conflict.clone());
     if args.require_database && !is_database(&args.store) {
         problems.push(format!(
-            "{}: a standby needs the database of the active server, or both would grant the same locks. Put its URL \
-             into {}. If this is the only server, remove require-database",
+            "{}: a standby needs the database of the active server, or both would grant the same locks. Set the store \
+             to its URL ({}). If this is the only server, remove require-database",
             settings.source("require-database"),
             settings.source("store")
         ));

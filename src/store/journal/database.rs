@@ -496,7 +496,9 @@ fn or_default(name: &str) -> &str {
 }
 
 fn store_exists() -> DriverError {
-    refusal("the database already contains a store with this prefix= and partition=".to_owned())
+    let message = "the database already contains a store with this prefix= and partition=; nothing was changed. \
+                   Name an empty database, or put another prefix= into the URL";
+    DriverError::Failed(message.to_owned())
 }
 
 fn refusal(problem: String) -> DriverError {

@@ -57,7 +57,7 @@ class ImageTest(unittest.TestCase):
         shutil.copytree(self.first.setup, standby.setup, ignore=settings)
         standby.run("init", "--dir=/data/setup", "b.invalid", "a.invalid")
         self.assertIn(
-            "into TICKETLOCK_STORE", standby.run(*SERVE, "--check-config", status=78)
+            "(TICKETLOCK_STORE)", standby.run(*SERVE, "--check-config", status=78)
         )
 
         database = self.enterContext(running_etcd(self.first.root / "etcd"))
@@ -100,3 +100,14 @@ class ImageTest(unittest.TestCase):
 
         elsewhere = self.first.run("restore", "/data/setup/locks.backup", "/data/other")
         self.assertIn("serve --store", elsewhere)
+
+    def test_a_used_database_names_the_way_out_of_a_refused_restore(self) -> None:
+        backup = "/data/setup/locks.backup"
+        self.first.serve()
+        self.first.run("backup", "--socket-dir=/data", backup)
+        database = self.enterContext(running_etcd(self.first.root / "etcd"))
+        self.first.run("restore", backup, database)
+
+        refusal = self.first.run("restore", backup, database, status=1)
+        self.assertIn("another prefix=", refusal)
+        self.first.run("restore", backup, f"{database}?prefix=other/")
