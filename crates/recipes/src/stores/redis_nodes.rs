@@ -96,9 +96,9 @@ impl RedisNodes {
                 tls_params: None,
             },
         };
-        let tcp = TcpSettings::default()
-            .set_nodelay(true)
-            .set_user_timeout(RESPONSE_TIMEOUT);
+        let tcp = TcpSettings::default().set_nodelay(true);
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        let tcp = tcp.set_user_timeout(RESPONSE_TIMEOUT);
         let info = address.into_connection_info()?;
         let info = info.set_redis_settings(self.login.clone()).set_tcp_settings(tcp);
         match self.tls.clone() {
