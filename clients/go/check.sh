@@ -21,5 +21,5 @@ echo "go: $(env -u GOROOT "$oldest" version)"
 
 echo "go: the newest libraries"
 cp -r clients/go/. "$copy"
-(cd "$copy" && go get google.golang.org/{genproto/googleapis/rpc,grpc,protobuf}@latest && go mod tidy &&
+(cd "$copy" && go get google.golang.org/{genproto/googleapis/rpc,grpc,protobuf}@latest golang.org/x/{net,text}@latest && go mod tidy &&
   go list -m google.golang.org/grpc && go "${run[@]}")
