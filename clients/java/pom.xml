@@ -18,7 +18,7 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
     <ticketlock.output>${project.basedir}/target</ticketlock.output>
-    <grpc.version>1.76.0</grpc.version>
+    <grpc.version>1.85.1</grpc.version>
     <!-- Code of this version also works with the library versions 4.x, which applications may need. -->
     <protoc.version>3.25.8</protoc.version>
   </properties>
@@ -55,6 +55,15 @@
 
   <build>
     <directory>${ticketlock.output}</directory>
+    <resources>
+      <resource>
+        <directory>${project.basedir}</directory>
+        <includes>
+          <include>LICENSE</include>
+        </includes>
+        <targetPath>META-INF</targetPath>
+      </resource>
+    </resources>
     <plugins>
       <plugin>
         <groupId>io.github.ascopes</groupId>
@@ -109,6 +118,18 @@
               <Automatic-Module-Name>ticketlock</Automatic-Module-Name>
             </manifestEntries>
           </archive>
+        </configuration>
+      </plugin>
+      <!-- Only a release runs these two. -->
+      <plugin>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.4.0</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-javadoc-plugin</artifactId>
+        <version>3.12.0</version>
+        <configuration>
+          <doclint>all,-missing</doclint>
         </configuration>
       </plugin>
       <plugin>

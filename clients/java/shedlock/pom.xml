@@ -50,6 +50,15 @@
 
   <build>
     <directory>${ticketlock.output}/shedlock</directory>
+    <resources>
+      <resource>
+        <directory>${project.basedir}/..</directory>
+        <includes>
+          <include>LICENSE</include>
+        </includes>
+        <targetPath>META-INF</targetPath>
+      </resource>
+    </resources>
     <plugins>
       <!-- Maven 3.8 binds older versions, whose compiler ignores maven.compiler.release. -->
       <plugin>
@@ -79,6 +88,18 @@
               <Automatic-Module-Name>ticketlock.shedlock</Automatic-Module-Name>
             </manifestEntries>
           </archive>
+        </configuration>
+      </plugin>
+      <!-- Only a release runs these two. -->
+      <plugin>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.4.0</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-javadoc-plugin</artifactId>
+        <version>3.12.0</version>
+        <configuration>
+          <doclint>all,-missing</doclint>
         </configuration>
       </plugin>
       <plugin>

@@ -20,6 +20,7 @@ from support.paths import ROOT, TARGET
 
 README = "clients/java/README.md"
 CHECKS = TARGET / "clients/java-checks"
+OLDEST_GRPC = "1.76.0"
 NEWEST = {"grpc": "1.85.1", "protobuf": "4.36.2", "shedlock": "7.10.1"}
 # The artifacts that the README installs must not end up in the repository of the user.
 MAVEN_OPTS = (
@@ -66,6 +67,12 @@ public class Application {
 def dependency(name: str, version: str, rest: str = "") -> str:
     group, artifact = name.split(":")
     return f"<dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId><version>{version}</version>{rest}</dependency>"
+
+
+def grpc_bom(version: str) -> str:
+    return dependency(
+        "io.grpc:grpc-bom", version, "<type>pom</type><scope>import</scope>"
+    )
 
 
 def shell(script: str, folder: pathlib.Path) -> None:
@@ -117,6 +124,15 @@ class NewProjectTest(ManualTest):
         path = self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
 
+    def test_the_first_program_works_with_the_oldest_grpc(self) -> None:
+        path = self.build(
+            blocks(README, "xml")[:1],
+            grpc_bom(OLDEST_GRPC),
+            Example=blocks(README, "java")[0],
+        )
+        self.assertIn(f"grpc-netty-shaded-{OLDEST_GRPC}.jar", path)
+        self.assertRegex(self.output_of(f"java -cp {path} Example"), r"(?m)^token \d+$")
+
     def test_the_first_program_works_in_a_jar_from_the_shade_plugin(self) -> None:
         self.build(blocks(README, "xml")[:1], Example=blocks(README, "java")[0])
         shell(
@@ -145,9 +161,7 @@ class NewProjectTest(ManualTest):
     def test_the_other_examples_and_all_tests_pass_with_the_newest_libraries(
         self,
     ) -> None:
-        managed = dependency(
-            "io.grpc:grpc-bom", NEWEST["grpc"], "<type>pom</type><scope>import</scope>"
-        )
+        managed = grpc_bom(NEWEST["grpc"])
         managed += dependency("com.google.protobuf:protobuf-java", NEWEST["protobuf"])
         dependencies = [
             *blocks(README, "xml"),

@@ -1,6 +1,7 @@
 package io.ticketlock;
 
 import io.grpc.netty.shaded.io.netty.channel.EventLoop;
+import io.grpc.netty.shaded.io.netty.channel.EventLoopGroup;
 import io.grpc.netty.shaded.io.netty.channel.nio.NioEventLoopGroup;
 import io.grpc.netty.shaded.io.netty.util.concurrent.DefaultThreadFactory;
 import java.util.Queue;
@@ -23,8 +24,7 @@ final class Loop {
   /** After this many tasks, the I/O gets its turn. */
   private static final int TASKS_MAX = 1_024;
 
-  final EventLoop events =
-      new NioEventLoopGroup(1, new DefaultThreadFactory("ticketlock", true)).next();
+  final EventLoop events = newEventLoop();
   private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
 
   /** True while a turn is scheduled or running. */
@@ -38,6 +38,16 @@ final class Loop {
 
   Loop(LongSupplier step) {
     this.step = step;
+  }
+
+  /**
+   * Applications may choose gRPC 1.76, whose Netty lacks the successor of {@code
+   * NioEventLoopGroup}. Only the interface's {@code next} has the same signature in both versions.
+   */
+  @SuppressWarnings("deprecation")
+  private static EventLoop newEventLoop() {
+    EventLoopGroup group = new NioEventLoopGroup(1, new DefaultThreadFactory("ticketlock", true));
+    return group.next();
   }
 
   static Thread daemon(Runnable task, String name) {
