@@ -1,5 +1,5 @@
 # An image with the `ticketlock` program, which is both the server and the command-line client. It only contains the program,
-# its shared libraries and the public certificate authorities, has no shell, and does not run as root.
+# its shared libraries, the public certificate authorities and their licences, has no shell, and does not run as root.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
@@ -8,13 +8,16 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/build/target \
     cargo build --profile dist --locked --features jemalloc -p ticketlock \
     && install -D target/dist/ticketlock /image/usr/local/bin/ticketlock \
-    && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE
+    && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE \
+    && scripts/notices.sh > /image/usr/share/doc/ticketlock/NOTICES.txt
 # Copies the dynamic loader and the shared libraries of the program to the same paths in the image.
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 RUN ldd /image/usr/local/bin/ticketlock | grep -o '/[^ ]*' | sort -u \
     | while read -r library; do install -D "$(realpath "$library")" "/image$library"; done \
     && install -d -m 0700 -o 65532 -g 65532 /image/data \
     && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
+    && cp --parents /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright /usr/share/common-licenses/* /image \
+    && dpkg-query --show libc6 libgcc-s1 ca-certificates > /image/usr/share/doc/debian-packages.txt \
     && echo 'ticketlock:x:65532:65532::/nonexistent:/nonexistent' > /image/etc/passwd \
     && echo 'ticketlock:x:65532:' > /image/etc/group
 

@@ -26,6 +26,16 @@ PROMETHEUS = TARGET / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
 BUILDAH = ["buildah", "--storage-driver", "vfs", "--root", WORK / "storage", "--runroot", WORK / "run"]
 RUST_IMAGE = "docker.io/library/rust:1.95-bookworm"
 IMAGE = "localhost/ticketlock"
+# The files below /usr/share that the licences require, each with a part of its text.
+NOTICES = {
+    "doc/ticketlock/LICENSE": "Apache License",
+    "doc/ticketlock/NOTICES.txt": "tikv-jemalloc-sys jemalloc/COPYING",
+    "doc/debian-packages.txt": "libc6",
+    "doc/libc6/copyright": "GNU C Library",
+    "doc/libgcc-s1/copyright": "GCC Runtime Library Exception",
+    "doc/ca-certificates/copyright": "Mozilla",
+    "common-licenses/LGPL-2.1": "LESSER GENERAL PUBLIC LICENSE",
+}
 
 
 def run(*command, **options):
@@ -46,6 +56,8 @@ def build_rust_image():
     toolchain = Path(run("rustc", "--print", "sysroot"))
     for folder in ["bin", "lib"]:
         shutil.copytree(toolchain / folder, base / "usr/local/cargo" / folder, symlinks=True)
+    notices = "share/doc/rust/COPYRIGHT-library.html"
+    run("install", "-D", toolchain / notices, base / "usr/local/cargo" / notices)
     container = run(*BUILDAH, "from", "scratch")
     run(*BUILDAH, "add", container, base, "/")
     environment = ["--env", "CARGO_HOME=/usr/local/cargo", "--env", "PATH=/usr/local/cargo/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
@@ -95,6 +107,8 @@ def check(image, config):
     environment = dict(entry.split("=", 1) for entry in config["Env"])
     server = subprocess.Popen([*inside, *config["Entrypoint"], *config["Cmd"]], env=environment)
     run("grep", "-q", "BEGIN CERTIFICATE", f"{image}/etc/ssl/certs/ca-certificates.crt")
+    for file, text in NOTICES.items():
+        run("grep", "-qF", text, f"{image}/usr/share/{file}")
     health = config["Healthcheck"]["Test"][1:]
     wait_for("health", lambda: run(*inside, *health, env=environment), server)
     command = [*inside, *config["Entrypoint"]]

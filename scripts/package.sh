@@ -7,8 +7,10 @@ architecture=$1 profile=${PROFILE:-dist}
 platform=$architecture-unknown-linux-gnu
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 output=$target/package
+# maturin only takes licence files from the wheel's folder.
+notices=packaging/wheel/NOTICES.txt
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap 'rm -rf "$work" "$notices"' EXIT
 
 export CARGO_TARGET_DIR=$target
 emulator=() libc=libc6-dev
@@ -25,6 +27,7 @@ if [ "$architecture" = aarch64 ]; then
   export JEMALLOC_SYS_WITH_LG_PAGE=16
 fi
 
+scripts/notices.sh >"$notices"
 (cd packaging/wheel && "$target/venv/bin/maturin" build --profile "$profile" --target "$platform" --locked --strip \
   --features jemalloc --out "$work")
 python3 -m zipfile --extract "$work"/*.whl "$work/wheel"
@@ -35,6 +38,7 @@ ticketlock() { "${emulator[@]}" "$root/usr/bin/ticketlock" "$@"; }
 version=$(ticketlock version | sed -En '1s/^[^0-9]*([0-9.]+).*/\1/p')
 
 install -D -m 644 LICENSE "$root/usr/share/doc/ticketlock/copyright"
+install -m 644 "$notices" "$root/usr/share/doc/ticketlock"
 pages=(./*.md docs/*.md docs/*/*.md {client-rs,clients/*,examples,examples/*,grafana}/README.md crates/*/*.md)
 cp --recursive --parents docs "${pages[@]}" "$root/usr/share/doc/ticketlock"
 # The manual also links to examples and to the definition of the API.
@@ -92,5 +96,5 @@ install -m 755 "$CARGO_TARGET_DIR/$platform/${profile/#dev/debug}/ticketlock" "$
 {
   echo "This program contains the GNU C Library, from Debian's package $libc $(dpkg-query --show --showformat='${Version}' "$libc")."
   echo "To link it with another version of that library, run \`make release\` in the source of Ticketlock $version."
-  tail --lines=+1 LICENSE /usr/share/doc/libc6/copyright /usr/share/common-licenses/LGPL-2.1
+  tail --lines=+1 LICENSE /usr/share/doc/libc6/copyright /usr/share/common-licenses/LGPL-2.1 "$notices"
 } >"$static.licenses.txt"

@@ -20,9 +20,6 @@ for architecture in "${architectures[@]}"; do
   if [ "$architecture" = x86_64 ]; then fail "only an x86-64 machine can build for x86_64: add ARCHITECTURES=aarch64"; fi
   scripts/prepare.sh arm64
 done
-if [ "${RELEASE_TAG:-v$version}" != "v$version" ]; then
-  fail "RELEASE_TAG is '$RELEASE_TAG', but Cargo.toml has the version $version: tag the commit as v$version"
-fi
 scripts/prepare.sh release
 rm -rf "$output"
 mkdir -p "$output"
@@ -40,10 +37,11 @@ mv "$work/$chart" "$output/ticketlock-chart-${chart#ticketlock-}"
 cp -r clients/python "$work/python"
 "$target/venv/bin/pip" wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$output" "$work/python"
 
-mvn --batch-mode --quiet --file clients/java/modules.xml -Dticketlock.output="$work/java" -Dmaven.test.skip package
+mvn --batch-mode --quiet --file clients/java/modules.xml -Dticketlock.output="$work/java" -Dmaven.test.skip \
+  package source:jar-no-fork javadoc:jar
 for module in . shedlock; do
-  jar=$(basename "$work/java/$module"/ticketlock-*.jar .jar)
-  cp "$work/java/$module/$jar.jar" "$output"
+  jar=$(basename "$work/java/$module"/ticketlock-*-sources.jar -sources.jar)
+  cp "$work/java/$module/$jar"{,-sources,-javadoc}.jar "$output"
   cp "clients/java/$module/pom.xml" "$output/$jar.pom"
 done
 

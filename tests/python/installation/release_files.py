@@ -4,24 +4,28 @@ import os
 import re
 import shutil
 import sys
+import tarfile
 import tempfile
 import unittest
+import zipfile
 from pathlib import Path
 
 from manual.examples import blocks
 from processes import Child
-from support.paths import TARGET
+from support.commands import run
+from support.paths import ROOT, TARGET
 
 from installation.hosts import PACKAGES, shell
 
 PAGE = "docs/reference/packages.md"
+LICENSE = (ROOT / "LICENSE").read_bytes()
 SERVE = "serve --listen 127.0.0.1:0 --http off --store file:store --admin-socket admin"
 # The pattern of each kind of file with the program, and a script that unpacks FILE so that the program is in usr/bin.
 PROGRAMS = {
     "ticketlock_*_{debian}.deb": 'dpkg-deb --extract "$FILE" .',
     "ticketlock-cli_*_{debian}.deb": 'dpkg-deb --extract "$FILE" .',
     "ticketlock-*-{machine}.tar.gz": 'tar -C usr -xf "$FILE"',
-    "ticketlock-*-{machine}-static": 'install "$FILE" usr/bin/ticketlock',
+    "ticketlock-*-{machine}-static": 'install "$FILE" usr/bin/ticketlock; cp "$FILE.licenses.txt" NOTICES.txt',
     "ticketlock_cli-*_{machine}.whl": 'python3 -m zipfile -e "$FILE" .; install ./*.data/scripts/ticketlock usr/bin',
 }
 # The program starts itself again as the supervisor, so the kernel has to know qemu. The namespace keeps that from other processes.
@@ -43,6 +47,24 @@ def only_file(pattern: str) -> Path:
     return file
 
 
+def contents(archive: Path) -> dict[str, bytes]:
+    """Returns the files of a wheel, a jar or a tar archive, by their paths."""
+    if archive.suffix in (".whl", ".jar"):
+        with zipfile.ZipFile(archive) as package:
+            return {name: package.read(name) for name in package.namelist()}
+    with tarfile.open(archive) as tar:
+        return {
+            entry.name: file.read() for entry in tar if (file := tar.extractfile(entry))
+        }
+
+
+def linked_crates(machine: str) -> set[str]:
+    """Returns `NAME vVERSION` for the crates of others in the program."""
+    options = f"--locked -p ticketlock --features jemalloc --target {machine}-unknown-linux-gnu --edges normal --prefix none"
+    tree = run("cargo", "tree", *options.split(), cwd=ROOT, timeout_seconds=300).stdout
+    return set(re.findall(r"(?m)^(?!ticketlock)\S+ v\S+", tree))
+
+
 class ReleaseFilesTest(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -52,6 +74,24 @@ class ReleaseFilesTest(unittest.TestCase):
         server = self.enterContext(Child(*program, *SERVE.split(), cwd=folder))
         return "http://" + server.expect(r"listening grpc=(\S+)")[1]
 
+    def check_notices(self, notices: str, machine: str) -> None:
+        projects = dict(re.findall(r"(?m)^(\S+ v\d\S+)\n(http\S+)?", notices))
+        with_text = set(re.findall(r"(?m)^={80}\n(\S+) .*\n={80}", notices))
+        # Some projects put their licence into only one of their crates.
+        covered = {
+            url
+            for crate, url in projects.items()
+            if url and crate.split()[0] in with_text
+        }
+        crates = linked_crates(machine)
+        self.assertTrue(crates)
+        self.assertEqual(crates - projects.keys(), set())
+        for crate in crates:
+            has_text = crate.split()[0] in with_text or projects[crate] in covered
+            self.assertTrue(has_text, f"the notices have no licence for {crate}")
+        for part in "jemalloc/COPYING", "LICENSE.httprouter", "Rust Standard Library":
+            self.assertTrue(part in notices, f"the notices lack {part}")
+
     def check_programs(self, machine: str, debian: str, *prefix: str) -> None:
         for number, (pattern, unpack) in enumerate(PROGRAMS.items()):
             file = only_file(pattern.format(machine=machine, debian=debian))
@@ -59,6 +99,13 @@ class ReleaseFilesTest(unittest.TestCase):
                 folder = self.folder / str(number)
                 (folder / "usr/bin").mkdir(parents=True)
                 shell(f"FILE='{file}'; {unpack}", folder=folder)
+                (notices,) = folder.rglob("NOTICES.txt")
+                self.check_notices(notices.read_text(errors="replace"), machine)
+                texts = [
+                    it.read_bytes() for it in notices.parent.iterdir() if it.is_file()
+                ]
+                self.assertTrue(any(LICENSE in text for text in texts))
+
                 program = folder / "usr/bin/ticketlock"
                 processor = {"x86_64": 0x3E, "aarch64": 0xB7}[machine]
                 self.assertEqual(program.read_bytes()[18], processor)
@@ -70,6 +117,22 @@ class ReleaseFilesTest(unittest.TestCase):
         checked = shell("sha256sum --check SHA256SUMS", folder=PACKAGES).splitlines()
         others = set(os.listdir(PACKAGES)) - {"SHA256SUMS"}
         self.assertEqual(set(checked), {f"{name}: OK" for name in others})
+
+    def test_each_library_and_the_chart_have_the_licence(self) -> None:
+        for pattern in "*.whl", "*.tgz", "*[0-9].jar", "*-sources.jar":
+            archives = list(PACKAGES.glob(pattern))
+            self.assertTrue(archives, pattern)
+            for archive in archives:
+                self.assertTrue(LICENSE in contents(archive).values(), archive.name)
+
+    def test_each_jar_has_its_sources_and_its_javadoc(self) -> None:
+        for jar, main_class in [
+            ("ticketlock-[0-9]*", "io/ticketlock/Client"),
+            ("ticketlock-shedlock-*", "io/ticketlock/shedlock/TicketlockLockProvider"),
+        ]:
+            for kind, ending in ("sources", "java"), ("javadoc", "html"):
+                names = "\n".join(contents(only_file(f"{jar}-{kind}.jar")))
+                self.assertIn(f"{main_class}.{ending}", names)
 
     def test_the_links_of_the_packaged_manual_resolve(self) -> None:
         shell(f"tar -xf '{only_file('*-x86_64.tar.gz')}'", folder=self.folder)
