@@ -100,13 +100,36 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # This fails at once if the tag, the version and the changelog do not agree.
+      - run: scripts/publish.py notes
       # The check `package` builds the files of the release.
       - run: make release-checks
         env:
           INSTALL_PACKAGES: 1
-          RELEASE_TAG: ${{ github.ref_name }}
       - uses: actions/upload-artifact@v4
         with:
           name: ticketlock-${{ github.ref_name }}
           path: target/package/
           if-no-files-found: error
+
+  # Only this job may write, so that the tests and their dependencies cannot.
+  publish:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: ticketlock-${{ github.ref_name }}
+          path: target/package/
+      - run: scripts/publish.py files
+      - run: scripts/publish.py image
+      - run: scripts/publish.py upload
+        env:
+          GH_TOKEN: ${{ github.token }}
