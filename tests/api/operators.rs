@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use test_support::calls::{self, expect_error, granted, hold, lock, request};
+use test_support::calls::{self, expect_error, hold, lock, request};
 use test_support::server::{config, start_server};
 use test_support::wait::wait_until_async;
 use ticketlock::config::AdminAccess;
@@ -125,7 +125,7 @@ async fn operations_without_record_are_refused() {
     let status = locks.check_token(check).await.expect("answered").into_inner().status();
     assert_eq!(status, v1::TokenStatus::Valid);
     let mut other = lock(&mut locks, request("other", "a")).await.expect("taken");
-    granted(&mut other).await;
+    calls::granted(&mut other).await;
 }
 
 /// Goal: a request with an option that the store cannot keep is refused and leaves nothing behind. Other requests work.
