@@ -75,7 +75,8 @@ pub struct LockRequest {
     /// The lock blocks others for at least this time after the grant, up to 24 h, even if it is unlocked or lost earlier. Use it for
     /// a job that several hosts start at almost the same time, and that only one of them has to run; `once` is more exact. Time
     /// in which no server is active does not count. It does not apply if the client ends its request before the server has sent the
-    /// grant, by an unlock with the request id or by a disconnect that releases the lock at once. Default 0.
+    /// grant, by an unlock with the request id or by a disconnect that releases the lock at once. A disconnect with LEASE does not
+    /// end the request. After a restart, a take-over or a failed commit, every stored grant counts as sent. Default 0.
     #[prost(message, optional, tag = "18")]
     pub min_hold: ::core::option::Option<::prost_types::Duration>,
     /// Only the newest request waits: while this one is in the queue, a newer request for the same key that also sets this field

@@ -52,7 +52,7 @@
 //!   but no downtime.
 //! - **T5** After a hold was lost, the key stays locked for incompatible requests for its `lock_delay`. After any hold,
 //!   it stays locked until `min_hold` has passed since the grant, unless its client has cancelled the request before
-//!   the grant was sent.
+//!   the grant was sent. A recovered grant counts as sent, because the store does not know if it was.
 //! - **T6** A client can ask that only its own messages keep its hold, because an open stream may only show that a
 //!   proxy is alive.
 //! - **T7** An unlock on behalf of a dead client ends its request as a disconnect does, whatever its `on_disconnect`
