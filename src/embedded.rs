@@ -1,20 +1,7 @@
 //! A server inside of an application process, without network connections.
 //!
 //! Its clients are the usual clients, and are connected by in-memory pipes. So tests and single-process applications
-//! have the same rules, limits and errors as with a separate server.
-//!
-//! ```
-//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use ticketlock::Embedded;
-//!
-//! let server = Embedded::memory().await?;
-//! let client = server.client().connect().await?;
-//! let guard = client.lock("jobs/nightly").await?;
-//! assert!(client.try_lock("jobs/nightly").await.is_err());
-//! drop(guard);
-//! server.stop().await;
-//! # Ok(()) }
-//! ```
+//! have the same rules, limits and errors as with a separate server. [The crate's page](crate) has an example.
 
 use std::io;
 use std::net::SocketAddr;

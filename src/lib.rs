@@ -1,5 +1,23 @@
-//! The Ticketlock server as a library. The rules of locks are in `ticketlock-core`; this crate adds network, storage
-//! and time.
+//! [`Embedded`] runs a Ticketlock server inside of your process, for tests and for applications with one process.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use ticketlock::Embedded;
+//!
+//! let server = Embedded::memory().await?;
+//! let client = server.client().connect().await?;
+//! let guard = client.lock("jobs/nightly").await?;
+//! assert!(client.try_lock("jobs/nightly").await.is_err());
+//! drop(guard);
+//! server.stop().await;
+//! # Ok(()) }
+//! ```
+//!
+//! To take locks from a separate server, you only need the crate [`ticketlock_client`].
+//!
+//! # The parts of the server
+//!
+//! The rules of locks are in `ticketlock-core`; this crate adds network, storage and time.
 //!
 //! [`grpc`] converts a request to a command, and [`http_api`] offers the same calls with JSON.
 //! [`service`] applies the command to the shard of its key. A [`store`] commits the changes, and only then are replies
