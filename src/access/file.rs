@@ -48,7 +48,8 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         let digits = sha256.get_ref().trim().to_ascii_lowercase();
         check_identity(name).map_err(|problem| at(identity.span(), problem))?;
         if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let problem = "sha256 must have 64 hexadecimal digits: the hash that `ticketlock new-token` adds, not the token itself";
+            let problem =
+                "sha256 must have 64 hexadecimal digits: the hash that `ticketlock invite` adds, not the token itself";
             return Err(at(sha256.span(), problem));
         }
         let expires = match expires {

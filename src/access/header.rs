@@ -1,6 +1,6 @@
 //! Finds the token in the header `authorization`, and explains a refusal by the form of the token, without quoting it.
 
-/// The length of a token of `ticketlock new-token`.
+/// The length of a token of `ticketlock invite`.
 const TOKEN_BYTES: usize = 68;
 
 /// Returns what follows `Bearer`, in any case.

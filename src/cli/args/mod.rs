@@ -110,7 +110,7 @@ pub enum Command {
     Invite(setup::InviteArgs),
     /// Connect this machine or this user to the server of an invitation.
     Join(setup::JoinArgs),
-    /// Create a token for a client of a server with `--access`.
+    /// Create only a token, without the rules and settings of `invite`.
     NewToken(super::setup::new_token::NewTokenArgs),
     /// Copy the store of a running server into a file.
     Backup(BackupArgs),

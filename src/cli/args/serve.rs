@@ -65,8 +65,8 @@ pub struct ServeArgs {
     /// PEM file with certificate authorities. Only clients with a certificate of one of them can connect.
     #[arg(long, env = "TICKETLOCK_TLS_CLIENT_CA", value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// File with tokens and rules, which determine who may use which keys: see docs/reference/access.md. `ticketlock new-token`
-    /// adds tokens to it. It is loaded again when it changes. Default: all clients may use all keys.
+    /// File with tokens and rules, which determine who may use which keys: see docs/reference/access.md. `ticketlock invite`
+    /// adds both to it. It is loaded again when it changes. Default: all clients may use all keys.
     #[arg(long, env = "TICKETLOCK_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
     /// Allow connections from other machines without TLS. Everybody in the network can then read and change what

@@ -405,6 +405,6 @@ fn next_steps(layout: &Layout, args: &InitArgs) -> String {
         "\nStart the server:\n  {start}\n\n\
          Then invite a client with `{invite} jobs --prefix jobs/`.\n\
          A standby needs a shared database, a copy of {folder}, and one of these names or a name below them: \
-         see docs/operate/certificates.md."
+         see docs/operate/add-standby.md."
     )
 }
