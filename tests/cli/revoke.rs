@@ -7,6 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use test_support::cli_server::{ServerProcess, exit_code};
+use test_support::wait::outlast;
 
 use crate::jobs::check;
 use crate::running::Running;
@@ -94,7 +95,7 @@ fn a_forced_unlock_is_not_mistaken_for_the_end_of_max_hold() {
     let script = "echo $TICKETLOCK_FENCING_TOKEN; read line";
     let mut holder = Running::start(&server, "k --max-hold 10s --on-lost ignore", script);
     let token = holder.next_output();
-    std::thread::sleep(Duration::from_millis(9_050));
+    outlast(Duration::from_millis(9_050));
     server.run(&["force-unlock", "k", "--token", token.trim(), "--reason", "urgent"]);
 
     let message = holder.message_with("the lock was lost");

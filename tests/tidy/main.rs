@@ -81,6 +81,7 @@ const LAYERS: &[BannedWords] = &[
             "src/cli/args/serve.rs",
             "src/cli/act/drain.rs",
             "src/cli/invitation.rs",
+            "src/cli/settings/image_store.rs",
             "src/cli/setup/",
             "src/cli/output.rs",
             "src/cli/server/partitions.rs",

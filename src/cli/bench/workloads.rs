@@ -1,5 +1,6 @@
 //! The workloads of `ticketlock bench`.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -8,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use ticketlock::service::IdSource;
 use ticketlock_client::{Client, Error, Outcome, RefusedReason};
 
 use super::measure::{BenchResult, Latencies, PhaseResult, Stopwatch, new_latencies, record_latency};
@@ -165,7 +165,8 @@ async fn lock_and_unlock(client: &Client, key: &str) -> Result<(), Error> {
 
 async fn hold_for_random_time(client: &Client, key: &str) -> Result<(), Error> {
     let guard = client.lock(key).wait(Duration::from_millis(BUSY_MS_MAX)).await?;
-    sleep(Duration::from_millis(IdSource::system().draw() % BUSY_MS_MAX)).await;
+    let random = RandomState::new().hash_one(guard.fencing_token());
+    sleep(Duration::from_millis(random % BUSY_MS_MAX)).await;
     guard.unlock(Outcome::default()).await?;
     Ok(())
 }

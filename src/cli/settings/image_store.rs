@@ -3,6 +3,7 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use ticketlock::config::values::{StoreUrl, parse_store};
+use ticketlock::store::file;
 
 pub const IMAGE_STORE: &str = "file:/data";
 
@@ -13,6 +14,11 @@ pub fn has_image_store() -> bool {
 /// True for a store that several servers can share.
 pub fn is_database(store: &StoreUrl) -> bool {
     matches!(store, StoreUrl::Postgres(_) | StoreUrl::Etcd(_))
+}
+
+/// True for a folder in which a server has stored locks.
+pub fn is_used_folder(store: &StoreUrl) -> bool {
+    matches!(store, StoreUrl::File(dir) if file::exists(dir))
 }
 
 /// Returns the store of the configuration file, if the image's variable would replace it with another one.

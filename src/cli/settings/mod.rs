@@ -13,8 +13,6 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
-use ticketlock::config::values::StoreUrl;
-use ticketlock::store;
 use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
 
 use super::args::connection::client_files;
@@ -201,7 +199,7 @@ impl Settings {
                 self.store_conflict = Some(image_store::describe_conflict(source));
                 command.mut_arg("store", without_variable)
             }
-            Some(StoreUrl::File(dir)) if store::file::exists(&dir) => {
+            Some(store) if image_store::is_used_folder(&store) => {
                 self.warnings.push(image_store::describe_unused(source));
                 command
             }

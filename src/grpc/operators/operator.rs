@@ -19,7 +19,7 @@ use crate::grpc::convert::{control_requests, requests, responses};
 use crate::grpc::locks::api::caller_of;
 use crate::grpc::locks::calls::{check_options, check_own_key};
 use crate::http_api::FromHttpApi;
-use crate::service::{ChangedHold, HoldChange};
+use crate::service::manual::{ChangedHold, HoldChange};
 use crate::status::{ApiError, Failure};
 use crate::system::clock::ManualEnd;
 
