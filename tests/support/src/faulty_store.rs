@@ -396,6 +396,10 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.pause_after_rollback()
     }
 
+    fn end_pause_after_rollback(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.inner.end_pause_after_rollback()
+    }
+
     fn end_doubt(&self) {
         self.inner.end_doubt();
     }
