@@ -4309,7 +4309,7 @@ pub struct ExtendHoldRequest {
     pub by: ::prost::alloc::string::String,
 }
 /// The response to an ExtendHold call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendHoldResponse {
     /// The new end. Missing if there is no such lock, or if `ticket` is 0 and several fit; then nothing was changed.
     #[prost(message, optional, tag = "1")]
@@ -4319,25 +4319,19 @@ pub struct ExtendHoldResponse {
     pub foreign: ::core::option::Option<ForeignHold>,
 }
 /// A lock that another operator has taken by hand, as it was before the caller changed it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForeignHold {
-    /// Its ticket.
+    /// Its ticket. For the operator's name and reason, call GetLock before the change.
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
-    /// The name of that operator. Empty if the client may not inspect the key.
-    #[prost(string, tag = "2")]
-    pub by: ::prost::alloc::string::String,
-    /// Its reason. Empty if the client may not inspect the key.
-    #[prost(string, tag = "3")]
-    pub reason: ::prost::alloc::string::String,
     /// The time at which it would have ended.
-    #[prost(message, optional, tag = "4")]
+    #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
     /// The time from the change until then.
-    #[prost(message, optional, tag = "5")]
+    #[prost(message, optional, tag = "3")]
     pub time_left: ::core::option::Option<::prost_types::Duration>,
     /// The number of reserved members, or 0 for the whole key.
-    #[prost(uint32, tag = "6")]
+    #[prost(uint32, tag = "4")]
     pub permits: u32,
 }
 /// Ends a lock that was taken by hand.
@@ -4357,7 +4351,7 @@ pub struct ReleaseHoldRequest {
     pub by: ::prost::alloc::string::String,
 }
 /// The response to a ReleaseHold call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseHoldResponse {
     /// False if there is no such lock, or if `ticket` is 0 and several fit; then nothing was changed.
     #[prost(bool, tag = "1")]

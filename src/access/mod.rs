@@ -17,12 +17,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use crate::status::{ErrorReason, Failure};
-use crate::sync::Mutex;
 use crate::system::clock::{Clock, unix_seconds};
 use crate::system::watched_files::WatchedFiles;
 
@@ -160,7 +159,7 @@ pub struct Access {
     /// The file as it was before it was first loaded.
     watched: WatchedFiles,
     current: ArcSwap<AccessRules>,
-    reload_problem: Mutex<Option<String>>,
+    reload_problem: ArcSwapOption<String>,
 }
 
 impl Access {
@@ -171,7 +170,7 @@ impl Access {
             path: path.to_owned(),
             watched,
             current: ArcSwap::from_pointee(AccessRules::load(path)?),
-            reload_problem: Mutex::default(),
+            reload_problem: ArcSwapOption::empty(),
         })
     }
 
@@ -187,7 +186,7 @@ impl Access {
                 }
                 Err(error) => {
                     tracing::error!(%error, "the new tokens and rules are ignored, and the earlier ones still apply");
-                    *self.reload_problem.lock() = Some(error.to_string());
+                    self.reload_problem.store(Some(Arc::new(error.to_string())));
                 }
             }
         }
@@ -195,7 +194,7 @@ impl Access {
 
     /// Returns why the latest change could not be loaded, unless a later one was.
     pub(crate) fn reload_problem(&self) -> Option<String> {
-        self.reload_problem.lock().clone()
+        self.reload_problem.load().as_deref().cloned()
     }
 
     /// Reads the file again.
@@ -206,7 +205,7 @@ impl Access {
     /// Applies what [`Self::read`] has returned.
     pub(crate) fn replace(&self, rules: AccessRules) {
         self.current.store(Arc::new(rules));
-        *self.reload_problem.lock() = None;
+        self.reload_problem.store(None);
     }
 
     /// Returns a number that is equal on servers with the same tokens and permissions, but does not reveal them.

@@ -35,7 +35,6 @@ pub(crate) struct ChangedHold {
     pub ticket: TicketId,
     pub mode: Mode,
     pub by: String,
-    pub reason: String,
     pub end: ManualEnd,
     /// True if the operator who has changed it had also taken it.
     pub is_own: bool,
@@ -85,7 +84,6 @@ impl Service {
             ticket: hold.ticket,
             mode: hold.spec.mode,
             by: operator_of(&hold).to_owned(),
-            reason: metadata_value(&hold, REASON_METADATA).unwrap_or_default().to_owned(),
             end: end_of(&hold),
             is_own: change.is_own(&hold),
         }))

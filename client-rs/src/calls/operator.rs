@@ -49,12 +49,8 @@ pub struct ReleasedHold {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ForeignHold {
-    /// The number of its ticket.
+    /// The number of its ticket. For the operator's name and reason, call [`Client::get`] before the change.
     pub ticket: u64,
-    /// The name of that operator. Empty if the client may not inspect the key.
-    pub by: String,
-    /// Its reason. Empty if the client may not inspect the key.
-    pub reason: String,
     /// The time at which it would have ended, according to the clock of the server.
     pub until: SystemTime,
     /// The time from the change until then.
@@ -67,8 +63,6 @@ impl ForeignHold {
     fn new(wire: v1::ForeignHold) -> Self {
         Self {
             ticket: wire.ticket,
-            by: wire.by,
-            reason: wire.reason,
             until: convert::time(wire.until),
             left: wire.time_left.map(convert::duration).unwrap_or_default(),
             permits: (wire.permits > 0).then_some(wire.permits),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use ticketlock::config::values::parse_positive;
 use ticketlock_client::{Client, Error, ForeignHold, LockInfo, ManualHold};
 
-use super::action::{as_operator, print_result, read_state};
+use super::action::{as_operator, print_result};
 use super::pool::NO_POOL;
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::key_completion::complete_keys;
@@ -171,29 +171,30 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
         output,
         connection,
     } = &target.manual;
-    let extended = as_operator(connection, async |client| {
-        client
-            .extend_hold_and_report(key, target.ticket, duration, reason, client.owner())
-            .await
+    let (before, extended) = as_operator(connection, async |client| {
+        let before = client.get(key).await.ok();
+        let extended = client.extend_hold_and_report(key, target.ticket, duration, reason, client.owner());
+        Ok((before, extended.await?))
     })
     .await?;
 
     let foreign = extended.as_ref().and_then(|extended| extended.foreign.as_ref());
-    if let Some(hold) = foreign {
+    let foreign = foreign.map(|hold| ColleaguesHold::new(hold, before.as_ref()));
+    if let Some(foreign) = &foreign {
         print_message(&format!(
             "warning: you have changed {}\n  To undo that: {}",
-            describe_foreign(hold),
-            commands::undo_extend(key, hold)
+            foreign.describe(),
+            commands::undo_extend(key, foreign.hold, foreign.reason)
         ));
     }
 
     let until = extended.as_ref().map(|extended| time_text(extended.until));
     let object = json!({ "key": key, "until": until });
-    let object = with_field(object, "foreign", foreign.map(foreign_json));
+    let object = with_field(object, "foreign", foreign.map(|foreign| foreign.to_json()));
     match until {
         Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
         None => {
-            let message = not_found("extend", &target.manual, target.ticket).await;
+            let message = not_found("extend", before.as_ref(), target.ticket);
             print_result(*output, key, &message, &object, exit::NOT_ACQUIRED)
         }
     }
@@ -206,24 +207,25 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         output,
         connection,
     } = &manual;
-    let released = as_operator(connection, async |client| {
-        client
-            .release_hold_and_report(key, ticket, reason, client.owner())
-            .await
+    let (before, released) = as_operator(connection, async |client| {
+        let before = client.get(key).await.ok();
+        let released = client.release_hold_and_report(key, ticket, reason, client.owner());
+        Ok((before, released.await?))
     })
     .await?;
 
     let foreign = released.as_ref().and_then(|released| released.foreign.as_ref());
-    if let Some(hold) = foreign {
-        let caveat = if hold.permits.is_some() {
+    let foreign = foreign.map(|hold| ColleaguesHold::new(hold, before.as_ref()));
+    if let Some(foreign) = &foreign {
+        let caveat = if foreign.hold.permits.is_some() {
             ", possibly with other members"
         } else {
             ""
         };
         print_message(&format!(
             "warning: you have ended {}\n  To take it again{caveat}: {}",
-            describe_foreign(hold),
-            commands::undo_release(key, hold)
+            foreign.describe(),
+            commands::undo_release(key, foreign.hold, foreign.reason)
         ));
     }
 
@@ -231,45 +233,74 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
         // The response does not say whether the hold had the lock, or still waited for it.
         ("the hold has ended".to_owned(), 0)
     } else {
-        (not_found("release", &manual, ticket).await, exit::NOT_ACQUIRED)
+        (not_found("release", before.as_ref(), ticket), exit::NOT_ACQUIRED)
     };
     let object = json!({ "key": key, "released": released.is_some() });
-    let object = with_field(object, "foreign", foreign.map(foreign_json));
+    let object = with_field(object, "foreign", foreign.map(|foreign| foreign.to_json()));
     print_result(*output, key, &message, &object, code)
 }
 
-fn describe_foreign(hold: &ForeignHold) -> String {
-    let kind = if hold.permits.is_some() { "reservation" } else { "hold" };
-    let operator = if hold.by.is_empty() {
-        "another operator"
-    } else {
-        &hold.by
-    };
-    let mut text = format!(
-        "the {kind} of {operator}, which was to last until {}",
-        time_text(hold.until)
-    );
-    if !hold.reason.is_empty() {
-        text += &format!(": {}", hold.reason);
-    }
-    printable(&text)
+/// The hold of another operator. The texts are empty if this client could not see it before the change.
+struct ColleaguesHold<'a> {
+    hold: &'a ForeignHold,
+    by: &'a str,
+    reason: &'a str,
 }
 
-fn foreign_json(hold: &ForeignHold) -> Value {
-    json!({
-        "ticket": hold.ticket,
-        "by": hold.by,
-        "reason": hold.reason,
-        "until": time_text(hold.until),
-        "permits": hold.permits,
-    })
+impl<'a> ColleaguesHold<'a> {
+    fn new(hold: &'a ForeignHold, before: Option<&'a LockInfo>) -> Self {
+        let mut found = Self {
+            hold,
+            by: "",
+            reason: "",
+        };
+        let Some(before) = before else { return found };
+
+        let holders = before.holders.iter().map(|it| (it.ticket, &it.owner, &it.metadata));
+        let waiters = before.waiters.iter().map(|it| (it.ticket, &it.owner, &it.metadata));
+        for (ticket, owner, metadata) in holders.chain(waiters) {
+            if ticket == hold.ticket {
+                found.by = owner.strip_suffix(" (by hand)").unwrap_or(owner);
+                found.reason = metadata.get("reason").map_or("", String::as_str);
+            }
+        }
+        found
+    }
+
+    fn describe(&self) -> String {
+        let kind = if self.hold.permits.is_some() {
+            "reservation"
+        } else {
+            "hold"
+        };
+        let operator = if self.by.is_empty() {
+            "another operator"
+        } else {
+            self.by
+        };
+        let until = time_text(self.hold.until);
+        let mut text = format!("the {kind} of {operator}, which was to last until {until}");
+        if !self.reason.is_empty() {
+            text += &format!(": {}", self.reason);
+        }
+        printable(&text)
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "ticket": self.hold.ticket,
+            "by": self.by,
+            "reason": self.reason,
+            "until": time_text(self.hold.until),
+            "permits": self.hold.permits,
+        })
+    }
 }
 
 /// Explains why `extend` or `release` has found nothing to change.
-async fn not_found(subcommand: &str, manual: &ManualArgs, ticket: Option<u64>) -> String {
+fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) -> String {
     let advice = counterpart(subcommand).unwrap_or_default();
-    let state = read_state(&manual.connection, &manual.key).await;
-    let cause = match (state.as_ref().and_then(manual_holds), ticket) {
+    let cause = match (state.and_then(manual_holds), ticket) {
         (None, _) => format!(
             "the key has several holds by hand, or no such hold. Choose one with --ticket: `ticketlock show` has their \
              numbers. {advice}"

@@ -13,26 +13,26 @@ pub fn release(key: &str, ticket: u64) -> String {
 }
 
 /// Gives a hold its earlier end and reason.
-pub fn undo_extend(key: &str, hold: &ForeignHold) -> String {
+pub fn undo_extend(key: &str, hold: &ForeignHold, reason: &str) -> String {
     for_key(
         "extend",
         key,
-        &format!("--ticket {} {}", hold.ticket, end_and_reason(hold)),
+        &format!("--ticket {} {}", hold.ticket, end_and_reason(hold, reason)),
     )
 }
 
 /// Takes a hold again, for the time that it had left.
-pub fn undo_release(key: &str, hold: &ForeignHold) -> String {
+pub fn undo_release(key: &str, hold: &ForeignHold, reason: &str) -> String {
     let options = match hold.permits {
-        Some(permits) => format!("--permits {permits} {}", end_and_reason(hold)),
-        None => end_and_reason(hold),
+        Some(permits) => format!("--permits {permits} {}", end_and_reason(hold, reason)),
+        None => end_and_reason(hold, reason),
     };
     for_key("hold", key, &options)
 }
 
-fn end_and_reason(hold: &ForeignHold) -> String {
+fn end_and_reason(hold: &ForeignHold, reason: &str) -> String {
     let minutes = hold.left.as_secs().div_ceil(60).max(1);
-    let reason = if hold.reason.is_empty() { "REASON" } else { &hold.reason };
+    let reason = if reason.is_empty() { "REASON" } else { reason };
     format!("--for {minutes}m {}", option("reason", reason))
 }
 

@@ -144,7 +144,7 @@ impl OperatorApi {
         let changed = self.change(request, manual, fields.ticket, Some(end)).await?;
         Ok(v1::ExtendHoldResponse {
             until: changed.is_some().then(|| responses::timestamp(end.unix_seconds)),
-            foreign: changed.and_then(|hold| self.foreign_hold(request, &fields.key, hold)),
+            foreign: changed.as_ref().and_then(foreign_hold),
         })
     }
 
@@ -154,29 +154,8 @@ impl OperatorApi {
         let changed = self.change(request, manual, fields.ticket, None).await?;
         Ok(v1::ReleaseHoldResponse {
             released: changed.is_some(),
-            foreign: changed.and_then(|hold| self.foreign_hold(request, &fields.key, hold)),
+            foreign: changed.as_ref().and_then(foreign_hold),
         })
-    }
-
-    /// Describes a hold that the client has changed, unless it is the client's own.
-    fn foreign_hold<T>(&self, request: &Request<T>, key: &str, hold: ChangedHold) -> Option<v1::ForeignHold> {
-        if hold.is_own {
-            return None;
-        }
-        let mut foreign = v1::ForeignHold {
-            ticket: hold.ticket.0,
-            until: Some(responses::timestamp(hold.end.unix_seconds)),
-            time_left: responses::duration_field(hold.end.left),
-            ..v1::ForeignHold::default()
-        };
-        if let Mode::Permits { permits, .. } = hold.mode {
-            foreign.permits = permits;
-        }
-        if self.may_inspect(request, key) {
-            foreign.by = hold.by;
-            foreign.reason = hold.reason;
-        }
-        Some(foreign)
     }
 
     /// Gives a manual hold a new end, or releases it if `end` is `None`. The ticket 0 means that the request names
@@ -257,4 +236,19 @@ impl OperatorService for OperatorApi {
     async fn release_hold(&self, request: Request<v1::ReleaseHoldRequest>) -> CallResult<v1::ReleaseHoldResponse> {
         self.admin.respond(self.release(&request).await)
     }
+}
+
+/// Describes a hold that the client has changed, unless it is the client's own. The message has no text, because the
+/// released responses that contain it are `Copy`.
+fn foreign_hold(hold: &ChangedHold) -> Option<v1::ForeignHold> {
+    let permits = match hold.mode {
+        Mode::Permits { permits, .. } => permits,
+        _ => 0,
+    };
+    (!hold.is_own).then(|| v1::ForeignHold {
+        ticket: hold.ticket.0,
+        until: Some(responses::timestamp(hold.end.unix_seconds)),
+        time_left: responses::duration_field(hold.end.left),
+        permits,
+    })
 }
