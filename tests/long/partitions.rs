@@ -127,7 +127,12 @@ impl Partitions {
         );
         let lines = BufReader::new(watch.0.stdout.take().expect("piped")).lines();
         let grants = lines.map_while(Result::ok).filter(|line| line.contains("granted"));
-        assert_eq!(grants.take(50).count(), 50);
+        assert_eq!(
+            grants.take(50).count(),
+            50,
+            "the watch has ended: {:?}",
+            watch.0.stderr.take().map(std::io::read_to_string)
+        );
     }
 }
 
