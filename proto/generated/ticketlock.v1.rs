@@ -1265,8 +1265,8 @@ pub struct GetServerInfoResponse {
 /// A state of a server that delays its clients, or can lead to an outage.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServerWarning {
-    /// `hanging_commit`, `slow_commits`, `cannot_take_over`, `certificate_expired`, `certificate_expiring` or `grants_paused`. Later
-    /// releases can add kinds.
+    /// `hanging_commit`, `slow_commits`, `cannot_take_over`, `certificate_expired`, `certificate_expiring`, `grants_paused` or
+    /// `reload_failed`. Later releases can add kinds.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Whole sentences for people.
@@ -2180,6 +2180,7 @@ pub mod lock_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -2573,6 +2574,7 @@ pub mod lock_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LockServiceServer.
@@ -3487,6 +3489,7 @@ pub mod admin_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3671,6 +3674,7 @@ pub mod admin_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServiceServer.
@@ -5035,6 +5039,7 @@ pub mod operator_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -5300,6 +5305,7 @@ pub mod operator_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with OperatorServiceServer.
@@ -5805,6 +5811,7 @@ pub mod control_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -6160,6 +6167,7 @@ pub mod control_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServiceServer.
@@ -6867,6 +6875,7 @@ pub mod console_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -7028,6 +7037,7 @@ pub mod console_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConsoleServiceServer.
