@@ -6,6 +6,7 @@
 //! Start reading at [`server`].
 
 mod convert;
+mod health;
 mod locks;
 pub mod middleware;
 mod net;

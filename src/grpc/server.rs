@@ -12,13 +12,11 @@ use ticketlock_proto::v1::control_service_server::ControlServiceServer;
 use ticketlock_proto::v1::lock_service_server::LockServiceServer;
 use ticketlock_proto::v1::operator_service_server::OperatorServiceServer;
 use tokio::net::TcpListener;
-use tonic::server::NamedService;
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
-use tonic_health::server::{HealthReporter, HealthService};
 use tower::Layer as _;
 
+use super::health::HealthApi;
 use super::locks::api::LockApi;
 use super::middleware::ObserveLayer;
 use super::net::admin_socket::AdminSocket;
@@ -34,12 +32,12 @@ use crate::config::{AdminAccess, ServerConfig, ServerOptions};
 use crate::http_api;
 use crate::monitoring::HttpServer;
 use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
-use crate::store::{BoxFuture, Role, Store};
+use crate::store::{BoxFuture, Store};
 use crate::sync::watch;
 use crate::telemetry::Telemetry;
 use crate::telemetry::warning_log::WarningLog;
 
-/// The interval at which the health service is updated.
+/// The interval at which the server looks for changes of its health, its warnings and its access rules.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// The shutdown time divided by this number is reserved for closing connections.
 const CLOSING_DIVISOR: u32 = 5;
@@ -100,13 +98,6 @@ struct ListenerSetup {
     locks: Option<LockServiceServer<LockApi>>,
     tls: Option<Arc<Tls>>,
     access: Option<Arc<Access>>,
-}
-
-/// The health of a server, as the health service reports it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Health {
-    is_healthy: bool,
-    accepts_locks: bool,
 }
 
 impl Server {
@@ -233,7 +224,7 @@ impl Server {
             clock,
             Arc::clone(&self.telemetry),
         );
-        let health = HealthReporter::new();
+        let health = Arc::new(HealthApi::new(self.service.clone()));
         let audit_log = self.open_audit_log()?;
         let admin_api = Arc::new(AdminApi::new(
             self.service.clone(),
@@ -375,9 +366,9 @@ impl Server {
         LockServiceServer::new(locks).max_decoding_message_size(self.service.config().limits.request_bytes_max)
     }
 
-    fn health_calls(&self, health: &HealthReporter) -> HealthServer<HealthService> {
-        let service = HealthService::from_health_reporter(health.clone());
-        HealthServer::new(service).max_decoding_message_size(self.service.config().limits.request_bytes_max)
+    fn health_calls(&self, health: &Arc<HealthApi>) -> HealthServer<HealthApi> {
+        let bytes_max = self.service.config().limits.request_bytes_max;
+        HealthServer::from_arc(Arc::clone(health)).max_decoding_message_size(bytes_max)
     }
 
     /// Returns `OperatorService`, `ControlService` and `ConsoleService` for one listener.
@@ -394,7 +385,7 @@ impl Server {
     /// API.
     fn routes(
         &self,
-        health: &HealthReporter,
+        health: &Arc<HealthApi>,
         locks: LockServiceServer<LockApi>,
         operators: Routes,
     ) -> Result<Routes, ServeError> {
@@ -420,23 +411,11 @@ impl Server {
     }
 
     /// Updates the health service and the statistics, closes silent connections, and reloads changed files. Never ends.
-    async fn run_background_tasks(&self, health: &HealthReporter, connections: &Connections) {
+    async fn run_background_tasks(&self, health: &HealthApi, connections: &Connections) {
         let clock = self.service.clock();
         let health_checks = async {
-            let mut last_reported = None;
             loop {
-                let accepts_locks = self.service.ready().is_ok();
-                // A standby server is healthy, but does not serve requests for locks.
-                let is_healthy = accepts_locks || matches!(self.service.role(), Some(Role::Standby { .. }));
-                let current = Health {
-                    is_healthy,
-                    accepts_locks,
-                };
-                // Only report changes, because clients that watch the health service receive each update.
-                if last_reported != Some(current) {
-                    last_reported = Some(current);
-                    set_health(health, current).await;
-                }
+                health.update().await;
                 clock.sleep(HEALTH_INTERVAL).await;
             }
         };
@@ -512,17 +491,13 @@ impl Server {
 
     /// Shuts down within the configured time. First, the service notifies all streams, and clients can still unlock.
     /// Then the server asks clients to close their connections, and at last it closes them itself.
-    async fn shut_down(&self, health: &HealthReporter, stop: watch::Sender<bool>, connections: &Connections) {
+    async fn shut_down(&self, health: &HealthApi, stop: watch::Sender<bool>, connections: &Connections) {
         let clock = self.service.clock();
         let timeout = self.service.config().shutdown_timeout;
         let end = clock.now().after(timeout);
-        let stopping = Health {
-            is_healthy: false,
-            accepts_locks: false,
-        };
-        set_health(health, stopping).await;
-
-        self.service.shutdown(timeout - timeout / CLOSING_DIVISOR).await;
+        let draining = self.service.shutdown(timeout - timeout / CLOSING_DIVISOR);
+        // Order: the update has to find that the service is shutting down.
+        tokio::join!(biased; draining, health.update());
         stop.send_replace(true);
 
         // Order: do not wait longer than this for clients that keep their connection open (hyper #4170).
@@ -548,20 +523,4 @@ fn with_queries(routes: Routes, locks: &LockServiceServer<LockApi>) -> Routes {
         router = router.route_service(&format!("/ticketlock.v1.LockService/{call}"), locks.clone());
     }
     Routes::from(router)
-}
-
-/// Sets the health status of the server, and that of the service for locks.
-async fn set_health(health: &HealthReporter, current: Health) {
-    for (name, is_serving) in [
-        ("", current.is_healthy),
-        (AdminServiceServer::<AdminApi>::NAME, current.is_healthy),
-        (LockServiceServer::<LockApi>::NAME, current.accepts_locks),
-    ] {
-        let status = if is_serving {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::NotServing
-        };
-        health.set_service_status(name, status).await;
-    }
 }

@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 
 from processes import BOUND_SECONDS, Child, Server, binary, free_port
+from proxies.site import is_ready
 from support.commands import run
 from support.etcd import running_etcd
 from support.pauses import wait_for
@@ -125,13 +126,16 @@ class JoinTest(unittest.TestCase):
     def test_standbys_and_partitions_have_no_different_stores(self) -> None:
         database = self.enterContext(running_etcd(self.site.folder / "etcd"))
 
-        def serve(parameters: str) -> str:
+        def serve(parameters: str, *, is_standby: bool = False) -> str:
             server = self.enterContext(Server(store=f"{database}?{parameters}"))
+            if not is_standby:
+                wait_for("an active server", lambda: is_ready(server))
             return f"http://{server.grpc}"
 
-        urls = ",".join(
-            serve(f"partition={name}") for name in ("default", "default", "orders")
-        )
+        urls = serve("partition=default")
+        self.assertRegex(self.user.run("health", f"--endpoint={urls}"), "^SERVING")
+        urls += "," + serve("partition=default", is_standby=True)
+        urls += "," + serve("partition=orders")
         self.assertNotIn("different", self.user.run("health", f"--endpoint={urls}"))
         urls += "," + serve("partition=default&prefix=other/")
         self.assertIn("different", self.user.run("health", f"--endpoint={urls}"))
