@@ -169,9 +169,7 @@ class ReleaseFilesTest(unittest.TestCase):
             ("Example.java", "java", "java"),
         ]:
             example = blocks(f"clients/{client}/README.md", language)[0]
-            (self.folder / name).write_text(
-                example.replace("http://127.0.0.1:8476", url)
-            )
+            (self.folder / name).write_text(example)
         dependencies = [
             block
             for block in blocks("clients/java/README.md", "xml")
@@ -194,7 +192,8 @@ class ReleaseFilesTest(unittest.TestCase):
             "node main.mjs",
             "java -cp 'jars/*' Example.java",
         ):
-            self.assertRegex(shell(command, folder=self.folder), r"token \d+")
+            output = shell(f"TICKETLOCK_ENDPOINT={url} {command}", folder=self.folder)
+            self.assertRegex(output, r"token \d+")
 
     def test_helm_renders_the_chart_like_its_source(self) -> None:
         helm = shutil.which("helm") or TARGET / "tools/helm/bin/helm"
