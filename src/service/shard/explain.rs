@@ -61,7 +61,7 @@ pub(in crate::service) async fn explain(
     let mut reads = Reads::default();
     let contended = contended_keys(shards, &mut reads, is_visible).await?;
     let first = reads.read(shards.for_key(key), |rules, _| match rules.scan_key(key) {
-        Some(found) => KeyTickets::read(rules, found, TICKETS_MAX, |_| true),
+        Some(found) => KeyTickets::read(rules, &shards.context.options, found, TICKETS_MAX, |_| true),
         None => KeyTickets::unused(key),
     });
     let first = first.await?;
@@ -101,8 +101,8 @@ async fn contended_keys(
             let read = reads.read(shard, |rules, _| {
                 let (keys, next_cursor) = rules.scan_contended_from(cursor, KEYS_AT_ONCE);
                 let visible = keys.into_iter().filter(|key| is_visible(key.name()));
-                let found = Vec::from_iter(visible.map(|key| KeyTickets::read(rules, key, TICKETS_MAX, |_| true)));
-                (found, next_cursor)
+                let read_key = |key| KeyTickets::read(rules, &shards.context.options, key, TICKETS_MAX, |_| true);
+                (Vec::from_iter(visible.map(read_key)), next_cursor)
             });
             let (found, next_cursor) = read.await?;
             next = next_cursor;
@@ -146,7 +146,7 @@ pub(in crate::service) fn oldest_deadlock(shards: &Shards, now: Time) -> Duratio
 fn blocked_keys(shards: &Shards, rules: &Rules, now: Time) -> Vec<KeyTickets> {
     let mut keys = Vec::new();
     for key in rules.scan_contended().take(DEADLOCK_KEYS_MAX / shards.iter().len()) {
-        let tickets = KeyTickets::read(rules, key, DEADLOCK_TICKETS_MAX, |waiter| {
+        let tickets = KeyTickets::read(rules, &shards.context.options, key, DEADLOCK_TICKETS_MAX, |waiter| {
             now.since(waiter.requested_at()) >= DEADLOCK_WAIT_MIN
         });
         // In a busy pool, such cycles are normal.

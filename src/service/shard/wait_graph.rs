@@ -13,6 +13,8 @@ use ticketlock_core::options::EnclosingLocks;
 use ticketlock_core::shard::scan::{KeyRef, TicketRef};
 use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
 
+use crate::config::ServerOptions;
+
 /// Bound: keys in a chain of waits.
 const DEPTH_MAX: usize = 100;
 /// Bound: waits that are followed from one owner, or from one enclosing lock.
@@ -30,6 +32,8 @@ pub(super) struct KeyTickets {
     /// True if its waiters need not wait for a certain holder. Of several holders of permits, any can make room. Beside
     /// holders that are not exclusive, a waiter may only wait for a freeze.
     pub has_other_room: bool,
+    /// True for the key of a leader, whose stand-ins wait all the time, beside their other work.
+    is_permanent: bool,
 }
 
 struct Holder {
@@ -51,6 +55,7 @@ impl KeyTickets {
     /// copies nested requests from further back, because a deadlock on a busy key begins at the end of its queue.
     pub(super) fn read(
         rules: &Rules,
+        options: &ServerOptions,
         key: KeyRef<'_>,
         tickets_max: usize,
         counts: impl Fn(&TicketRef<'_>) -> bool,
@@ -84,6 +89,7 @@ impl KeyTickets {
             waiters: waiters.collect(),
             held_since: key.holders().next().map(|(_, since)| since).unwrap_or_default(),
             has_other_room,
+            is_permanent: options.is_permanent(key.name()),
         }
     }
 
@@ -95,6 +101,7 @@ impl KeyTickets {
             waiters: Vec::new(),
             held_since: Time::default(),
             has_other_room: false,
+            is_permanent: false,
         }
     }
 
@@ -184,7 +191,7 @@ impl<'a> WaitGraph<'a> {
                     add_wait(graph.by_enclosing_key.entry(outer).or_default(), wait(false));
                 }
                 // An owner that waits for its own key is a program with several tasks.
-                if !holders.contains(&waiter.owner) {
+                if !holders.contains(&waiter.owner) && !key.is_permanent {
                     add_wait(graph.by_owner.entry(&waiter.owner).or_default(), wait(true));
                 }
             }
@@ -315,6 +322,7 @@ mod tests {
             }],
             held_since: Time::default(),
             has_other_room: false,
+            is_permanent: false,
         }
     }
 
@@ -340,6 +348,21 @@ mod tests {
         ];
         let keys = keys.map(|(name, holder, waiter)| key(name, holder, waiter, None));
         assert_eq!(cycles(&keys), ["b a?", "x y z?"]);
+    }
+
+    /// Goal: a leader that waits for a key of its stand-in is in no deadlock, unless both have nested their locks.
+    #[test]
+    fn a_stand_in_is_not_guessed_to_be_blocked() {
+        let mut replicas = [key("leader", "one", "two", None), key("a", "two", "one", None)];
+        replicas[0].is_permanent = true;
+        assert_eq!(cycles(&replicas), [""; 0]);
+
+        let mut nested = [
+            key("leader", "one", "two", Some(&["a"])),
+            key("a", "two", "one", Some(&["leader"])),
+        ];
+        nested[0].is_permanent = true;
+        assert_eq!(cycles(&nested), ["leader a"]);
     }
 
     /// Goal: a cycle begins with the last of its own waits and grants. A key that only leads to it does not count.
