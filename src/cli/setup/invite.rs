@@ -225,8 +225,11 @@ fn way_back(identity: &str, args: &InviteArgs) -> String {
 /// With `>FILE`, the shell usually creates a file that everybody can read.
 fn protect_output() {
     let output = std::io::stdout();
-    let is_file = fstat(&output).is_ok_and(|status| FileType::from_raw_mode(status.st_mode) == FileType::RegularFile);
-    if is_file && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR) {
+    let is_open_file = fstat(&output).is_ok_and(|status| {
+        let is_open = Mode::from_raw_mode(status.st_mode).intersects(Mode::RWXG | Mode::RWXO);
+        is_open && FileType::from_raw_mode(status.st_mode) == FileType::RegularFile
+    });
+    if is_open_file && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR) {
         print_message(&format!(
             "warning: others may be able to read the file with the invitation: {error}"
         ));

@@ -80,7 +80,7 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     print_line(&describe(&invitation, folder, &url, account.as_ref()))?;
     warn_about_stores(&invitation, &tls, &url).await;
     if account.is_none() {
-        warn_about_variables();
+        warn_about_variables(&invitation);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -142,10 +142,11 @@ async fn warn_about_stores(invitation: &Invitation, tls: &ClientTls, active_url:
     }
 }
 
-fn warn_about_variables() {
+fn warn_about_variables(invitation: &Invitation) {
+    let endpoints = invitation.endpoints.join(",");
     for setting in ["endpoint", "ca", "token", "token-file", "config", "invitation"] {
         let variable = variable_of(setting);
-        if std::env::var_os(&variable).is_some() {
+        if std::env::var_os(&variable).is_some_and(|value| value != endpoints.as_str()) {
             print_message(&format!("warning: {variable} is set, and overrides these settings"));
         }
     }

@@ -156,6 +156,10 @@ class JoinTest(unittest.TestCase):
         refusal = self.user.run("join", "--config=/dev/null", stdin=line, status=1)
         self.assertIn("always writes", refusal)
 
+        self.user.environment["TICKETLOCK_ENDPOINT"] = self.site.urls[0]
+        self.assertNotIn("is set", self.user.run("join", stdin=line))
+        del self.user.environment["TICKETLOCK_ENDPOINT"]
+
         self.user.environment["TICKETLOCK_INVITATION"] = line
         self.user.environment["TICKETLOCK_CONFIG"] = "/dev/null"
         output = self.user.run("join", stdin=line)
