@@ -11,8 +11,9 @@ use tokio::time::sleep;
 
 async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
     let key = format!("jobs/orders/{id}");
-    let request = client.lock(key).max_hold(Duration::from_secs(30));
-    let run = request.run(async |lock, _stop| {
+    let limit = Duration::from_secs(5);
+    let request = client.lock(key).wait(limit).max_hold(Duration::from_secs(30));
+    let run = request.run(async move |lock, _stop| {
         let step = tokio::task::spawn_blocking(move || {
             println!("begin {}", lock.fencing_token());
             std::thread::sleep(Duration::from_secs(1)); // Your work.
@@ -20,7 +21,7 @@ async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
         });
         step.await
     });
-    match run.until(sleep(Duration::from_secs(5))).await {
+    match run.until(sleep(limit)).await {
         Ok(()) => StatusCode::OK,
         Err(RunError::NotBegun(_)) => StatusCode::SERVICE_UNAVAILABLE, // Nothing has happened, so a retry is safe.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
