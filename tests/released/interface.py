@@ -122,6 +122,14 @@ def options(program: Path) -> Iterator[str]:
                 )
 
 
+def periods(program: Path) -> Iterator[str]:
+    """The help cannot list all values of `--every`, so this tries them. The program checks a value before it reaches `--help`."""
+    assert run(program, "lock", "--every=never", "--help").returncode != 0
+    for period in "hour", "day", "week", "month":
+        if run(program, "lock", f"--every={period}", "--help").returncode == 0:
+            yield f"option of lock => --every - {period}"
+
+
 def declarations(tree: Path) -> Iterator[str]:
     """Features of crates, error reasons and metrics. `tests/tidy` checks that these two pages agree with the server."""
     for path in [
@@ -255,6 +263,7 @@ def describe(program: Path, server_program: Path, tree: Path) -> set[str]:
     ):
         return {
             *options(program),
+            *periods(program),
             *declarations(tree),
             *commands(program, server, folder),
         }
