@@ -16,7 +16,6 @@ UNSYNCED = [*CORE, "unsynced::"]
 STORED_LEASES = [*CORE, "stored_leases::"]
 TOKEN_UNLOCKS = [*CORE, "token_unlocks::"]
 SERVICE = ["-p", "ticketlock", "-p", "ticketlock-features", "--lib", "--test", "service_faults"]
-SESSIONS = ["--workspace", "--test", "long", "session_stuck::"]
 STORE = ["--workspace", "--test", "stores", "contract::"]
 JOURNAL = ["--workspace", "--test", "stores", "journal::"]
 ROLLBACKS = [*JOURNAL[:-1], "rollbacks::"]
@@ -156,7 +155,7 @@ DEFECTS = [
     ("stale-page", "a watch misses nothing without a resync", SHARD + "watcher.rs",
      "if progress.snapshot_number != snapshot_number {", "if false {", SERVICE),
     ("unread-unbounded", "a client that does not read is ended", SHARD + "event_queue.rs",
-     "unread.events > self.events_max", "false", SESSIONS),
+     "unread.events > self.events_max", "false", [*API, "session_stuck::"]),
     ("fence-open", "an earlier writer of a shard cannot commit", "src/store/journal/writer.rs",
      "if current != Some(&epoch) {", "if false && current != Some(&epoch) {", STORE),
     ("entry-unconfirmed", "another entry confirms a repeated one", "src/store/journal/writer.rs",

@@ -53,9 +53,9 @@ const OTHER_TESTS: &[&str] = &[
     include_str!("errors.rs"),
     include_str!("limits.rs"),
     include_str!("list.rs"),
+    include_str!("session_stuck.rs"),
     include_str!("../service_faults/streams.rs"),
     include_str!("../service_faults/watches.rs"),
-    include_str!("../long/session_stuck.rs"),
 ];
 
 /// Starts a server with one changed limit.

@@ -23,5 +23,6 @@ mod reflection;
 mod released;
 mod removed_rules;
 mod session;
+mod session_stuck;
 mod site;
 mod tls;

@@ -10,6 +10,5 @@ mod overload;
 mod partitions;
 mod recovery;
 mod session_load;
-mod session_stuck;
 mod ten_thousand;
 mod verify;
