@@ -196,6 +196,8 @@ DEFECTS = [
      "sent, isKnown := s.sentAt(asOf)", "sent, isKnown := now, true", [*SCENARIOS, "go::a_final_grant_counts"]),
     ("final-withdrawn", "a final grant is never withdrawn", RULES + "rules/grant.rs",
      "has_waited_on_session && !is_final", "has_waited_on_session", [*CORE, "sessions::"]),
+    ("final-for-the-dying", "a long lease is only granted finally to a waiter that was just heard", RULES + "rules/grant.rs",
+     "ack_timeout / LONG_BLOCK_SILENCE_DIVISOR", "ack_timeout", [*CORE, "sessions::"]),
     ("second-for-each", "the requests of a closed session share one wait", RULES + "rules/grant.rs",
      "self.share_away_wait(index, now);", "", [*CORE, "sessions::"]),
     ("unlock-once", "an unlock is repeated after a cut connection", SESSION + "events.rs",

@@ -36,8 +36,8 @@ struct Site {
 impl Site {
     fn start<S: Store + 'static>(open: impl AsyncFnOnce(&ServerConfig) -> S) -> Self {
         let runtime = Runtime::new().expect("a runtime");
-        // On a busy machine, a waiter can be silent for longer than the default.
-        let config = config(|config| config.core.ack_timeout = Duration::from_secs(15));
+        // On a busy machine, a waiter can be silent for longer than the default. With a long lease, it gets 15 s of this.
+        let config = config(|config| config.core.ack_timeout = Duration::from_secs(15) * 50);
         let faults = Faults::default();
         let store = FaultyStore::new(runtime.block_on(open(&config)), faults.clone());
         let server = runtime.block_on(start_server_over(Arc::new(store), config));

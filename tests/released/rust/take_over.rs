@@ -8,7 +8,7 @@ use test_support::databases::{Database, DatabaseKind};
 use test_support::programs::isolated;
 use test_support::proxy::{Link, start_proxy};
 use test_support::wait::wait_until_async;
-use ticketlock_client::{Client, Guard, Outcome, Unlocked};
+use ticketlock_client::{Client, Guard, LockBuilder, Outcome, Unlocked};
 use ticketlock_released::setup::{Result, start, store_url, ticketlock};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -19,9 +19,9 @@ fn release() -> PathBuf {
     program.expect("`make compatibility` sets RELEASE_BIN").into()
 }
 
-async fn join_queue(client: &Client) -> JoinHandle<std::result::Result<Guard, ticketlock_client::Error>> {
+async fn join_queue(request: LockBuilder) -> JoinHandle<std::result::Result<Guard, ticketlock_client::Error>> {
     let (sender, mut queued) = mpsc::unbounded_channel();
-    let lock = client.lock("k").wait(Duration::from_secs(60));
+    let lock = request.wait(Duration::from_secs(60));
     let waiter = tokio::spawn(lock.on_queued(move |_| _ = sender.send(())).into_future());
     queued.recv().await.expect("it waits");
     waiter
@@ -55,7 +55,7 @@ async fn check(kind: DatabaseKind) -> Result {
             .connect()
             .await?;
         let mut holder = client.lock("k").await?;
-        let waiters = [join_queue(&client).await, join_queue(&client).await];
+        let waiters = [join_queue(client.lock("k")).await, join_queue(client.lock("k")).await];
         kill_process(Pid::from_child(&active.child), signal)?;
         active.child.wait()?;
         active = standby;
@@ -105,11 +105,12 @@ async fn with_a_final_grant() -> Result {
 
     let first = Client::connect(&active.endpoint).await?.lock("k").await?;
     let (proxy, link) = start_proxy(active.endpoint.trim_start_matches("http://").parse()?).await;
-    let waiter = join_queue(&Client::connect(format!("http://{proxy}")).await?).await;
+    let client = Client::connect(format!("http://{proxy}")).await?;
+    let waiter = join_queue(client.lock("k").ttl(Duration::from_secs(10))).await;
     link.send_replace(Link::NoRequests);
     drop(first);
     let holder = waiter.await??;
-    assert!(holder.valid_for() > Duration::from_secs(20), "{holder:?}");
+    assert!(holder.valid_for() > Duration::from_secs(2), "{holder:?}");
 
     active.child.kill()?;
     until_release_is_ready(&standby.endpoint).await;

@@ -37,8 +37,9 @@
 //! - **G8** A server can store the grant of a short lease as acknowledged in advance. It still withdraws the grant by
 //!   G3, but a recovery gives it its full lease.
 //! - **G9** A grant after a wait is *final* if its session accepts that, and was heard within `ack_timeout` and within
-//!   a quarter of the lease. It is stored and kept like the grant of a free lock, so G3 does not apply. This excludes
-//!   jobs, `newest`, `min_hold`, `lock_delay`, the policy LEASE, and leases that are too long for G8.
+//!   a quarter of the lease. If a dead client would block the key for more than 10 s, it must have been heard within a
+//!   fiftieth of `ack_timeout`. The grant is stored and kept like that of a free lock, so G3 does not apply. This
+//!   excludes jobs, `newest`, `min_hold`, `lock_delay`, the policy LEASE, and leases that are too long for G8.
 //!
 //! Time
 //! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves

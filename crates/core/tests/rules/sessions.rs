@@ -98,7 +98,7 @@ fn a_final_grant_keeps_its_lease_through_silence_a_disconnect_and_a_recovery() {
 }
 
 #[test]
-fn the_silence_counts_from_the_latest_message_of_the_session() {
+fn the_longer_a_dead_waiter_would_block_the_more_recent_its_latest_message_must_be() {
     let check = |change: fn(&mut Request), silence_max: Duration| {
         for silence in [silence_max, silence_max + MOMENT] {
             let mut key = Key::new();
@@ -110,7 +110,15 @@ fn the_silence_counts_from_the_latest_message_of_the_session() {
             assert_eq!(key.unlock(0), silence == silence_max, "{silence:?}");
         }
     };
-    check(|_| {}, SECOND);
+    check(|_| {}, MOMENT * 20);
+    check(|it| it.ttl = SECOND * 10 + MOMENT, MOMENT * 20);
+    check(|it| it.ttl = SECOND * 10, SECOND);
+    check(|it| Arc::make_mut(&mut it.spec).max_hold = Some(SECOND * 10), SECOND);
+    let long_grace = |it: &mut Request| {
+        it.ttl = SECOND * 10;
+        Arc::make_mut(&mut it.spec).on_disconnect = OnDisconnect::Grace(TTL);
+    };
+    check(long_grace, MOMENT * 20);
     check(|it| it.ttl = SECOND, SECOND / 4);
     check(|it| Arc::make_mut(&mut it.spec).max_hold = Some(SECOND), SECOND / 4);
 }

@@ -14,6 +14,12 @@ use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, Ticket, TicketI
 use crate::shard::{Shard, Step};
 use crate::types::{LostReason, Mode, OnDisconnect, StreamKind, Time, Token};
 
+/// A final grant that could block its key for longer than this needs a more recent sign of life (G9).
+const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
+/// That sign may be `ack_timeout` divided by this old, which is 20 ms. A program can take 100 ms to exit, and its
+/// connection stays open meanwhile.
+const LONG_BLOCK_SILENCE_DIVISOR: u32 = 50;
+
 /// The event after which waiters are granted. Metrics count handoffs separately.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GrantCause {
@@ -410,18 +416,31 @@ impl Shard {
 
 impl Ticket {
     /// Returns true if this waiter is probably alive, and would only cost a short lease if it is not (G9).
-    fn may_get_final_grant(&self, now: Time, silence_max: Duration) -> bool {
+    fn may_get_final_grant(&self, now: Time, ack_timeout: Duration) -> bool {
         let [claim] = self.claims.as_slice() else { return false };
         let Some(session) = &claim.options.session else {
             return false;
         };
         let spec = &self.spec;
 
-        // The client counts from its latest message, so its silence is missing from its first lease.
-        let lease = spec.max_hold.map_or(self.ttl, |max_hold| max_hold.min(self.ttl));
-        let was_just_heard = now.since(session.heard_at()) <= silence_max.min(lease / 4);
+        let was_just_heard = now.since(session.heard_at()) <= self.silence_max(ack_timeout);
         let is_renewed = spec.on_disconnect != OnDisconnect::Lease;
         let outlasts_hold = self.job.is_some() || spec.newest || !spec.min_hold.is_zero() || !spec.lock_delay.is_zero();
         session.accepts_final_grants() && was_just_heard && is_renewed && !outlasts_hold && self.may_presume_ack()
+    }
+
+    /// Returns how long the client may have been silent before a final grant (G9).
+    fn silence_max(&self, ack_timeout: Duration) -> Duration {
+        let max_hold = self.spec.max_hold.unwrap_or(Duration::MAX);
+        let blocked_for = self.kept_without_client().min(max_hold);
+        let silence = if blocked_for <= SHORT_BLOCK_MAX {
+            ack_timeout
+        } else {
+            ack_timeout / LONG_BLOCK_SILENCE_DIVISOR
+        };
+
+        // The client counts from its latest message, so its silence is missing from its first lease.
+        let lease = self.ttl.min(max_hold);
+        silence.min(lease / 4)
     }
 }

@@ -78,11 +78,16 @@ impl Shard {
 impl Ticket {
     /// Returns true if a grant to this waiter frees its key soon after a recovery, even if the client is dead (G8).
     pub(crate) fn may_presume_ack(&self) -> bool {
-        let kept_for = match self.spec.on_disconnect {
-            OnDisconnect::Grace(grace) => self.ttl.max(grace),
-            OnDisconnect::Release | OnDisconnect::Lease => self.ttl,
-        };
+        let kept_for = self.kept_without_client();
         let blocked_for = kept_for.saturating_add(self.spec.lock_delay).max(self.spec.min_hold);
         blocked_for <= PRESUMED_ACK_MAX
+    }
+
+    /// Returns the longest time for which a hold of this request can outlast its client.
+    pub(crate) fn kept_without_client(&self) -> Duration {
+        match self.spec.on_disconnect {
+            OnDisconnect::Grace(grace) => self.ttl.max(grace),
+            OnDisconnect::Release | OnDisconnect::Lease => self.ttl,
+        }
     }
 }
