@@ -46,8 +46,9 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStderr, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
@@ -64,6 +65,8 @@ pub struct Agent {
     events: Receiver<String>,
     /// Events of other names that were received while one was expected.
     unread: VecDeque<String>,
+    /// The lines of standard error, if the command has a pipe for it.
+    log: Arc<Mutex<Vec<String>>>,
 }
 
 impl Agent {
@@ -82,12 +85,19 @@ impl Agent {
             let mut lines = output.lines().map_while(Result::ok);
             lines.try_for_each(|line| sender.send(line))
         });
+
+        let log = Arc::default();
+        if let Some(errors) = child.stderr.take() {
+            let log = Arc::clone(&log);
+            std::thread::spawn(move || record_log(errors, &log));
+        }
         Self {
             language,
             commands: child.stdin.take().expect("piped"),
             child,
             events,
             unread: VecDeque::new(),
+            log,
         }
     }
 
@@ -116,6 +126,12 @@ impl Agent {
         let end = std::iter::repeat_with(|| self.events.recv_timeout(PATIENCE)).find_map(Result::err);
         assert_eq!(end, Some(RecvTimeoutError::Disconnected), "{:?}", self.language);
         assert!(self.child.wait().expect("it has ended").success());
+    }
+
+    /// Returns the lines with this text that the program has written to standard error so far.
+    pub fn logged(&self, text: &str) -> Vec<String> {
+        let log = self.log.lock().expect("no thread has panicked");
+        log.iter().filter(|line| line.contains(text)).cloned().collect()
     }
 
     /// Returns the next line of any request, without waiting.
@@ -189,6 +205,14 @@ impl Agent {
     pub fn is_held(&mut self, name: &str) -> bool {
         self.send(&format!("held {name}"));
         self.expect(name, "held") == "true"
+    }
+}
+
+/// Also shows each line in the output of the test.
+fn record_log(errors: ChildStderr, log: &Mutex<Vec<String>>) {
+    for line in BufReader::new(errors).lines().map_while(Result::ok) {
+        let _ = writeln!(std::io::stderr(), "{line}");
+        log.lock().expect("no thread has panicked").push(line);
     }
 }
 

@@ -22,11 +22,14 @@
 //! NAME finished ok|error|unconfirmed
 //! NAME cancelled              asyncio's `CancelledError`
 //! ```
+//!
+//! The agent writes the warnings of its client to standard error.
 
 mod leaders;
 mod nesting;
 mod scene;
 mod several_keys;
+mod stopping;
 mod table;
 mod transfers;
 
@@ -55,6 +58,16 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         outage_before,       outage_during,       outage_after,
     },
     table::{a_stall_is_named, a_job_reports_its_result, a_lock_shows_the_facts_of_its_grant, a_request_follows_its_own_unlock},
+    stopping::{
+        a_cut_off_leader_has_time_to_stop,
+        work_that_returns_after_the_early_signal_is_no_success,
+        work_that_stalls_into_the_margin_renews_and_succeeds,
+        work_that_ends_before_the_signal_is_judged_by_its_lease,
+        work_renews_earlier_by_its_margin,
+        max_hold_has_no_margin,
+        work_that_goes_on_after_a_loss_is_logged_once,
+        a_nested_call_names_the_stop_of_its_enclosing_work,
+    },
     nesting::{a_deadlock_by_hand_is_named},
     several_keys::{
         keys_are_locked_in_the_order_of_their_bytes,

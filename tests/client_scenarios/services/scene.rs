@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use test_support::PATIENCE;
@@ -56,7 +57,8 @@ impl Form {
         };
         command
             .env("TICKETLOCK_ENDPOINT", endpoint)
-            .envs(variables.iter().copied());
+            .envs(variables.iter().copied())
+            .stderr(Stdio::piped());
         Agent::spawn(language, &mut command)
     }
 }
@@ -197,6 +199,11 @@ impl Scene {
 
     pub fn state(&self, key: &str) -> LockInfo {
         self.runtime.block_on(self.operator.get(key)).expect("a response")
+    }
+
+    /// Returns the time for which the server keeps the lock without a renewal, or `None` if nobody holds it.
+    pub fn lease_left(&self, key: &str) -> Option<Duration> {
+        self.state(key).holders.first().map(|holder| holder.lease_left)
     }
 
     pub fn until_waiters(&self, key: &str, count: usize) {
