@@ -26,7 +26,7 @@ PACKAGES = TARGET / "package"
 def variable(name: str) -> str:
     if value := os.environ.get(name):
         return value
-    sys.exit(f"publish: {name} is not set: see docs/reference/releasing.md")
+    sys.exit(f"publish: {name} is not set: see RELEASING.md")
 
 
 def run(*command: str | Path, stdin: str = "") -> None:
