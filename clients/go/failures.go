@@ -58,10 +58,8 @@ func (s *session) forgetStream() {
 	for _, t := range s.attached {
 		t.callID = 0
 		t.onStream = false
-		if t.phase == granted {
-			t.phase = waiting
-			t.token = 0
-		} else if t.phase == detached {
+		t.forgetUnconfirmedGrant()
+		if t.phase == detached {
 			s.remove(t)
 		}
 	}
@@ -83,48 +81,50 @@ func (s *session) noted(err *Error) *Error {
 
 // onLockError handles the error of a lock call. If the request was new, no server knew it before this attempt.
 func (s *session) onLockError(t *ticket, wasNew bool, err *Error, now time.Duration) {
-	if t.phase == granted {
-		t.phase = waiting
-		t.token = 0
-	}
-	if err.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
-		err = &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence: update it"}
-	}
-	// A key only moves to another partition when it has no tickets.
-	if wasNew && !err.isTransient() || err.Reason == "WRONG_PARTITION" && t.phase == waiting {
-		t.mayExist = false
-	}
-	pause := retryPause
+	t.noteFailedAttempt(wasNew, err)
 	switch {
 	case t.phase == held:
-		// The lease continues, whatever the error.
-		s.problem = err
-		s.planRound(t, now)
-	case err.isTransient():
-		if s.isOutOfPatience(t, now) {
-			s.failRequest(t, err.copy(), now)
-			return
-		}
+		s.onRenewalFailed(t, err, now)
+		s.repeatLockCall(t, now+retryPause)
+	case !err.isTransient():
+		s.onRequestRejected(t, err, now)
+	case s.isOutOfPatience(t, now):
+		s.failRequest(t, err.copy(), now)
 	default:
-		// The random part keeps the clients from coming back together.
-		pause = after(err.RetryAfter, err.RetryAfter/512*time.Duration(randomBytes(1)[0]))
-		if pause <= 0 || after(now, pause) >= t.waitEnd {
-			s.failRequest(t, err, now)
-			return
-		}
-		t.wasServed = true
-		t.unservedSince = never
+		s.repeatLockCall(t, now+retryPause)
 	}
+}
+
+// onRequestRejected only tries again if the server has named a time for that, and the caller still waits then.
+func (s *session) onRequestRejected(t *ticket, err *Error, now time.Duration) {
+	// The random part keeps the clients from coming back together.
+	pause := after(err.RetryAfter, randomPart(err.RetryAfter))
+	retryAt := after(now, pause)
+	if pause <= 0 || retryAt >= t.waitEnd {
+		s.failRequest(t, err, now)
+		return
+	}
+
+	t.noteServed()
+	s.repeatLockCall(t, retryAt)
+}
+
+// onRenewalFailed plans another attempt. The lease continues, whatever the error.
+func (s *session) onRenewalFailed(t *ticket, err *Error, now time.Duration) {
+	s.problem = err
+	s.planRound(t, now)
+}
+
+func (s *session) repeatLockCall(t *ticket, at time.Duration) {
 	t.delayed = true
-	s.outbox.addLater(&call{kind: lockCall, ticket: t}, now+pause)
+	s.outbox.addLater(&call{kind: lockCall, ticket: t}, at)
 }
 
 // onCallError handles the error of any other call.
 func (s *session) onCallError(c *call, err *Error, now time.Duration) {
 	switch t := c.ticket; {
 	case c.kind == renewCall && t.phase == held:
-		s.problem = err
-		s.planRound(t, now)
+		s.onRenewalFailed(t, err, now)
 	case c.kind == renewCall && (!err.isTransient() || s.isOutOfPatience(t, now)):
 		s.failRequest(t, err.copy(), now)
 	case !err.isTransient() && (c.kind == unaryCall || err.RetryAfter == 0):

@@ -129,8 +129,7 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		t.wasInQueue = true
 		s.onGranted(t, c, event, now)
 	case *pb.SessionEvent_Queued:
-		t.wasServed = true
-		t.unservedSince = never
+		t.noteServed()
 		t.wasInQueue = true
 		t.observer.onQueued(newWaitStatus(body.Queued, event.WaitDetails))
 	case *pb.SessionEvent_Contended:
@@ -144,8 +143,7 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
 	grant := event.GetGranted()
 	length := grant.Ttl.AsDuration()
-	t.wasServed = true
-	t.unservedSince = never
+	t.noteServed()
 	if !t.hasNewTTL {
 		t.lease = length
 	}
@@ -192,7 +190,7 @@ func (s *session) handOver(t *ticket, now time.Duration) {
 func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
 	switch body := event.Event.(type) {
 	case *pb.SessionEvent_Error:
-		if err := s.noted(fromEvent(body.Error)); t.isWanted() {
+		if err := s.noted(t.failure(body.Error)); t.isWanted() {
 			s.onLockError(t, c != nil && c.firstAttempt, err, now)
 		} else if t.phase == detached {
 			s.remove(t)

@@ -121,6 +121,32 @@ func (t *ticket) startAgain() {
 	t.renewing = false
 }
 
+// noteServed records that a server has answered the request.
+func (t *ticket) noteServed() {
+	t.wasServed = true
+	t.unservedSince = never
+}
+
+// noteFailedAttempt records what the error of a lock call says about the request.
+func (t *ticket) noteFailedAttempt(wasNew bool, err *Error) {
+	t.forgetUnconfirmedGrant()
+
+	wasNeverAccepted := wasNew && !err.isTransient()
+	// A key only moves to another partition when it has no tickets.
+	hasMoved := err.Reason == "WRONG_PARTITION" && t.phase == waiting
+	if wasNeverAccepted || hasMoved {
+		t.mayExist = false
+	}
+}
+
+// forgetUnconfirmedGrant lets the request wait again if its caller has not got the lock yet.
+func (t *ticket) forgetUnconfirmedGrant() {
+	if t.phase == granted {
+		t.phase = waiting
+		t.token = 0
+	}
+}
+
 // isWanted returns true if a caller waits for the lock or holds it.
 func (t *ticket) isWanted() bool { return t.phase <= held }
 
@@ -231,6 +257,14 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 		cause = ": " + operator.By + ": " + operator.Message
 	}
 	return t.notAcquired(withoutPrefix(refused.GetReason()), cause)
+}
+
+// failure returns the error of a lock call for its caller.
+func (t *ticket) failure(event *pb.SessionError) *Error {
+	if event.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
+		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence: update it"}
+	}
+	return fromEvent(event)
 }
 
 type callKind uint8
@@ -354,6 +388,11 @@ func optional(duration time.Duration) *durationpb.Duration {
 		return nil
 	}
 	return durationpb.New(duration)
+}
+
+// randomPart returns between nothing and half of a duration.
+func randomPart(duration time.Duration) time.Duration {
+	return duration / 512 * time.Duration(randomBytes(1)[0])
 }
 
 // randomBytes does not use math/rand, which is the same in all processes before Go 1.20.
