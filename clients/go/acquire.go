@@ -14,6 +14,8 @@ type hold struct {
 	ticket     ticket
 	// The locks that have not ended. The last one stays until the result of its unlock has arrived.
 	entries []*Lock
+	// The number of locks whose unlock has not been called, including lost ones.
+	unreleased int
 	// Receives the answer to the request.
 	answer chan error
 	// Those who wait for the result of the unlock.
@@ -75,6 +77,7 @@ func (c *Client) acquireKey(ctx context.Context, key string, request *lockReques
 	for hops := 0; ; {
 		h := &hold{client: c, answer: make(chan error, 1)}
 		h.ticket = newTicket(h, key, request.options, request.waitEnd)
+		h.ticket.isForWork = request.run != nil
 		h.nestIn(request.outer)
 		lock := h.enter(request, h)
 		err := h.request(ctx)
@@ -147,6 +150,7 @@ func (h *hold) enter(request *lockRequest, innermost *hold) *Lock {
 	l := &Lock{hold: h, run: request.run, onContended: options.OnContended, onReleaseRequested: options.OnReleaseRequested}
 	l.ctx, l.cancel = context.WithCancel(context.WithValue(context.Background(), holdKey{}, innermost))
 	h.entries = append(h.entries, l)
+	h.unreleased++
 	return l
 }
 
@@ -157,6 +161,13 @@ func (h *hold) validFor() time.Duration {
 		h.connection.wake()
 	}
 	return left
+}
+
+// abandonIfUnused frees the key before the end of the lease if the lock was lost early, and nothing can still rely on that time.
+func (h *hold) abandonIfUnused() {
+	if h.unreleased == 0 && h.working.Load() == 0 && h.connection.session.abandonEarly(&h.ticket, now()) {
+		h.connection.wake()
+	}
 }
 
 func (h *hold) onQueued(status WaitStatus) {

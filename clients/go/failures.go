@@ -112,7 +112,7 @@ func (s *session) onRequestRejected(t *ticket, err *Error, now time.Duration) {
 // onRenewalFailed plans another attempt. The lease continues, whatever the error.
 func (s *session) onRenewalFailed(t *ticket, err *Error, now time.Duration) {
 	s.problem = err
-	s.planRound(t, now)
+	s.planRetry(t, now)
 }
 
 func (s *session) repeatLockCall(t *ticket, at time.Duration) {

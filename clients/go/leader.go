@@ -23,6 +23,8 @@ const (
 // If the lock is lost, or an operator asks for it, Lead ends the context of the work, waits for its return, logs its error, and queues
 // again after a pause of up to 5 s. Otherwise, it is like [Client.WithLock]: it returns when the work has ended by itself, when ctx has
 // ended or the client is closed, and after an error that a retry cannot cure, such as a missing permission.
+//
+// Work that takes further locks has to handle their [ErrUnavailable], because an outage ends Lead if the work returns that error.
 func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work func(context.Context, *Lock) error) error {
 	if options.WaitTimeout != 0 {
 		return invalid("wait_timeout", "WaitTimeout", "Lead waits without a limit; remove the option, and end the context to stop waiting")
@@ -53,17 +55,10 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 			pause = leadPauseMin
 		}
 		if err := c.pauseAfter(ctx, err, pause); err != nil {
+			explainCancellation(ctx, err, key)
 			return err
 		}
 		pause = earlier(2*pause, leadPauseMax)
-	}
-}
-
-// onReleaseRequested needs the mutex. It is no callback, because a callback of the application could delay it.
-func (r *run) onReleaseRequested(request ReleaseRequest) {
-	if r.yields && r.ctx.Err() == nil {
-		r.revocation = &Error{Reason: "REVOKED", Message: request.By + " asks for the lock: " + request.Message}
-		r.stop()
 	}
 }
 
@@ -104,7 +99,7 @@ func (r *run) queuesAgain(err error) bool {
 
 // pauseAfter waits for 50 to 100 % of the pause, so that the candidates do not come back together. It adds what the server has asked for.
 func (c *Client) pauseAfter(ctx context.Context, cause error, pause time.Duration) error {
-	pause -= pause / 512 * time.Duration(randomBytes(1)[0])
+	pause -= randomPart(pause)
 	var details *Error
 	if errors.As(cause, &details) {
 		pause = after(pause, details.RetryAfter)

@@ -18,6 +18,8 @@ func certainPart(length time.Duration) time.Duration { return length - length/50
 func (t *ticket) confirm(sent, length, now time.Duration) {
 	t.deadline = later(t.deadline, after(sent, certainPart(length)))
 	t.leaseEnd = later(t.leaseEnd, after(now, length))
+	t.confirmedLength = length
+	t.doubt = doubt{}
 	if sent >= t.stall.end {
 		t.stall = stall{}
 	}
@@ -30,7 +32,7 @@ func (t *ticket) confirm(sent, length, now time.Duration) {
 // if its renewal is already due, or if the lock gets no renewals.
 func (s *session) confirmFinalGrant(t *ticket, asOf uint64, length, now time.Duration) {
 	sent, isKnown := s.sentAt(asOf)
-	renewAt := after(sent, length/3)
+	renewAt := after(sent, beforeMargin(length/3, t.marginFor(length)))
 	if isKnown && now < renewAt && !t.options.NoAutoRenew {
 		t.confirm(sent, length, now)
 		s.roundAt = earlier(s.roundAt, renewAt)
@@ -44,12 +46,29 @@ func (t *ticket) mustExpire() bool {
 	return t.callID != 0 && (t.phase == held && t.options.NoAutoRenew || t.phase == givenUp || t.phase == detached || t.unlockDelayed)
 }
 
-// planRound makes sure that there is a round after a third of the time that a lock has left.
-func (s *session) planRound(t *ticket, now time.Duration) {
+// renewalPause returns the time between two renewals of a lease of this length.
+func (s *session) renewalPause(t *ticket, length time.Duration) time.Duration {
+	return beforeMargin(earlier(length/3, s.roundInterval), t.margin())
+}
+
+// planRenewal plans the round that follows a confirmation.
+func (s *session) planRenewal(t *ticket, now time.Duration) {
+	s.planRound(t, now, s.renewalPause(t, earlier(t.lease, t.deadline-now)))
+}
+
+// planRetry plans a round after a third of the time until the loss, so the attempts become more frequent.
+func (s *session) planRetry(t *ticket, now time.Duration) {
+	s.planRound(t, now, earlier(t.lease, t.marginStart()-now)/3)
+}
+
+func (s *session) planRound(t *ticket, now, pause time.Duration) {
 	if !t.options.NoAutoRenew {
-		s.roundAt = earlier(s.roundAt, now+later(roundPause, earlier(t.lease, t.deadline-now)/3))
+		s.roundAt = earlier(s.roundAt, now+later(roundPause, pause))
 	}
 }
+
+// planLeaseCheck makes sure that a tick notices the end of the lease, or its margin.
+func (s *session) planLeaseCheck(t *ticket) { s.expiryAt = earlier(s.expiryAt, t.nextLeaseCheck()) }
 
 // startRound renews the locks with a heartbeat if it can, and with renew calls otherwise.
 func (s *session) startRound(now time.Duration) {
@@ -62,7 +81,7 @@ func (s *session) startRound(now time.Duration) {
 			allowsHeartbeat = false
 		}
 		if t.isRenewed() {
-			interval = earlier(interval, t.lease/3)
+			interval = earlier(interval, s.renewalPause(t, t.lease))
 		}
 	}
 	if anyTicket == nil {
@@ -74,7 +93,7 @@ func (s *session) startRound(now time.Duration) {
 	for t := range s.tickets {
 		// A heartbeat misses a lock whose lock call the server has refused on this stream.
 		needsCall := !allowsHeartbeat || t.hasNewTTL || !t.onStream
-		if t.isRenewed() && needsCall && !t.renewing && t.deadline-now < t.lease-t.lease/5 {
+		if t.isRenewed() && needsCall && !t.renewing && t.marginStart()-now < t.lease-t.lease/5 {
 			s.renew(t)
 		}
 	}
@@ -126,7 +145,7 @@ func (s *session) onHeartbeat(done *pb.HeartbeatDone, now time.Duration) {
 		}
 		// Somebody may have shortened the lease with Renew. Near the end of MaxHold, more rounds would not help.
 		if isException && (length == 0 || t.options.MaxHold == 0) {
-			s.planRound(t, now)
+			s.planRetry(t, now)
 		}
 	}
 }
@@ -157,7 +176,8 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 	if t.phase == granted {
 		s.handOver(t, now)
 	} else if c.kind == extendCall || t.options.MaxHold == 0 {
-		s.planRound(t, now)
+		s.planRenewal(t, now)
+		s.planLeaseCheck(t)
 	}
 	c.finish(nil, nil)
 }
@@ -166,7 +186,7 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 func (s *session) validFor(t *ticket, now time.Duration) time.Duration {
 	if t.phase == held && t.deadline <= now {
 		s.measureStall(now)
-		s.giveUp(t)
+		s.giveUp(t, now)
 	}
 	if t.phase != held {
 		return 0
@@ -181,14 +201,24 @@ func (s *session) giveUpExpired(now time.Duration) {
 	earliest := never
 	for t := range s.tickets {
 		if s.validFor(t, now) > 0 {
-			earliest = earlier(earliest, t.deadline)
+			s.checkMargin(t, now)
+		}
+		if t.phase == held {
+			earliest = earlier(earliest, t.nextLeaseCheck())
 		}
 	}
 	s.expiryAt = later(earliest, now+roundPause)
 }
 
-func (s *session) giveUp(t *ticket) {
+// giveUp reports the loss of a lock whose lease is not confirmed. Nothing renews the lock afterwards.
+func (s *session) giveUp(t *ticket, now time.Duration) {
 	t.phase = givenUp
+	if s.needsHeartbeat && t.mustExpire() {
+		// A new round renews the other locks with calls.
+		s.needsHeartbeat = false
+		s.roundAt = now
+	}
+
 	if t.options.NoAutoRenew {
 		t.observer.onEnded(t.expired("was not extended in time"))
 	} else if t.stall.length > 0 {
@@ -196,10 +226,15 @@ func (s *session) giveUp(t *ticket) {
 	} else {
 		t.observer.onEnded(t.expired("could not be renewed: " + orSilence(s.problem).Error()))
 	}
+	s.outbox.addLater(t.abandonment(), t.leaseEnd)
+}
+
+// abandonment returns the unlock of a lock that was given up.
+func (t *ticket) abandonment() *call {
 	c := &call{kind: unlockCall, ticket: t, token: t.token, unservedSince: never}
 	if t.options.LockDelay != 0 {
 		// Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
 		c.outcome = &pb.Outcome{Status: pb.OutcomeStatus_OUTCOME_STATUS_LOST}
 	}
-	s.outbox.addLater(c, t.leaseEnd)
+	return c
 }

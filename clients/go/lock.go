@@ -28,7 +28,9 @@ type Lock struct {
 
 	// The mutex of the client protects the following fields. A lock stops when its unlock begins, and ends with the result.
 	stopped, ended bool
-	err            error
+	// An unlock was called, even if the lock had ended before.
+	isReleased bool
+	err        error
 	// The outcome of the first unlock, or nil. Later ones are not sent.
 	outcome *pb.Outcome
 	// The callbacks that have not started yet, and whether a goroutine runs them.
@@ -197,11 +199,17 @@ func (l *Lock) unlock(outcome *pb.Outcome) (first bool, err error) {
 
 // startUnlock needs the mutex, and room for one result in the channel.
 func (l *Lock) startUnlock(outcome *pb.Outcome, result chan error) {
+	if !l.isReleased {
+		l.isReleased = true
+		l.hold.unreleased--
+	}
 	if !l.stopped {
 		l.outcome = outcome
 		l.leave(outcome)
 	}
+
 	if l.ended {
+		l.hold.abandonIfUnused()
 		result <- l.err
 	} else {
 		l.hold.unlockers = append(l.hold.unlockers, result)
@@ -241,6 +249,9 @@ func (l *Lock) stop() {
 func (l *Lock) end(err error) {
 	l.err = err
 	l.ended = true
+	if l.run != nil && l.token != 0 && errors.Is(err, ErrLockLost) {
+		l.run.onLost(l.Key(), err)
+	}
 	l.stop()
 }
 

@@ -106,6 +106,8 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 		t.callID = id
 		t.mayExist = true
 		t.owedSince = never
+	} else if c.kind == renewCall {
+		t.doubt.onRenewalSent(now)
 	}
 }
 
@@ -136,6 +138,7 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		t.observer.onContended(body.Contended.Waiters)
 	case *pb.SessionEvent_RevokeRequested:
 		asked := body.RevokeRequested
+		t.noteLimit(asked.TimeLeft, now)
 		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
 	}
 }
@@ -144,6 +147,7 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 	grant := event.GetGranted()
 	length := grant.Ttl.AsDuration()
 	t.noteServed()
+	t.noteLimit(grant.MaxHoldLeft, now)
 	if !t.hasNewTTL {
 		t.lease = length
 	}
@@ -151,7 +155,7 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 		// A repeated request renews the lock.
 		if c != nil && !t.options.NoAutoRenew {
 			t.confirm(c.sent, length, now)
-			s.planRound(t, now)
+			s.planRenewal(t, now)
 		}
 		return
 	}
@@ -175,15 +179,16 @@ func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time
 	s.handOver(t, now)
 }
 
-// handOver gives a grant to the caller if its lease is certain. Otherwise, it asks for a lease, which also acknowledges the grant.
+// handOver gives a grant to the caller if enough of its lease is certain. Otherwise, it asks for a lease, which also acknowledges the
+// grant.
 func (s *session) handOver(t *ticket, now time.Duration) {
-	if t.deadline <= now {
+	if t.doubtStart() <= now {
 		s.renew(t)
 		return
 	}
 	t.phase = held
-	s.expiryAt = earlier(s.expiryAt, t.deadline)
-	s.planRound(t, now)
+	s.planLeaseCheck(t)
+	s.planRenewal(t, now)
 	t.observer.onAnswer(nil)
 }
 

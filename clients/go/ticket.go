@@ -36,7 +36,7 @@ const (
 	granted
 	held
 	unlocking
-	// The lease has ended in the client. A server that restarts would start it again, so it still needs an unlock.
+	// The client has reported the loss. A server that restarts would start the lease again, so the lock still needs an unlock.
 	givenUp
 	// The client has no use for the lock, but it still belongs to the stream.
 	detached
@@ -81,6 +81,13 @@ type ticket struct {
 	deadline, leaseEnd time.Duration
 	// The length of the lease that the caller wants, and the length that a renewal gives.
 	ttl, lease time.Duration
+	// The length of the last lease that the server has confirmed.
+	confirmedLength time.Duration
+	// The end of MaxHold or the deadline of a revoke, whichever is earlier, or never.
+	limit time.Duration
+	// The first request came from a call for work, so the lock can have a margin: see margins.go.
+	isForWork bool
+	doubt     doubt
 	// The lock was granted on the present stream, and heartbeats with a higher number than grantedAsOf renew it.
 	onStream    bool
 	grantedAsOf uint64
@@ -113,6 +120,7 @@ func (t *ticket) startAgain() {
 	t.phase = waiting
 	t.token = 0
 	t.deadline = 0
+	t.limit = never
 	t.mayExist = false
 	t.wasInQueue = false
 	t.wasFree = false
@@ -125,6 +133,13 @@ func (t *ticket) startAgain() {
 func (t *ticket) noteServed() {
 	t.wasServed = true
 	t.unservedSince = never
+}
+
+// noteLimit records a time that no renewal can extend. It is nil if there is none.
+func (t *ticket) noteLimit(left *durationpb.Duration, now time.Duration) {
+	if left != nil {
+		t.limit = earlier(t.limit, after(now, left.AsDuration()))
+	}
 }
 
 // noteFailedAttempt records what the error of a lock call says about the request.

@@ -20,6 +20,12 @@ const unlockPatience = 250 * time.Millisecond
 // renewed until work returns. Pass that context to nested requests. If ctx has ended, the call waits at most 250 ms for the unlock,
 // which then continues in the background.
 //
+// If no server confirms a renewal, the lock counts as lost a sixth of its lease early, and at most 5 s, so the work has time to stop. That
+// needs automatic renewals, and a TTL of at least 3 s.
+//
+// After the context of the work has ended, each request with it is refused, so a clean-up takes its locks with [Client.Lock] and a
+// new context.
+//
 // With a WaitTimeout of time.Nanosecond, the request does not join the queue, like that of [Client.TryLock].
 //
 // The result tells how far the work has got:
@@ -52,7 +58,10 @@ type run struct {
 	unconfirmed error
 
 	// The mutex of the client protects the following fields, which do not change after the work.
-	stoppedByClose bool
+	// The loss, the request of an operator or ErrClosed that has ended ctx, or nil.
+	stopCause error
+	// Logs work that goes on after a loss. It is nil before one.
+	overrun *time.Timer
 	// The request of an operator that has stopped the work, or nil.
 	revocation error
 }
@@ -71,13 +80,14 @@ func (r *run) withLock(key string, options LockOptions, work func(context.Contex
 func (r *run) execute(keys []string, options LockOptions, work func(context.Context) error) error {
 	defer r.stop()
 	innermost, err := r.acquire(keys, options)
-	ctx := context.WithValue(r.ctx, holdKey{}, innermost)
+	ctx := &workContext{Context: r.ctx, run: r, innermost: innermost}
 	if err == nil || err == r.ctx.Err() {
 		// If the wait was stopped, this returns the cause.
 		err = r.begin(ctx)
 	}
 	if err != nil {
 		r.abandon()
+		explainCancellation(r.caller, err, keys[0])
 		return err
 	}
 	return r.result(r.workAndRelease(ctx, work))
@@ -192,6 +202,9 @@ func (r *run) end(success bool) <-chan error {
 	// Interrupted work must not count as done for its remaining keys.
 	results := r.startUnlocks(newOutcome(success && r.loss == nil, ""))
 	delete(c.working, r)
+	if r.overrun != nil {
+		r.overrun.Stop()
+	}
 	if c.closed {
 		// Close must also learn of the end of work that needs no unlock.
 		c.eachConnection((*connection).wake)
@@ -236,7 +249,7 @@ func (r *run) awaitUnlocks(results <-chan error, hurry <-chan struct{}) {
 func (c *Client) stopWork() {
 	// Order: stopping one run also ends the contexts of those within it.
 	for r := range c.working {
-		r.stoppedByClose = r.ctx.Err() == nil
+		r.noteStop(ErrClosed)
 	}
 	for r := range c.working {
 		r.stop()

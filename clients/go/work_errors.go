@@ -43,7 +43,7 @@ func (r *run) result(workErr error) error {
 		return &Error{Reason: "UNCONFIRMED", Message: message, kind: ErrWorkUnconfirmed}
 	case workErr == nil:
 		return nil
-	case r.stoppedByClose:
+	case r.stopCause == ErrClosed:
 		return r.interrupted(ErrClosed, workErr)
 	case r.callerErr != nil:
 		return r.interrupted(r.callerErr, workErr)

@@ -189,3 +189,61 @@ func TestWorkNamesTheKeyThatTheServerRefuses(t *testing.T) {
 	checkKinds(t, err, "INVALID_KEY")
 	check(t, strings.Contains(err.Error(), `for the key "bbb`), true)
 }
+
+// loseEarly does what the timer does if no renewal is confirmed.
+func loseEarly(lock *Lock) {
+	h := lock.hold
+	h.client.mu.Lock()
+	defer h.client.mu.Unlock()
+	h.connection.session.giveUp(&h.ticket, now())
+}
+
+func TestWorkFreesItsLostLockAfterTheLastEntry(t *testing.T) {
+	t.Parallel()
+	client, _ := connect(t)
+	// The server handles this request after all earlier calls of the client.
+	isFree := func() bool {
+		return client.WithLock(background, "k", LockOptions{WaitTimeout: time.Nanosecond}, succeed) == nil
+	}
+	var reentry *Lock
+	err := client.WithLock(background, "k", LockOptions{TTL: time.Hour}, func(ctx context.Context, lock *Lock) error {
+		reentry = must(client.Lock(ctx, "k", LockOptions{Reentrant: true}))
+		loseEarly(lock)
+		return nil
+	})
+	checkKinds(t, err, "EXPIRED", ErrWorkInterrupted, ErrLockLost)
+	check(t, isFree(), false)
+	checkKinds(t, reentry.Unlock(), "EXPIRED", ErrLockLost)
+
+	err = client.WithLock(background, "k", LockOptions{TTL: time.Hour, WaitTimeout: patience}, func(_ context.Context, lock *Lock) error {
+		loseEarly(lock)
+		checkKinds(t, lock.Unlock(), "EXPIRED", ErrLockLost)
+		check(t, isFree(), false)
+		return nil
+	})
+	checkKinds(t, err, "EXPIRED", ErrWorkInterrupted, ErrLockLost)
+	check(t, client.WithLock(background, "k", LockOptions{WaitTimeout: patience}, succeed), nil)
+}
+
+func TestWorkLogsWhyANestedCallIsRefused(t *testing.T) {
+	t.Parallel()
+	client, other := connect(t)
+	const warning = " was not acquired, because the enclosing work was told to stop"
+	for key, isLost := range map[string]bool{"after-loss": true, "after-cancellation": false} {
+		caller, cancel := context.WithCancel(background)
+		_ = client.WithLock(caller, "outer", LockOptions{}, func(ctx context.Context, outer *Lock) error {
+			return other.WithLock(ctx, "middle", LockOptions{}, func(ctx context.Context, _ *Lock) error {
+				if !isLost {
+					cancel()
+				}
+				must(other.UnlockToken(background, "outer", outer.FencingToken()))
+				receive(outer.ctx.Done())
+				receive(ctx.Done())
+				check(t, client.WithLock(ctx, key, LockOptions{}, succeed) == context.Canceled, true)
+				return nil
+			})
+		})
+		cancel()
+		check(t, warnings.contains(key+warning), isLost)
+	}
+}
