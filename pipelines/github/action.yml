@@ -1,4 +1,17 @@
 # The GitHub Action. docs/guides/github.md shows how to use it.
+#
+# Before it releases the lock, the action ends the processes that the steps after it have left behind. It also does that if the runner's
+# process dies. This has limits:
+#
+# - It does not find processes that run under `sudo`, in another container, or on another host. It never ends those for which a step has
+#   changed RUNNER_TRACKING_ID.
+# - If the job's `env` changes RUNNER_TRACKING_ID, the action only ends processes after a failure or cancellation, and spares those that
+#   were started with `&`, `nohup`, `setsid` or `</dev/null`. The same holds for a process in the workspace that has cleared its
+#   environment or set its title.
+# - Outside of Linux, it finds no processes. After a failure or cancellation, it therefore does not release the lock, but lets the lease
+#   run out.
+# - In a container or outside of Linux, it does not notice if the runner's process dies, and keeps renewing the lock. You then have to
+#   free it: see docs/reference/pipelines.md#freeing-the-lock-of-a-cancelled-pipeline.
 name: Ticketlock
 description: Waits for a lock, holds it for the following steps, and releases it with the result of the job.
 

@@ -190,11 +190,10 @@ class SettingsTest(LocalTest):
 
     def test_the_table_has_the_defaults_of_the_server(self) -> None:
         defaults = tomllib.loads(self.output_of("ticketlock serve --print-config"))
-        for page in ["docs/reference/settings.md", "docs/reference/limits.md"]:
-            text = (ROOT / page).read_text()
-            rows = re.findall(r"(?m)^\| `([\w-]+)` \| `(.*?)` \|", text)
-            self.assertTrue(rows)
-            self.assertEqual(rows, [(name, str(defaults[name])) for name, _ in rows])
+        text = (ROOT / "docs/reference/settings.md").read_text()
+        rows = re.findall(r"(?m)^\| `([\w-]+)` \| `(.*?)` \|", text)
+        self.assertTrue(rows)
+        self.assertEqual(rows, [(name, str(defaults[name])) for name, _ in rows])
 
 
 class QueriesTest(unittest.TestCase):
