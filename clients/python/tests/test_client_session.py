@@ -13,6 +13,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 from google.protobuf.message import Message  # noqa: E402
 from ticketlock import _api  # noqa: E402
+from ticketlock._margins import Margin  # noqa: E402
 from ticketlock._options import Options, outcome  # noqa: E402
 from ticketlock._session import Session  # noqa: E402
 from ticketlock._ticket import Ticket  # noqa: E402
@@ -37,7 +38,7 @@ class Recorder:
         )
 
 
-class SessionTest(unittest.TestCase):
+class SessionCase(unittest.TestCase):
     def setUp(self) -> None:
         self.session, self.now, self.last_sent = Session("owner", timeout=30), 1000.0, 0
         self.open()
@@ -111,6 +112,8 @@ class SessionTest(unittest.TestCase):
         self.assertEqual(self.events(ticket), ["on_answer"])
         return ticket, call
 
+
+class SessionTest(SessionCase):
     def test_the_end_of_max_hold_does_not_blame_the_server(self) -> None:
         ticket = self.request(ttl=30, max_hold=2)
         (call,) = self.calls()
@@ -400,3 +403,99 @@ class SessionTest(unittest.TestCase):
         self.assertEqual(
             ([it.heartbeat for it in self.sent()], self.events(ticket)), ([True], [])
         )
+
+
+class MarginTest(SessionCase):
+    """The locks of work. Unless a test answers, no renewal is confirmed."""
+
+    def begin(self, ttl: int = 30, delay: float = 0, **grant: object) -> None:
+        self.start = self.now
+        self.ticket = self.request(ttl=ttl)
+        self.ticket.margin = Margin()
+        (self.call,) = self.calls()
+        self.now += delay
+        grant = {"fencing_token": 7, "ttl": {"seconds": ttl}, **grant}
+        self.answer(self.call, granted=grant)
+
+    def is_lost(self) -> bool:
+        return "on_lost EXPIRED" in self.events(self.ticket)
+
+    def check_loss_at(self, seconds: float) -> None:
+        self.run_for(self.start + seconds - 0.06 - self.now)
+        self.assertFalse(self.is_lost())
+        self.run_for(0.12)
+        self.assertTrue(self.is_lost())
+
+    def check_heartbeat_at(self, seconds: float) -> None:
+        self.run_for(self.start + seconds - 0.01 - self.now)
+        self.assertEqual(self.sent(), [])
+        self.run_for(0.02)
+        self.assertEqual([it.heartbeat for it in self.sent()], [True])
+
+    def test_the_margin_is_a_sixth_of_the_lease_within_limits(self) -> None:
+        for ttl, margin in ((2, 0), (3, 0.5), (12, 2), (30, 5), (60, 5)):
+            self.setUp()
+            self.begin(ttl)
+            self.check_loss_at(0.98 * ttl - margin)
+
+    def test_renewals_come_earlier_by_the_margin(self) -> None:
+        for ttl, first, second in ((12, 1.96, 3.96), (30, 4.9, 9.9), (60, 5, 10)):
+            self.setUp()
+            self.begin(ttl)
+            self.check_heartbeat_at(first)
+            self.receive(heartbeat={"as_of": self.last_sent})
+            self.check_heartbeat_at(second)
+
+    def test_a_refused_renewal_is_repeated_before_the_margin(self) -> None:
+        self.begin()
+        self.pause(21.4)
+        self.sent()
+        self.receive(heartbeat={"as_of": self.last_sent, "not_renewed": [self.call.id]})
+        self.check_heartbeat_at(22.4)
+
+    def test_after_a_stall_a_renewal_gets_its_time(self) -> None:
+        self.begin()
+        self.pause(26)
+        self.check_loss_at(27)
+
+    def test_a_doubt_causes_a_renewal_whose_confirmation_ends_it(self) -> None:
+        self.begin()
+        self.pause(5)
+        self.sent()
+        self.pause(17)
+        self.receive(heartbeat={"as_of": 0})
+        self.check_heartbeat_at(23.4)
+        self.receive(heartbeat={"as_of": self.last_sent})
+        self.check_loss_at(23.4 + 24.4)
+
+    def test_a_stall_during_the_doubt_only_restarts_it_once(self) -> None:
+        self.begin()
+        self.run_for(24)
+        self.pause(1)
+        self.assertFalse(self.is_lost())
+        self.pause(2)
+        self.assertTrue(self.is_lost())
+
+    def test_a_lease_that_no_renewal_can_extend_has_no_margin(self) -> None:
+        self.begin(max_hold_left={"seconds": 30})
+        self.check_loss_at(29.4)
+
+        for time_left, loss_at in ((30, 29.4), (31, 24.4)):
+            self.setUp()
+            self.begin()
+            revoke = {"time_left": {"seconds": time_left}}
+            self.answer(self.call, revoke_requested=revoke)
+            self.check_loss_at(loss_at)
+
+    def test_the_margin_follows_an_extension(self) -> None:
+        self.begin(ttl=2)
+        self.session.requests.extend(self.ticket, 12, lambda _: None)
+        (call,) = self.calls()
+        self.answer(call, renew={"status": _api.RENEWED, "ttl": {"seconds": 12}})
+        self.check_loss_at(0.98 * 12 - 2)
+
+    def test_a_grant_that_is_already_in_doubt_is_renewed_before_the_work(self) -> None:
+        self.begin(delay=23.5)
+        self.assertEqual(self.events(self.ticket), [])
+        (call,) = self.calls()
+        self.assertEqual(call.WhichOneof("call"), "renew")

@@ -283,6 +283,30 @@ class AsyncioTest(WorkCase):
         await self.aio.run("k", work)
 
 
+class EarlyLossTest(WorkCase):
+    async def lose_early(self, lock: ticketlock.aio.Lock, stop: asyncio.Event) -> None:
+        """Ends the client's lease, while that of the server has most of an hour left."""
+        lock._claim.hold.give_up()
+        await stop.wait()
+
+    async def test_the_end_of_the_work_frees_the_key(self) -> None:
+        with self.assertRaisesRegex(WorkInterrupted, "^EXPIRED"):
+            await self.aio.run("k", self.lose_early, ttl=3600)
+        await self.aio.lock("k", wait_timeout=0)
+
+    async def test_a_plain_reentry_keeps_the_key_beyond_the_work(self) -> None:
+        async def work(lock, stop: asyncio.Event) -> None:
+            await self.aio.lock("k", reentrant=True)
+            await self.lose_early(lock, stop)
+
+        self.enterContext(mock.patch("ticketlock._client.CLOSE_SECONDS", 0.2))
+        with self.assertRaisesRegex(WorkInterrupted, "^EXPIRED"):
+            await self.aio.run("k", work, ttl=3600)
+        self.assertIsNone(await self.aio.try_lock("k"))
+        await self.aio.close()
+        self.assertTrue(self.is_taken())
+
+
 class SeveralKeysTest(WorkCase):
     def test_an_error_of_the_server_names_its_key(self) -> None:
         with self.assertRaisesRegex(ticketlock.Error, '^INVALID_KEY.*key "b{200}"'):

@@ -37,7 +37,7 @@ class Leases:
 
     def add(self, ticket: Ticket) -> None:
         self._held.add(ticket)
-        self.expiry_at = min(self.expiry_at, ticket.deadline)
+        self.expiry_at = min(self.expiry_at, ticket.next_check())
         if not ticket.auto_renew:
             self._excluded.add(ticket)
 
@@ -56,6 +56,9 @@ class Leases:
         ticket.lease_end = max(ticket.lease_end, now + length)
         if length < ticket.ttl * LEASE_PART and ticket.request.HasField("max_hold"):
             ticket.expiry_reason = "MAX_HOLD"
+        if ticket.margin:
+            ticket.margin.on_lease(length, ticket.ttl, now)
+            self.expiry_at = min(self.expiry_at, ticket.next_check())
 
     def confirm_final_grant(
         self, ticket: Ticket, sent: float, length: float, now: float
@@ -63,19 +66,25 @@ class Leases:
         """Records no lease if the work would begin with too little of it: if its
         renewal is already due, or if the lock gets no renewals.
         """
-        renew_at = sent + length / 3
+        if ticket.margin:
+            ticket.margin.on_lease(length, ticket.ttl, now)
+        renew_at = sent + self._pause(ticket, length)
         if now < renew_at and ticket.auto_renew:
             self.confirm(ticket, sent, length, now)
             self.round_at = min(self.round_at, renew_at)
 
     def plan_round(self, ticket: Ticket, now: float) -> None:
+        """Makes sure that there is a round in time for a lease that has just begun."""
+        if ticket.auto_renew:
+            pause = self._pause(ticket, min(ticket.lease, ticket.deadline - now))
+            self._renew_within(pause, now)
+
+    def plan_retry(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round after a third of the time that a lock has
         left.
         """
         if ticket.auto_renew:
-            time_left = min(ticket.lease, ticket.deadline - now)
-            pause = max(_PAUSE_SECONDS, time_left / 3)
-            self.round_at = min(self.round_at, now + pause)
+            self._renew_within(min(ticket.lease, ticket.time_left(now)) / 3, now)
 
     def start_round(self, now: float) -> tuple[bool, list[Ticket]]:
         """Returns whether a heartbeat is allowed, and the locks that need a `renew`
@@ -83,8 +92,9 @@ class Leases:
         """
         allows_heartbeat = not any(ticket.call_id for ticket in self._excluded)
         renewed = [ticket for ticket in self._held if ticket.auto_renew]
-        shortest = min((ticket.lease for ticket in renewed), default=math.inf)
-        self.round_at = now + max(_PAUSE_SECONDS, min(self.interval, shortest / 3))
+        pauses = (self._pause(ticket, ticket.lease) for ticket in renewed)
+        self.round_at = math.inf
+        self._renew_within(min([self.interval, *pauses]), now)
         due = []
         for ticket in renewed:
             # A heartbeat misses a lock whose `lock` call the server has refused on this
@@ -96,7 +106,7 @@ class Leases:
             )
             if not needs_call or ticket.is_renewing:
                 continue
-            if ticket.deadline - now < ticket.lease * _DUE_PART:
+            if ticket.time_left(now) < ticket.lease * _DUE_PART:
                 due.append(ticket)
         return allows_heartbeat, due
 
@@ -116,7 +126,7 @@ class Leases:
         shorter = {lease.id: _api.seconds(lease.lease_left) for lease in done.shorter}
         for ticket in self._held:
             if ticket.call_id in not_renewed:
-                self.plan_round(ticket, now)
+                self.plan_retry(ticket, now)
             elif (
                 ticket.granted_as_of < as_of
                 and ticket.auto_renew
@@ -132,11 +142,27 @@ class Leases:
                     self.plan_round(ticket, now)
 
     def expired(self, now: float) -> list[Ticket]:
+        """Returns the locks that are lost, and plans a round for those in doubt."""
         if now < self.expiry_at:
             return []
-        earliest = min(
-            (ticket.deadline for ticket in self._held if ticket.deadline > now),
-            default=math.inf,
-        )
+        lost = []
+        earliest = math.inf
+        for ticket in self._held:
+            if now >= ticket.next_check():
+                margin = ticket.margin
+                if not (margin and margin.waits_for_renewal(ticket.deadline, now)):
+                    lost.append(ticket)
+                    continue
+                self.round_at = now
+            earliest = min(earliest, ticket.next_check())
         self.expiry_at = max(earliest, now + _PAUSE_SECONDS)
-        return [ticket for ticket in self._held if ticket.deadline <= now]
+        return lost
+
+    def _pause(self, ticket: Ticket, length: float) -> float:
+        """Returns the time from the start of a lease to its renewal."""
+        if ticket.margin:
+            return ticket.margin.shorten(min(length / 3, self.interval))
+        return length / 3
+
+    def _renew_within(self, pause: float, now: float) -> None:
+        self.round_at = min(self.round_at, now + max(_PAUSE_SECONDS, pause))

@@ -14,12 +14,13 @@ import copy
 import logging
 import math
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, cast
 
 from ticketlock import _api, _callers, _exits, _options, _process
 from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
+from ticketlock._margins import Margin
 from ticketlock._options import Options
 from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
@@ -419,6 +420,7 @@ class Hold:
         "_sessions",
         "_hops",
         "_has_queued",
+        "_lost_claims",
     )
     connection: Connection
 
@@ -438,6 +440,8 @@ class Hold:
             wait_timeout=terms.wait_timeout,
             wait_end=wait_end,
         )
+        if options.is_for_work and terms.auto_renew:
+            self.ticket.margin = Margin()
         if terms.wait_timeout:
             self.ticket.enclosing = self._sessions.callers.innermost(caller)
         self.caller = caller
@@ -447,6 +451,8 @@ class Hold:
         # The number of partitions that have referred to another one.
         self._hops = 0
         self._has_queued = False
+        # The claims at the time of a loss within the margin.
+        self._lost_claims: Sequence[Claim] = ()
         self._sessions.holds.add(self)
 
     def send(self) -> None:
@@ -474,6 +480,16 @@ class Hold:
         """Loses a lock whose lease has ended, without waiting for the next timer."""
         if self.ticket.phase is HELD:
             self.connection.session.requests.give_up(self.ticket)
+            self.connection.wake()
+
+    def abandon_if_unused(self) -> None:
+        """After a loss within the margin, the next holder only has to wait until the
+        program has left all entries.
+        """
+        claims = self._lost_claims
+        if claims and all(claim.is_given_back for claim in claims):
+            self._lost_claims = ()
+            self.connection.session.requests.abandon(self.ticket)
             self.connection.wake()
 
     def explain(self, loss: LockLost) -> LockLost:
@@ -549,6 +565,8 @@ class Hold:
         error = self.explain(error)
         _log.warning("%s", error)
         self._sessions.callers.record_loss(self)
+        if self.claims and self.ticket.margin and self.ticket.margin.seconds:
+            self._lost_claims = self.claims
         self._end(error, error)
 
     def on_unlock_overdue(self, _: Error) -> None:

@@ -173,6 +173,7 @@ class Queued(Message, Protocol):
 class Granted(Message, Protocol):
     fencing_token: int
     ttl: Duration
+    max_hold_left: Duration
     lowest_valid: int
     previous_outcome: Outcome
     slot: int

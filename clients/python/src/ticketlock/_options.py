@@ -41,6 +41,8 @@ class Options:
 
     # Set if several requests share one `wait_timeout`, which ends at this time.
     wait_end: float | None = None
+    # The request comes from `run`, `run_many` or `lead`.
+    is_for_work = False
 
     def __init__(
         self,

@@ -127,6 +127,11 @@ class Requests:
         else:
             self._remove(ticket)
 
+    def abandon(self, ticket: Ticket) -> None:
+        """Unlocks a lock that was given up, without waiting for the end of its lease."""
+        if ticket.phase is GIVEN_UP:
+            self._outbox.add(_abandoning_call(ticket))
+
     def call(
         self, name: str, request: _messages.Message, done: Done[_messages.Message]
     ) -> None:
@@ -181,7 +186,9 @@ class Requests:
         self._outbox.add(Call("renew", item, ticket))
 
     def give_up(self, ticket: Ticket) -> None:
-        """Reports the loss of a lock whose lease has ended in the client."""
+        """Reports the loss of a lock whose lease has ended in the client, or has reached
+        its margin.
+        """
         if ticket.expiry_reason == "MAX_HOLD":
             problem = "has reached its max_hold"
         elif ticket.auto_renew:
@@ -192,17 +199,7 @@ class Requests:
         self._notifications.append((ticket.observer.on_lost, loss))
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
-        body: _messages.UnlockRequest = _api.UnlockRequest(
-            key=ticket.key,
-            fencing_token=ticket.token,
-            request_id=ticket.request.request_id,
-            abandoned=True,
-        )
-        if _api.seconds(ticket.request.lock_delay):
-            # Servers up to version 0.2 ignore `abandoned`, and would skip the lock
-            # delay. They refuse this outcome.
-            body.outcome.status = _api.OUTCOME_LOST
-        self._outbox.add_later(Call("unlock", body, ticket), ticket.lease_end)
+        self._outbox.add_later(_abandoning_call(ticket), ticket.lease_end)
 
     def on_welcome(self, welcome: _messages.Welcome, is_new_store: bool) -> None:
         """Requests the tickets again on a new stream."""
@@ -238,7 +235,7 @@ class Requests:
         if ticket and call.kind == "renew" and not call.done:
             self._problem = str(error)
             if ticket.phase is HELD:
-                self._leases.plan_round(ticket, now)
+                self._leases.plan_retry(ticket, now)
             elif is_unavailable and not self._is_out_of_patience(ticket, now):
                 self._outbox.add_later(call, now + RETRY_SECONDS)
             else:
@@ -417,6 +414,9 @@ class Requests:
             request = ReleaseRequest(
                 asked.by, asked.reason, _api.seconds(asked.time_left)
             )
+            if ticket.margin:
+                hold_end = now + _api.seconds(asked.time_left)
+                ticket.margin.on_hold_end(hold_end, ticket.lease_end)
             self._notifications.append((ticket.observer.on_release_requested, request))
 
     def _on_granted(
@@ -434,6 +434,9 @@ class Requests:
         ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
+        if ticket.margin and granted.HasField("max_hold_left"):
+            hold_end = now + _api.seconds(granted.max_hold_left)
+            ticket.margin.on_hold_end(hold_end, ticket.lease_end)
         if ticket.phase is HELD:
             # A repeated request renews the lock.
             if call and ticket.auto_renew:
@@ -462,11 +465,11 @@ class Requests:
         self._hand_over(ticket, now)
 
     def _hand_over(self, ticket: Ticket, now: float) -> None:
-        """Gives a grant to the caller if its lease is certain.
+        """Gives a grant to the caller if its lease is certain, and not yet in doubt.
 
         Otherwise, asks for a lease, which also acknowledges the grant.
         """
-        if ticket.deadline <= now:
+        if ticket.next_check() <= now:
             return self.renew(ticket)
         ticket.phase = HELD
         if ticket.enclosing:
@@ -518,7 +521,7 @@ class Requests:
         if ticket.phase is HELD:
             # The lease continues, whatever the error.
             self._problem = str(error)
-            self._leases.plan_round(ticket, now)
+            self._leases.plan_retry(ticket, now)
         elif isinstance(error, Unavailable):
             if self._is_out_of_patience(ticket, now):
                 return self._fail_request(ticket, error, now)
@@ -674,6 +677,20 @@ class Requests:
         ticket.call_id = 0
         self.tickets.pop(ticket, None)
         self._leases.remove(ticket)
+
+
+def _abandoning_call(ticket: Ticket) -> Call:
+    body: _messages.UnlockRequest = _api.UnlockRequest(
+        key=ticket.key,
+        fencing_token=ticket.token,
+        request_id=ticket.request.request_id,
+        abandoned=True,
+    )
+    if _api.seconds(ticket.request.lock_delay):
+        # Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay.
+        # They refuse this outcome.
+        body.outcome.status = _api.OUTCOME_LOST
+    return Call("unlock", body, ticket)
 
 
 def _no_response() -> Unavailable:

@@ -186,6 +186,8 @@ class Run(Generic[Stop]):
                 claim.watch(on_result)
             else:
                 claim.unlock(outcome, on_result)
+            if claim.hold:
+                claim.hold.abandon_if_unused()
 
     def result(self, value: _T | None) -> _T:
         """Returns the work's value, or raises the error of the call.
@@ -247,6 +249,7 @@ class Run(Generic[Stop]):
         if self._on_acquired:
             claim = self.claims[len(self.tickets)]
             claim.options.wait_end = self._wait_end
+            claim.options.is_for_work = True
             claim.acquire(self.caller, self._on_answer)
 
     def _on_answer(self, answer: Ticket | Exception) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ticketlock import _api
+from ticketlock._margins import Margin
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
 
@@ -93,6 +94,8 @@ class Ticket:
     auto_renew: bool
     wait_timeout: float
     wait_end: float
+    # Set if the first request is for work, and the client renews the lock.
+    margin: Margin | None = None
     phase: Phase = WAITING
     # The id of the `lock` call on the present stream, until its last event. Otherwise
     # 0.
@@ -143,6 +146,8 @@ class Ticket:
         self.token = 0
         self.previous_outcome = _NO_OUTCOME
         self.deadline = 0.0
+        if self.margin:
+            self.margin = Margin()
         self.may_exist = False
         self.was_in_queue = False
         self.was_free = False
@@ -150,6 +155,14 @@ class Ticket:
         self.request.ClearField("attach")
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
+
+    def next_check(self) -> float:
+        """Returns when the lease needs attention, unless a renewal is confirmed."""
+        return self.margin.next_check(self.deadline) if self.margin else self.deadline
+
+    def time_left(self, now: float) -> float:
+        """Returns the time in which a renewal has to succeed."""
+        return self.deadline - now - (self.margin.seconds if self.margin else 0.0)
 
     def name_enclosing(self, bytes_max: int) -> None:
         """Puts the innermost of the enclosing locks that are still held into the request."""
