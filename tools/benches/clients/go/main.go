@@ -61,9 +61,15 @@ func connect(address string) *ticketlock.Client {
 	return must(ticketlock.NewClient(ticketlock.ClientOptions{Endpoints: address}))
 }
 
+// withTicketlock uses WithLock, which the manual recommends. BENCH_FORM=plain selects the plain lock.
 func withTicketlock(address string, _ int) pair {
 	client := connect(address)
-	return func(key string) { must(must(client.Lock(ctx, key, ticketlock.LockOptions{TTL: ttl})).Release()) }
+	options := ticketlock.LockOptions{TTL: ttl}
+	if os.Getenv("BENCH_FORM") == "plain" {
+		return func(key string) { must(must(client.Lock(ctx, key, options)).Release()) }
+	}
+	work := func(context.Context, *ticketlock.Lock) error { return nil }
+	return func(key string) { must(0, client.WithLock(ctx, key, options, work)) }
 }
 
 func withRedis(address string, workers int) pair {
