@@ -194,6 +194,7 @@ const sessionEvent = message({
       lowestValid: [3, integer],
       ttl: [4, duration],
       previousOutcome: [7, outcome],
+      maxHoldLeft: [8, duration],
       slot: [9, integer],
       member: [10, text],
       members: [11, repeated(text)],

@@ -145,7 +145,8 @@ export class Client {
    * - It throws `WorkInterrupted` if the lock was lost, if the work has thrown after its signal, or if it has thrown an error of this library.
    * - Otherwise, it returns or throws what the work does. For a job, it throws `WorkUnconfirmed` if no server has confirmed the success.
    *
-   * The process stays alive until the call has ended.
+   * If no renewal is confirmed, the lock counts as lost shortly before its lease ends, so that the work has time to stop. A clean-up after
+   * the signal has to use `lock`, because a nested `run` is refused. The process stays alive until the call has ended.
    */
   run<T>(key: string, work: StoppableWork<Lock, T>): Promise<T>;
   run<T>(
@@ -191,7 +192,8 @@ export class Client {
   /**
    * Runs `work` whenever this program is the leader. It is like `run`, but waits through outages. After a loss or a `ticketlock revoke`,
    * it aborts the work's signal, awaits the work, and queues again. The errors that it survives become warnings of the process, with the
-   * code `TICKETLOCK_LEADER`. The call ends with `options.signal`, with `close`, or if the work ends by itself.
+   * code `TICKETLOCK_LEADER`. The call ends with `options.signal`, with `close`, or if the work ends by itself. So work that takes further
+   * locks has to catch `Unavailable`, or an outage ends the call.
    */
   lead<T>(key: string, work: StoppableWork<Lock, T>): Promise<T>;
   lead<T>(
@@ -400,6 +402,9 @@ export class Client {
   ): Plan<T> {
     const now = clock();
     const requests = keys.map((key) => toRequest(key, options, now, "wait"));
+    for (const request of requests) {
+      request.isForWork = true;
+    }
     const isReentrant = toFlag("reentrant", options.reentrant) ?? false;
     if (this.closing) {
       throw closed();

@@ -48,7 +48,7 @@ export class Hold {
   /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
   async leaveWithSuccess(isJob: boolean): Promise<void> {
     const { lock } = this;
-    this.users -= 1;
+    this.leave();
     if (this.users === 0 && isJob) {
       await lock.unlock({ success: true });
     } else if (this.users === 0) {
@@ -66,7 +66,7 @@ export class Hold {
   }
 
   async leaveWithFailure(isJob: boolean): Promise<void> {
-    this.users -= 1;
+    this.leave();
     if (this.users === 0) {
       await this.lock.unlock({ success: false });
     } else if (isJob) {
@@ -76,7 +76,7 @@ export class Hold {
 
   /** For a callback that has never begun. */
   async leaveWithoutOutcome(): Promise<void> {
-    this.users -= 1;
+    this.leave();
     if (this.users === 0) {
       await this.lock.finish(undefined);
     }
@@ -91,6 +91,13 @@ export class Hold {
       this.hasWarned = true;
       const text = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
       process.emitWarning(text, { code: "TICKETLOCK_OWN_LOCK" });
+    }
+  }
+
+  private leave(): void {
+    this.users -= 1;
+    if (this.users === 0) {
+      this.lock.onUnused();
     }
   }
 }

@@ -24,6 +24,8 @@ export class Leases {
   checkAt = Infinity;
   /** The heartbeat that has no response yet. `number` is that of its message, or `UNSENT`. */
   heartbeat: { number: number; sentAt: number } | undefined;
+  /** Proxies end a quiet stream, so the server asks for a message after at most this time. */
+  quietMs = 0;
 
   constructor(private readonly outbox: Outbox) {}
 
@@ -38,13 +40,21 @@ export class Leases {
       certainUntil(sentAt, leaseMs),
     );
     ticket.leaseEnd = Math.max(ticket.leaseEnd, now + leaseMs + CLOCK_MS);
+    ticket.margin?.onConfirmed(leaseMs);
     if (ticket.request.autoRenew) {
       // The pause also counts from the request, so a program that reads the response late renews at once.
-      const pauseMs = Math.max(RENEW_MS, (ticket.heldUntil - sentAt) / 3);
+      const pauseMs = this.pauseMs(ticket, ticket.heldUntil - sentAt);
       ticket.renewFrom = sentAt + pauseMs / 2;
       ticket.renewAt = sentAt + pauseMs;
     }
     this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
+  }
+
+  /** Returns the time from the start of a lease to its renewal. */
+  pauseMs({ margin }: Ticket, leaseMs: number): number {
+    const thirdMs = leaseMs / 3;
+    const pauseMs = margin?.shorten(thirdMs, this.quietMs) ?? thirdMs;
+    return Math.max(RENEW_MS, pauseMs);
   }
 
   /** Schedules a `renew` call, which also acknowledges a grant. */
@@ -72,7 +82,7 @@ export class Leases {
     }
   }
 
-  /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
+  /** Starts the renewals that are due, and returns the locks that have to be given up. It visits each ticket once. */
   check(tickets: Iterable<Ticket>, now: number): Ticket[] {
     const expired: Ticket[] = [];
     const due: Ticket[] = [];
@@ -81,11 +91,13 @@ export class Leases {
       if (ticket.phase !== "held") {
         continue;
       }
-      if (ticket.heldUntil <= now) {
+      const marginCheckAt = ticket.margin?.check(now) ?? Infinity;
+      const endCheckAt = Math.min(ticket.heldUntil, marginCheckAt);
+      if (endCheckAt <= now) {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(next, ticket.heldUntil);
+      next = Math.min(next, endCheckAt);
       if (now < ticket.renewFrom) {
         next = Math.min(next, ticket.renewAt);
       } else if (ticket.attachment === "granted" || ticket.isPaused) {

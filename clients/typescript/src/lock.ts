@@ -328,6 +328,14 @@ export class Lock {
     }
   }
 
+  /** @internal Call this when the last callback under the lock has ended. */
+  onUnused(): void {
+    if (this.loss) {
+      this.connection.session.onWorkEnded(this.ticket);
+      this.connection.wake();
+    }
+  }
+
   /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
   onClientClosed(): void {
     if (this.state === "held" && this.guards?.size) {
@@ -362,7 +370,7 @@ export class Lock {
   /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
   checkLease(): void {
     if (this.ticket.phase === "held" && !this.isHeld) {
-      this.onEnded(this.connection.session.expire(this.ticket));
+      this.onEnded(this.connection.session.expire(this.ticket, clock()));
       this.connection.wake();
     }
   }

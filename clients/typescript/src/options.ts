@@ -202,6 +202,7 @@ export function toRequest(
     bytes,
     waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
     autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
+    isForWork: false,
   };
 }
 

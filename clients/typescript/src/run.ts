@@ -20,6 +20,8 @@ import type { Request } from "./ticket.js";
 
 /** The longest wait for the unlocks if the caller has cancelled, or the work has not begun. They then continue in the background. */
 const UNLOCK_WAIT_MS = 250;
+/** Work that runs for this long after a loss gets a warning. */
+const OVERRUN_MS = 5_000;
 /** A message shortens a key to this length, because an invalid one can have any. */
 const KEY_LENGTH_MAX = 200;
 
@@ -50,6 +52,7 @@ export class Run<T> implements Guard {
   private readonly holds: Hold[] = [];
   private readonly scope: Scope;
   private readonly isJob: boolean;
+  private overrunTimer: NodeJS.Timeout | undefined;
 
   constructor(private readonly plan: Plan<T>) {
     this.scope = new Scope(plan.client);
@@ -92,6 +95,9 @@ export class Run<T> implements Guard {
       loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
     }
     this.loss ??= loss;
+    if (this.scope.signal) {
+      this.overrunTimer ??= setTimeout(warnOfOverrun, OVERRUN_MS, key).unref();
+    }
     this.tell(loss);
   }
 
@@ -170,6 +176,7 @@ export class Run<T> implements Guard {
       return { status: "rejected", reason };
     } finally {
       this.scope.signal = undefined;
+      clearTimeout(this.overrunTimer);
     }
   }
 
@@ -261,4 +268,11 @@ function mayPrecedeUnlock(error: unknown): error is LockLost {
 
 function messageWithKey(error: TicketlockError, key: string): string {
   return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+}
+
+function warnOfOverrun(key: string): void {
+  process.emitWarning(
+    `the work under the lock ${key} still runs ${OVERRUN_MS / 1000} s after that lock was lost; it has to check its signal to stop`,
+    { code: "TICKETLOCK_WORK_GOES_ON" },
+  );
 }

@@ -81,8 +81,7 @@ export class Session {
   private lastReceived = 0;
   /** The times of the latest messages, by their numbers modulo the length. */
   private readonly sentTimes = new Float64Array(SENT_TIMES_MAX);
-  /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
-  private quietMs = 0;
+  /** The time at which a quiet stream gets a message. */
   private quietEnd = Infinity;
   private isMessageDue = false;
   /** False after the server has refused a probe for good. */
@@ -189,6 +188,11 @@ export class Session {
     this.end(ticket);
   }
 
+  /** Call this when nothing runs under a lost lock any more. If it was given up within its margin, the next holder need not wait. */
+  onWorkEnded(ticket: Ticket): void {
+    this.unlocks.stopAwaitingWork(ticket);
+  }
+
   /** Gives up all unlocks that are left. */
   close(): void {
     this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
@@ -268,7 +272,7 @@ export class Session {
     if (now >= this.leases.checkAt) {
       const expired = this.leases.check(this.tickets, now);
       for (const ticket of expired) {
-        this.expire(ticket);
+        this.expire(ticket, now);
       }
     }
     this.unlocks.reportOverdue(this.runMs, (ticket, error) =>
@@ -328,7 +332,7 @@ export class Session {
       this.leases.heartbeat = { number, sentAt: now };
     }
     this.isMessageDue = false;
-    this.quietEnd = now + this.quietMs;
+    this.quietEnd = now + this.leases.quietMs;
     const heartbeat = hasHeartbeat ? true : undefined;
     return { number, seen: this.lastReceived, heartbeat, calls };
   }
@@ -426,7 +430,7 @@ export class Session {
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
     this.lastError = undefined;
-    this.quietMs = heartbeat;
+    this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
   }
 
@@ -503,6 +507,7 @@ export class Session {
       });
     } else if (revokeRequested) {
       const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
+      ticket.margin?.onRevokeRequested(now + timeLeft);
       this.notify(ticket, {
         kind: "releaseRequested",
         request: { by, message: reason, withinMs: timeLeft },
@@ -542,6 +547,7 @@ export class Session {
       lowestValid = 0,
       previousOutcome,
       ttl = 0,
+      maxHoldLeft = Infinity,
       slot,
       member,
       members,
@@ -560,6 +566,7 @@ export class Session {
       // An older server only names one member.
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
+      ticket.margin?.onGranted(now + maxHoldLeft);
       if (finalAsOf !== undefined) {
         this.onFinalGrant(ticket, finalAsOf, now);
         return;
@@ -578,7 +585,8 @@ export class Session {
   /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
   private onFinalGrant(ticket: Ticket, asOf: number, now: number): void {
     const sentAt = this.sentAt(asOf);
-    const isFresh = sentAt !== undefined && now < sentAt + ticket.grantedMs / 3;
+    const freshMs = this.leases.pauseMs(ticket, ticket.grantedMs);
+    const isFresh = sentAt !== undefined && now < sentAt + freshMs;
     if (isFresh && ticket.request.autoRenew) {
       this.confirm(ticket, sentAt, ticket.grantedMs, now);
     } else {
@@ -593,7 +601,7 @@ export class Session {
     return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : undefined;
   }
 
-  /** Records a lease. The caller gets a new lock as soon as it is certainly held. */
+  /** Records a lease. The caller gets a new lock as soon as it is certainly held, but work does not begin within a doubt. */
   private confirm(
     ticket: Ticket,
     sentAt: number,
@@ -604,7 +612,8 @@ export class Session {
     if (ticket.attachment === "granted") {
       ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
     }
-    if (ticket.phase === "granted" && ticket.heldUntil > now) {
+    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
+    if (ticket.phase === "granted" && now < usableUntil) {
       ticket.phase = "held";
       this.notify(ticket, { kind: "granted" });
     } else if (ticket.phase === "granted") {
@@ -735,8 +744,8 @@ export class Session {
     }
   }
 
-  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. Returns the loss. */
-  expire(ticket: Ticket): LockLost {
+  /** Tells the holder that its lease was not renewed in time, and gives the lock up. Returns the loss. */
+  expire(ticket: Ticket, now: number): LockLost {
     let problem: string;
     if (ticket.expiryReason === "MAX_HOLD") {
       problem = "has reached the end of maxHoldMs";
@@ -750,7 +759,7 @@ export class Session {
       `the lock ${ticket.request.key} ${problem}`,
     );
     this.notify(ticket, { kind: "lost", error });
-    this.unlocks.abandon(ticket);
+    this.unlocks.abandon(ticket, now);
     return error;
   }
 

@@ -2,6 +2,7 @@
 
 import type { LockRequest, Outcome, SessionEvent } from "./api.js";
 import type { LockLost, TicketlockError } from "./errors.js";
+import { Margin } from "./margin.js";
 
 /** A request with checked options. It stays the same if it is made again in another session. */
 export interface Request {
@@ -13,6 +14,8 @@ export interface Request {
   /** The time at which the wait ends: `Infinity` without a limit, and `-Infinity` if the request must not wait at all. */
   waitEnd: number;
   autoRenew: boolean;
+  /** The request comes from `run`, `runMany` or `lead`. */
+  isForWork: boolean;
 }
 
 /** An operator asks for a lock. It is revoked unless it is released in time. */
@@ -114,6 +117,8 @@ export class Ticket {
   confirmedAfter = Infinity;
   expiryReason = "EXPIRED";
   unlock: Unlock | undefined;
+  /** Only set for a lock of work that is renewed automatically. */
+  readonly margin: Margin | undefined;
 
   constructor(
     readonly request: Request,
@@ -121,6 +126,9 @@ export class Ticket {
     readonly observer: { onNotification(notification: Notification): void },
   ) {
     this.ttlMs = request.message.ttl ?? 0;
+    if (request.isForWork && request.autoRenew) {
+      this.margin = new Margin(this);
+    }
   }
 }
 
@@ -139,6 +147,8 @@ export interface Unlock {
   outcome: Outcome | undefined;
   /** The lease has ended in the client, so the server has to treat the lock as lost. */
   isAbandoned: boolean;
+  /** The lock was given up within its margin, and this call waits for the end of its work or its lease. */
+  awaitsWork: boolean;
   /** The lock is handed over instead of released. The call is then sent as a last renewal. */
   isDetach: boolean;
   /** The lease was certain when the unlock began. */

@@ -42,15 +42,28 @@ export class Unlocks {
     this.outbox.addCall(call);
   }
 
-  /** Ends a lock whose lease is over, because a server that restarts would start it again. The holder keeps the rest of the server's lease. */
-  abandon(ticket: Ticket): void {
+  /** Ends a lock that is given up, because a server that restarts would start its lease again. The holder keeps the rest of that lease. */
+  abandon(ticket: Ticket, now: number): void {
     // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
     const outcome: Outcome | undefined = ticket.request.message.lockDelay
       ? { status: "LOST" }
       : undefined;
     const call = this.create(ticket, { outcome, wasHeld: false });
     call.isAbandoned = true;
-    this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
+    if (now < ticket.heldUntil) {
+      call.awaitsWork = true;
+      this.outbox.retry(ticket.leaseEnd, () => this.stopAwaitingWork(ticket));
+    } else {
+      this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
+    }
+  }
+
+  /** Schedules the unlock of a lock that was given up within its margin, unless that has happened before. */
+  stopAwaitingWork({ unlock }: Ticket): void {
+    if (unlock?.awaitsWork) {
+      unlock.awaitsWork = false;
+      this.outbox.addCall(unlock);
+    }
   }
 
   /** Reports the unlocks whose callers have waited long enough, each only once. The unlocks themselves continue. */
@@ -117,6 +130,7 @@ export class Unlocks {
       outcome,
       wasHeld,
       isAbandoned: false,
+      awaitsWork: false,
       isDetach,
       isRepeated: false,
       isDelayed: false,

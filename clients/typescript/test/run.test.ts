@@ -1,6 +1,7 @@
 // Goal: `run` keeps its promises in the cases that are special to Node.js: signals, a blocked event loop, and asynchronous contexts.
 
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
 import { getEventListeners, once } from "node:events";
 import { test } from "node:test";
@@ -11,6 +12,7 @@ import {
   type Lock,
   type WorkInterrupted,
 } from "../dist/index.js";
+import { clock } from "../dist/clock.js";
 import { Stalls } from "../dist/stalls.js";
 import { BINARY, connect, lossOf, run, script, serve } from "./servers.js";
 
@@ -175,6 +177,41 @@ test("close keeps the lock of withLock until a re-entry by run has ended", async
     assert(await other.tryLock("k"));
   });
   await assert.rejects(outer, { name: "LockLost", reason: "CLOSED" });
+});
+
+test("a task of a shared queue escapes the work that starts it with AsyncResource.bind", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const task = () => client.run("next", () => "has run");
+  const bound = AsyncResource.bind(task);
+  const stop = new AbortController();
+  await client.run("k", { signal: stop.signal }, async () => {
+    stop.abort();
+    await assert.rejects(task(), /the enclosing work was told to stop/);
+    assert.equal(await bound(), "has run");
+  });
+});
+
+test("a lock that is lost within its margin is given up when its last callback has ended", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const finish = new AbortController();
+  let inner: Promise<unknown> | undefined;
+  const outer = client.run("k", { ttlMs: 600_000 }, async (lock, signal) => {
+    inner = client.withLock("k", { reentrant: true }, () =>
+      once(finish.signal, "abort"),
+    );
+    // The session does this at the end of a doubt.
+    lock["connection"].session.expire(lock["ticket"], clock());
+    lock["connection"].wake();
+    await once(signal, "abort");
+    await assert.rejects(lock.unlock(), LockLost);
+  });
+  await assert.rejects(outer, { name: "WorkInterrupted", reason: "EXPIRED" });
+  assert.equal(await client.tryLock("k"), null);
+
+  finish.abort();
+  await assert.rejects(inner!, LockLost);
+  const next = await client.lock("k", { waitTimeoutMs: 60_000 });
+  assert(next.isHeld);
 });
 
 test("work that awaits close leaves its lock to the lease", async (t) => {

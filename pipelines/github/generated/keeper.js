@@ -408,6 +408,7 @@ var sessionEvent = message({
       lowestValid: [3, integer],
       ttl: [4, duration],
       previousOutcome: [7, outcome],
+      maxHoldLeft: [8, duration],
       slot: [9, integer],
       member: [10, text],
       members: [11, repeated(text)]
@@ -922,6 +923,78 @@ function sleep(milliseconds, signal2) {
   });
 }
 
+// ../../clients/typescript/src/margin.ts
+var TTL_MIN_MS = 3e3;
+var LEASE_PART = 1 / 6;
+var MARGIN_MAX_MS = 5e3;
+var DOUBT_MAX_MS = 1e3;
+var LATE_MS = 100;
+var Margin = class {
+  constructor(lease) {
+    this.lease = lease;
+  }
+  lease;
+  /** The time at which `maxHoldMs` or a revoke ends the lock, whatever the client does. */
+  deadline = Infinity;
+  /** The server has shortened a lease because of that deadline. */
+  isLeaseCut = false;
+  /** Set while the client waits for a renewal for the last time. */
+  doubt;
+  /** The time at which a doubt has to begin, so that it ends when the margin begins. */
+  get doubtFrom() {
+    return this.lease.heldUntil - this.marginMs - this.doubtMs;
+  }
+  /** A request can get several grants before its work begins, each with its own end of `maxHoldMs`. */
+  onGranted(deadline) {
+    this.deadline = deadline;
+    this.isLeaseCut = false;
+  }
+  onRevokeRequested(deadline) {
+    this.deadline = Math.min(this.deadline, deadline);
+  }
+  onConfirmed(leaseMs) {
+    this.doubt = void 0;
+    if (this.deadline < Infinity && leaseMs + CLOCK_MS < this.lease.ttlMs) {
+      this.isLeaseCut = true;
+    }
+  }
+  /** Shortens the pause before a renewal, so that the margin costs no outage that the lock would survive without it. */
+  shorten(pauseMs2, heartbeatMs) {
+    const { marginMs } = this;
+    if (marginMs === 0) {
+      return pauseMs2;
+    }
+    const usualMs = Math.min(pauseMs2, heartbeatMs);
+    return usualMs - Math.min(marginMs, usualMs / 2);
+  }
+  /** Returns the time of the next check. If that has come, the lock is lost. Otherwise, the caller must start a renewal that is due. */
+  check(now) {
+    if (this.marginMs === 0) {
+      return Infinity;
+    }
+    if (now < this.doubtFrom) {
+      return this.doubtFrom;
+    }
+    if (!this.doubt) {
+      this.doubt = { end: now + this.doubtMs, isRepeated: false };
+    } else if (now > this.doubt.end + LATE_MS && !this.doubt.isRepeated) {
+      this.doubt = { end: now + this.doubtMs, isRepeated: true };
+    }
+    return this.doubt.end;
+  }
+  get marginMs() {
+    const { ttlMs, leaseEnd } = this.lease;
+    const isLastLease = this.isLeaseCut || leaseEnd >= this.deadline;
+    if (isLastLease || ttlMs < TTL_MIN_MS) {
+      return 0;
+    }
+    return Math.min(ttlMs * LEASE_PART, MARGIN_MAX_MS);
+  }
+  get doubtMs() {
+    return Math.min(this.marginMs / 2, DOUBT_MAX_MS);
+  }
+};
+
 // ../../clients/typescript/src/ticket.ts
 function dependsOnArrival({ message: message2 }) {
   return Boolean(message2.newest) && message2.sequence === void 0;
@@ -941,6 +1014,9 @@ var Ticket = class {
     this.requestId = requestId;
     this.observer = observer;
     this.ttlMs = request2.message.ttl ?? 0;
+    if (request2.isForWork && request2.autoRenew) {
+      this.margin = new Margin(this);
+    }
   }
   request;
   requestId;
@@ -984,6 +1060,8 @@ var Ticket = class {
   confirmedAfter = Infinity;
   expiryReason = "EXPIRED";
   unlock;
+  /** Only set for a lock of work that is renewed automatically. */
+  margin;
 };
 
 // ../../clients/typescript/src/lock.ts
@@ -1208,7 +1286,8 @@ function toRequest(key, options, now, waitMode) {
     message: message2,
     bytes: bytes2,
     waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
-    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true
+    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
+    isForWork: false
   };
 }
 function toOutcome(options, isJob2 = false) {
@@ -1659,6 +1738,13 @@ var Lock = class {
       this.onClientClosed();
     }
   }
+  /** @internal Call this when the last callback under the lock has ended. */
+  onUnused() {
+    if (this.loss) {
+      this.connection.session.onWorkEnded(this.ticket);
+      this.connection.wake();
+    }
+  }
   /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
   onClientClosed() {
     if (this.state === "held" && this.guards?.size) {
@@ -1690,7 +1776,7 @@ var Lock = class {
   /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
   checkLease() {
     if (this.ticket.phase === "held" && !this.isHeld) {
-      this.onEnded(this.connection.session.expire(this.ticket));
+      this.onEnded(this.connection.session.expire(this.ticket, clock()));
       this.connection.wake();
     }
   }
@@ -1981,7 +2067,7 @@ var Hold = class {
   /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
   async leaveWithSuccess(isJob2) {
     const { lock } = this;
-    this.users -= 1;
+    this.leave();
     if (this.users === 0 && isJob2) {
       await lock.unlock({ success: true });
     } else if (this.users === 0) {
@@ -1996,7 +2082,7 @@ var Hold = class {
     }
   }
   async leaveWithFailure(isJob2) {
-    this.users -= 1;
+    this.leave();
     if (this.users === 0) {
       await this.lock.unlock({ success: false });
     } else if (isJob2) {
@@ -2005,7 +2091,7 @@ var Hold = class {
   }
   /** For a callback that has never begun. */
   async leaveWithoutOutcome() {
-    this.users -= 1;
+    this.leave();
     if (this.users === 0) {
       await this.lock.finish(void 0);
     }
@@ -2018,6 +2104,12 @@ var Hold = class {
       this.hasWarned = true;
       const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
       process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
+    }
+  }
+  leave() {
+    this.users -= 1;
+    if (this.users === 0) {
+      this.lock.onUnused();
     }
   }
 };
@@ -2516,6 +2608,7 @@ function toSortedKeys(keys) {
 // ../../clients/typescript/src/run.ts
 import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
 var UNLOCK_WAIT_MS = 250;
+var OVERRUN_MS = 5e3;
 var KEY_LENGTH_MAX = 200;
 var Run = class {
   constructor(plan) {
@@ -2537,6 +2630,7 @@ var Run = class {
   holds = [];
   scope;
   isJob;
+  overrunTimer;
   async execute() {
     try {
       await this.acquireAll();
@@ -2565,6 +2659,9 @@ var Run = class {
       loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
     }
     this.loss ??= loss;
+    if (this.scope.signal) {
+      this.overrunTimer ??= setTimeout3(warnOfOverrun, OVERRUN_MS, key).unref();
+    }
     this.tell(loss);
   }
   tell(reason) {
@@ -2631,6 +2728,7 @@ var Run = class {
       return { status: "rejected", reason };
     } finally {
       this.scope.signal = void 0;
+      clearTimeout3(this.overrunTimer);
     }
   }
   /** Releases all locks at the same time, and returns the errors. */
@@ -2699,6 +2797,12 @@ function mayPrecedeUnlock(error) {
 }
 function messageWithKey(error, key) {
   return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+}
+function warnOfOverrun(key) {
+  process.emitWarning(
+    `the work under the lock ${key} still runs ${OVERRUN_MS / 1e3} s after that lock was lost; it has to check its signal to stop`,
+    { code: "TICKETLOCK_WORK_GOES_ON" }
+  );
 }
 
 // ../../clients/typescript/src/leader.ts
@@ -2803,11 +2907,11 @@ function warn(key, text2) {
 }
 
 // ../../clients/typescript/src/leases.ts
-var LEASE_PART = 0.98;
+var LEASE_PART2 = 0.98;
 var RENEW_MS = 50;
 var UNSENT = Infinity;
 function certainUntil(sentAt, leaseMs) {
-  return sentAt + leaseMs * LEASE_PART - CLOCK_MS;
+  return sentAt + leaseMs * LEASE_PART2 - CLOCK_MS;
 }
 var Leases = class {
   constructor(outbox) {
@@ -2818,9 +2922,11 @@ var Leases = class {
   checkAt = Infinity;
   /** The heartbeat that has no response yet. `number` is that of its message, or `UNSENT`. */
   heartbeat;
+  /** Proxies end a quiet stream, so the server asks for a message after at most this time. */
+  quietMs = 0;
   /** Records a lease that the server has confirmed, and plans its renewal. It never shortens an earlier one. */
   extend(ticket, sentAt, leaseMs, now) {
-    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
+    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART2) {
       ticket.expiryReason = "MAX_HOLD";
     }
     ticket.heldUntil = Math.max(
@@ -2828,12 +2934,19 @@ var Leases = class {
       certainUntil(sentAt, leaseMs)
     );
     ticket.leaseEnd = Math.max(ticket.leaseEnd, now + leaseMs + CLOCK_MS);
+    ticket.margin?.onConfirmed(leaseMs);
     if (ticket.request.autoRenew) {
-      const pauseMs2 = Math.max(RENEW_MS, (ticket.heldUntil - sentAt) / 3);
+      const pauseMs2 = this.pauseMs(ticket, ticket.heldUntil - sentAt);
       ticket.renewFrom = sentAt + pauseMs2 / 2;
       ticket.renewAt = sentAt + pauseMs2;
     }
     this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
+  }
+  /** Returns the time from the start of a lease to its renewal. */
+  pauseMs({ margin }, leaseMs) {
+    const thirdMs = leaseMs / 3;
+    const pauseMs2 = margin?.shorten(thirdMs, this.quietMs) ?? thirdMs;
+    return Math.max(RENEW_MS, pauseMs2);
   }
   /** Schedules a `renew` call, which also acknowledges a grant. */
   renew(ticket) {
@@ -2858,7 +2971,7 @@ var Leases = class {
       }
     }
   }
-  /** Starts the renewals that are due, and returns the locks whose lease has ended. It visits each ticket once. */
+  /** Starts the renewals that are due, and returns the locks that have to be given up. It visits each ticket once. */
   check(tickets, now) {
     const expired = [];
     const due = [];
@@ -2867,11 +2980,13 @@ var Leases = class {
       if (ticket.phase !== "held") {
         continue;
       }
-      if (ticket.heldUntil <= now) {
+      const marginCheckAt = ticket.margin?.check(now) ?? Infinity;
+      const endCheckAt = Math.min(ticket.heldUntil, marginCheckAt);
+      if (endCheckAt <= now) {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(next, ticket.heldUntil);
+      next = Math.min(next, endCheckAt);
       if (now < ticket.renewFrom) {
         next = Math.min(next, ticket.renewAt);
       } else if (ticket.attachment === "granted" || ticket.isPaused) {
@@ -2927,7 +3042,7 @@ var Leases = class {
   }
 };
 function isKeptByHeartbeats(ticket) {
-  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
+  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART2;
 }
 
 // ../../clients/typescript/src/metadata.ts
@@ -4029,7 +4144,7 @@ import { clearTimeout as clearTimeout4, setImmediate as setImmediate3, setTimeou
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
 var STALLS_MAX = 16;
-var LEASE_PART2 = 1 / 3;
+var LEASE_PART3 = 1 / 3;
 var Stalls = class {
   recent = [];
   dueAt = Infinity;
@@ -4048,7 +4163,7 @@ var Stalls = class {
     const current = { start: this.dueAt, end: now };
     for (const { start, end } of [current, ...this.recent]) {
       const overlapMs = Math.min(end, lease.end) - Math.max(start, lease.start);
-      if (overlapMs >= (lease.end - lease.start) * LEASE_PART2) {
+      if (overlapMs >= (lease.end - lease.start) * LEASE_PART3) {
         return end - start;
       }
     }
@@ -4682,12 +4797,24 @@ var Unlocks = class {
     const call = this.create(ticket, ending);
     this.outbox.addCall(call);
   }
-  /** Ends a lock whose lease is over, because a server that restarts would start it again. The holder keeps the rest of the server's lease. */
-  abandon(ticket) {
+  /** Ends a lock that is given up, because a server that restarts would start its lease again. The holder keeps the rest of that lease. */
+  abandon(ticket, now) {
     const outcome2 = ticket.request.message.lockDelay ? { status: "LOST" } : void 0;
     const call = this.create(ticket, { outcome: outcome2, wasHeld: false });
     call.isAbandoned = true;
-    this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
+    if (now < ticket.heldUntil) {
+      call.awaitsWork = true;
+      this.outbox.retry(ticket.leaseEnd, () => this.stopAwaitingWork(ticket));
+    } else {
+      this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
+    }
+  }
+  /** Schedules the unlock of a lock that was given up within its margin, unless that has happened before. */
+  stopAwaitingWork({ unlock }) {
+    if (unlock?.awaitsWork) {
+      unlock.awaitsWork = false;
+      this.outbox.addCall(unlock);
+    }
   }
   /** Reports the unlocks whose callers have waited long enough, each only once. The unlocks themselves continue. */
   reportOverdue(runMs, report2) {
@@ -4744,6 +4871,7 @@ var Unlocks = class {
       outcome: outcome2,
       wasHeld,
       isAbandoned: false,
+      awaitsWork: false,
       isDetach,
       isRepeated: false,
       isDelayed: false,
@@ -4846,8 +4974,7 @@ var Session = class {
   lastReceived = 0;
   /** The times of the latest messages, by their numbers modulo the length. */
   sentTimes = new Float64Array(SENT_TIMES_MAX);
-  /** Proxies end a quiet stream, so a message follows after at most `quietMs`. */
-  quietMs = 0;
+  /** The time at which a quiet stream gets a message. */
   quietEnd = Infinity;
   isMessageDue = false;
   /** False after the server has refused a probe for good. */
@@ -4921,6 +5048,10 @@ var Session = class {
   forget(ticket) {
     this.end(ticket);
   }
+  /** Call this when nothing runs under a lost lock any more. If it was given up within its margin, the next holder need not wait. */
+  onWorkEnded(ticket) {
+    this.unlocks.stopAwaitingWork(ticket);
+  }
   /** Gives up all unlocks that are left. */
   close() {
     this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
@@ -4988,7 +5119,7 @@ var Session = class {
     if (now >= this.leases.checkAt) {
       const expired = this.leases.check(this.tickets, now);
       for (const ticket of expired) {
-        this.expire(ticket);
+        this.expire(ticket, now);
       }
     }
     this.unlocks.reportOverdue(
@@ -5046,7 +5177,7 @@ var Session = class {
       this.leases.heartbeat = { number, sentAt: now };
     }
     this.isMessageDue = false;
-    this.quietEnd = now + this.quietMs;
+    this.quietEnd = now + this.leases.quietMs;
     const heartbeat = hasHeartbeat ? true : void 0;
     return { number, seen: this.lastReceived, heartbeat, calls };
   }
@@ -5127,7 +5258,7 @@ var Session = class {
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
     this.lastError = void 0;
-    this.quietMs = heartbeat;
+    this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
   }
   /** Ends all locks that were granted with another store, because the present one does not know them. */
@@ -5193,6 +5324,7 @@ var Session = class {
       });
     } else if (revokeRequested) {
       const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
+      ticket.margin?.onRevokeRequested(now + timeLeft);
       this.notify(ticket, {
         kind: "releaseRequested",
         request: { by, message: reason, withinMs: timeLeft }
@@ -5227,6 +5359,7 @@ var Session = class {
     lowestValid = 0,
     previousOutcome,
     ttl = 0,
+    maxHoldLeft = Infinity,
     slot,
     member,
     members
@@ -5240,6 +5373,7 @@ var Session = class {
       ticket.slot = slot;
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
+      ticket.margin?.onGranted(now + maxHoldLeft);
       if (finalAsOf !== void 0) {
         this.onFinalGrant(ticket, finalAsOf, now);
         return;
@@ -5256,7 +5390,8 @@ var Session = class {
   /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
   onFinalGrant(ticket, asOf, now) {
     const sentAt = this.sentAt(asOf);
-    const isFresh = sentAt !== void 0 && now < sentAt + ticket.grantedMs / 3;
+    const freshMs = this.leases.pauseMs(ticket, ticket.grantedMs);
+    const isFresh = sentAt !== void 0 && now < sentAt + freshMs;
     if (isFresh && ticket.request.autoRenew) {
       this.confirm(ticket, sentAt, ticket.grantedMs, now);
     } else {
@@ -5269,13 +5404,14 @@ var Session = class {
     const isKnown = number > 0 && age >= 0 && age < SENT_TIMES_MAX;
     return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : void 0;
   }
-  /** Records a lease. The caller gets a new lock as soon as it is certainly held. */
+  /** Records a lease. The caller gets a new lock as soon as it is certainly held, but work does not begin within a doubt. */
   confirm(ticket, sentAt, leaseMs, now) {
     this.leases.extend(ticket, sentAt, leaseMs, now);
     if (ticket.attachment === "granted") {
       ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
     }
-    if (ticket.phase === "granted" && ticket.heldUntil > now) {
+    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
+    if (ticket.phase === "granted" && now < usableUntil) {
       ticket.phase = "held";
       this.notify(ticket, { kind: "granted" });
     } else if (ticket.phase === "granted") {
@@ -5377,8 +5513,8 @@ var Session = class {
       });
     }
   }
-  /** Tells the holder that its lease has ended without a renewal, and gives the lock up. Returns the loss. */
-  expire(ticket) {
+  /** Tells the holder that its lease was not renewed in time, and gives the lock up. Returns the loss. */
+  expire(ticket, now) {
     let problem;
     if (ticket.expiryReason === "MAX_HOLD") {
       problem = "has reached the end of maxHoldMs";
@@ -5392,7 +5528,7 @@ var Session = class {
       `the lock ${ticket.request.key} ${problem}`
     );
     this.notify(ticket, { kind: "lost", error });
-    this.unlocks.abandon(ticket);
+    this.unlocks.abandon(ticket, now);
     return error;
   }
   /**
@@ -5746,6 +5882,9 @@ var Client = class {
   plan(keys, options, work) {
     const now = clock();
     const requests = keys.map((key) => toRequest(key, options, now, "wait"));
+    for (const request2 of requests) {
+      request2.isForWork = true;
+    }
     const isReentrant = toFlag("reentrant", options.reentrant) ?? false;
     if (this.closing) {
       throw closed();
