@@ -6,12 +6,16 @@ Each client has a program in `CLIENTS`. It gets one of these tasks as its argume
     pairs SERVICE ADDRESS WORKERS KEYS SECONDS   {"pairs_per_second": …, "median_microseconds": …}
         SERVICE is `ticketlock`, `redis`, or one of `FURTHER_RIVALS`.
         Worker N locks and unlocks the key N % KEYS. A warm-up is not measured.
+        With `ticketlock`, it calls `run` or `WithLock` with work that does nothing. If the variable BENCH_FORM is `plain`, it takes
+        the plain lock instead.
     burst ADDRESS COUNT                          {"failures": …, "seconds": …}
         Requests COUNT free keys at once, and then releases them at once.
     hold ADDRESS COUNT TTL SECONDS               {"lost": …, "cpu_percent": …}
         Holds COUNT locks with a lease of TTL seconds. The processor time only counts while it holds them.
 
 An ADDRESS is HOST:PORT. If the variable HAS_DELEX is set, the Redis server has the command DELEX, so an unlock needs no script.
+
+Each ratio is the figure of `run` divided by that of its rival. The rival `plain` is Ticketlock's own plain lock.
 """
 
 import argparse
@@ -69,6 +73,7 @@ FURTHER_RIVALS = {
     "go": ["redsync"],
     "java": ["redisson"],
 }
+PLAIN_LOCK = "plain"
 # The title, the numbers of workers and of keys, and the figure.
 COMPARISONS = {
     "pairs": ("pairs per second, 64 workers", 64, 64, "pairs_per_second"),
@@ -87,6 +92,13 @@ def parse_arguments() -> argparse.Namespace:
         nargs="+",
         choices=[*COMPARISONS, *LOADS],
         default=[*COMPARISONS, *LOADS],
+    )
+    parser.add_argument(
+        "--without",
+        nargs="+",
+        default=[],
+        metavar="RIVAL",
+        help="the rivals to leave out",
     )
     parser.add_argument("--rounds", type=int, default=5, help="of each comparison")
     parser.add_argument("--seconds", type=float, default=3, help="of each round")
@@ -154,7 +166,7 @@ def main() -> None:
             "client",
             "measure",
             "rival",
-            "Ticketlock",
+            "Ticketlock's run",
             "the rival",
             "ratio: median",
             "lowest",
@@ -193,28 +205,28 @@ def install_hiredis() -> None:
 
 def compare(client: str, comparison: str, arguments: argparse.Namespace) -> None:
     title, workers, keys, figure = COMPARISONS[comparison]
-    rivals = ["redis", *FURTHER_RIVALS.get(client, [])]
+    all_rivals = ["redis", *FURTHER_RIVALS.get(client, []), PLAIN_LOCK]
+    rivals = [it for it in all_rivals if it not in arguments.without]
     if "hiredis" in rivals:
         install_hiredis()
-    figures: dict[str, list[float]] = {
-        service: [] for service in ["ticketlock", *rivals]
-    }
+    services = ["ticketlock", *rivals]
+    figures: dict[str, list[float]] = {service: [] for service in services}
+
     with ticketlock(arguments) as ours, redis(arguments) as theirs:
-        services = [("ticketlock", ours), *((rival, theirs) for rival in rivals)]
+        size = [workers, keys, arguments.seconds]
         for _ in range(arguments.rounds):
-            for service, address in services:
-                figures[service].append(
-                    run(
-                        client,
-                        "pairs",
-                        service,
-                        address,
-                        workers,
-                        keys,
-                        arguments.seconds,
-                    )[figure]
-                )
+            for service in services:
+                if service == "ticketlock":
+                    result = run(client, "pairs", service, ours, *size)
+                elif service == PLAIN_LOCK:
+                    result = run(
+                        client, "pairs", "ticketlock", ours, *size, form=PLAIN_LOCK
+                    )
+                else:
+                    result = run(client, "pairs", service, theirs, *size)
+                figures[service].append(result[figure])
             services.reverse()
+
     for rival in rivals:
         ratios = [
             one / other
@@ -254,12 +266,13 @@ def load(client: str, kind: str, is_busy: bool, arguments: argparse.Namespace) -
     return not result.get("failures") and not result.get("lost")
 
 
-def run(client: str, *task: object) -> dict[str, float]:
+def run(client: str, *task: object, form: str = "run") -> dict[str, float]:
     environment = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith("TICKETLOCK_")
     }
+    environment["BENCH_FORM"] = form
     environment["PYTHONPATH"] = str(ROOT / "clients/python/src")
     if "hiredis" in task:
         environment["PYTHONPATH"] += f":{HIREDIS}"
