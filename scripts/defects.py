@@ -388,12 +388,12 @@ DEFECTS = [
      "keys.iter().map(", "keys.iter().rev().map(", [*SCENARIOS, "services::rust::keys_are_locked_in_the_order"]),
     ("rust-unlock-overtaken", "calls in Rust keep their order after a reconnect", SESSION + "events.rs",
      "ids.sort_unstable();", "", [*SCENARIOS, "services::rust::a_request_follows_its_own_unlock"]),
-    ("python-loss-hidden", "`run` in Python reports a loss during the work", "clients/python/src/ticketlock/_runs.py",
-     "if loss := self.loss():", "if loss := None:", [*SCENARIOS, "services::python::loss_during"]),
-    ("python-close-unlocks-work", "a closed client in Python keeps the lock of work that still runs", "clients/python/src/ticketlock/_runs.py",
-     "claim.outlasts_close = True", "pass", [*SCENARIOS, "services::python::shutdown_during"]),
-    ("python-cancel-unlocks-work", "a cancelled task keeps its lock until the work has ended", "clients/python/src/ticketlock/_work.py",
-     "run.cancel()", "return run.cancel()", [*SCENARIOS, "services::asyncio::cancellation_during"]),
+    ("python-loss-hidden", "`run` in Python reports a loss during the work", "clients/python/src/ticketlock/_ending.py",
+     "if loss := release.loss:", "if loss := None:", [*SCENARIOS, "services::python::loss_during"]),
+    ("python-close-unlocks-work", "a closed client in Python keeps the lock of work that still runs", "clients/python/src/ticketlock/_steps.py",
+     "claim_of_work.outlasts_close = True", "pass", [*SCENARIOS, "services::python::shutdown_during"]),
+    ("python-cancel-unlocks-work", "a cancelled task keeps its lock until the work has ended", "clients/python/src/ticketlock/_attempt.py",
+     "self._stop.give_up(Cause.CANCELLED)", "self._stop.give_up(Cause.CANCELLED); raise", [*SCENARIOS, "services::asyncio::cancellation_during"]),
 ]
 
 

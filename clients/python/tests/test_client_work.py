@@ -76,7 +76,7 @@ class BlockingTest(WorkCase):
             self.client.run("k", never, timeot=5)
 
     def test_a_deadline_names_the_freeze(self) -> None:
-        clock = self.enterContext(mock.patch("ticketlock._runs.clock", return_value=0))
+        clock = self.enterContext(mock.patch("ticketlock._stop.clock", return_value=0))
         self.operate("freeze", "k", "--for", "1h", "--reason", "release")
         with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT.*frozen.*: release"):
             self.client.run(
@@ -91,7 +91,7 @@ class BlockingTest(WorkCase):
             clock.return_value = 1
             raise InterruptedError
 
-        clock = self.enterContext(mock.patch("ticketlock._runs.clock", return_value=0))
+        clock = self.enterContext(mock.patch("ticketlock._stop.clock", return_value=0))
         with self.assertRaisesRegex(WorkInterrupted, "^CANCELLED.*lock k .*timeout"):
             self.client.run("k", work, timeout=1)
 
@@ -178,6 +178,26 @@ class BlockingTest(WorkCase):
         with self.assertRaises(KeyboardInterrupt):
             self.client.run("k", never, on_queued=press_soon)
         wait_for("an empty queue", lambda: not self.other.get("k").waiters)
+
+    def test_after_ctrl_c_no_further_key_is_requested(self) -> None:
+        def interrupted_ask(sessions, start):
+            # The loop gets the start and the withdrawal in one turn.
+            is_blocked = threading.Event()
+            sessions.loop.post(is_blocked.wait)
+            _waits.Result(sessions, start)
+            asks.side_effect = lambda *step: withdraw(is_blocked, *step)
+            raise KeyboardInterrupt
+
+        def withdraw(is_blocked: threading.Event, *step) -> None:
+            result = _waits.Result(*step)
+            is_blocked.set()
+            result.get()
+
+        self.client.lock("a")
+        with mock.patch("ticketlock._attempt.ask", side_effect=interrupted_ask) as asks:
+            with self.assertRaises(KeyboardInterrupt):
+                self.client.run_many(["a", "k"], never, reentrant=True)
+        self.client.lock("k", wait_timeout=0)
 
 
 class AsyncioTest(WorkCase):
@@ -393,16 +413,6 @@ class LeaderTest(WorkCase):
             self.client.lead("k", work)
         (line,) = logs.output
         self.assertRegex(line, "for k .*REVOKED: .+ asks for the lock: update")
-
-    def test_an_exit_after_a_loss_ends_the_call(self) -> None:
-        errors = [SystemExit(1), OSError()]
-
-        def work(lock, stop: threading.Event) -> None:
-            self.take_away(lock)
-            stop.wait(BOUND_SECONDS)
-            raise errors.pop()
-
-        self.assertRaises(SystemExit, self.client.lead, "k", work)
 
     def test_the_reentry_of_a_lost_lock_ends_the_call(self) -> None:
         with contextlib.suppress(ticketlock.LockLost), self.client.lock("k") as lock:

@@ -88,7 +88,7 @@ class Configuration:
 
 
 class OpenRun(Protocol):
-    """A `Run`, for whose end `close` waits."""
+    """A run, for whose end `close` waits."""
 
     def on_close(self) -> None: ...
 

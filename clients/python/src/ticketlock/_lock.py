@@ -24,7 +24,7 @@ from ticketlock._margins import Margin
 from ticketlock._options import Options
 from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
-from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
+from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
 
 if TYPE_CHECKING:
@@ -111,11 +111,6 @@ class BaseLock:
         )
 
 
-def is_busy(refusal: NotAcquired) -> bool:
-    """False if the job is done or outdated, so `try_lock` must raise the refusal."""
-    return refusal.reason not in ("ALREADY_DONE", "REPLACED")
-
-
 class Claim:
     __slots__ = (
         "sessions",
@@ -150,7 +145,7 @@ class Claim:
         # The program has called `unlock`, with any result, or has cancelled the request.
         self.is_given_back = False
         self.lost_claims: _callers.LostClaims | None = None
-        # A `Run` releases this claim when its work has ended, and `close` never does.
+        # A run releases this claim when its work has ended, and `close` never does.
         self.outlasts_close = False
         # The unlock has reported neither a success nor a failure.
         self._lacks_outcome = False
@@ -168,6 +163,16 @@ class Claim:
         if self.is_stopped or not self.hold or self.is_inherited():
             return 0.0
         return max(0.0, self.hold.ticket.deadline - clock())
+
+    def has_lapsed(self) -> bool:
+        """True if the lock is lost or its lease is over, but not if the program has
+        released or detached it. Any thread may call this.
+        """
+        if self.is_stopped or not self.hold:
+            has_lapsed = self.reason is not None
+        else:
+            has_lapsed = self.hold.ticket.deadline <= clock()
+        return has_lapsed and not self.is_inherited()
 
     def check_process(self) -> None:
         """Any thread may call this."""

@@ -25,13 +25,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from ticketlock import _callers, _options, _process, _work
+from ticketlock import _callers, _options, _process
+from ticketlock._attempt import attempt_in_task
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
+from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
 from ticketlock._loops import AsyncioLoop
 from ticketlock._options import UNSTATED, Options, Seconds
-from ticketlock._runs import Run
+from ticketlock._plan import Plan, check_work, for_all_keys, for_one_key
 from ticketlock._ticket import Done
 from ticketlock.errors import (
     AlreadyDone,
@@ -182,9 +184,9 @@ class Client:
                 its success.
             Error: After any other error of this library, the work never began.
         """
-        _work.check(work, is_blocking=False)
-        run = self._new_run([key], timeout, options)
-        return run.result(await _work.in_task(run, _work.for_one_key(work, Lock)))
+        check_work(work, is_blocking=False)
+        plan = self._plan([key], timeout, options)
+        return conclude(await attempt_in_task(plan, for_one_key(work, Lock)))
 
     async def run_many(
         self,
@@ -203,9 +205,9 @@ class Client:
         If a lock is lost during the wait for another one, the call raises `LockLost`,
         and the work never begins. After any failure, it releases the locks that it has.
         """
-        _work.check(work, is_blocking=False)
-        run = self._new_run(_options.sorted_keys(keys), timeout, options)
-        return run.result(await _work.in_task(run, _work.for_all_keys(work, Lock)))
+        check_work(work, is_blocking=False)
+        plan = self._plan(_options.sorted_keys(keys), timeout, options)
+        return conclude(await attempt_in_task(plan, for_all_keys(work, Lock)))
 
     async def lead(
         self,
@@ -222,14 +224,14 @@ class Client:
         or the client is closed. It also raises the errors that a retry cannot cure, such
         as a missing permission. It has neither `timeout` nor `wait_timeout`.
         """
-        _work.check(work, is_blocking=False)
-        candidate = Candidate(options)
+        check_work(work, is_blocking=False)
+        candidate = Candidate(key, options)
         while True:
-            run = self._new_run([key], None, options)
-            candidate.prepare(run)
-            value = await _work.in_task(run, _work.for_one_key(work, Lock))
-            if not candidate.continues_after(run):
-                return run.result(value)
+            plan = candidate.next_term(self._plan([key], None, options))
+            ending = await attempt_in_task(plan, for_one_key(work, Lock))
+            if not queues_again(ending):
+                return conclude(ending)
+            candidate.queue_again(ending)
 
     def lock(
         self,
@@ -378,7 +380,7 @@ class Client:
         try:
             return await Request(self._claim(options))
         except NotAcquired as refusal:
-            if is_busy(refusal):
+            if refusal._is_retryable():
                 return None
             raise
 
@@ -485,13 +487,13 @@ class Client:
             asyncio.get_running_loop(), sessions, operation, sessions, *arguments
         )
 
-    def _new_run(
+    def _plan(
         self, keys: list[str], timeout: Seconds | None, options: Mapping[str, Any]
-    ) -> Run[asyncio.Event]:
+    ) -> Plan:
         seconds = _options.limit("timeout", timeout)
         arguments = _options.for_run(Client.lock, options)
         claims = [self._claim(Options.of(key, arguments)) for key in keys]
-        return Run(claims, _callers.this_task(), asyncio.Event(), timeout=seconds)
+        return Plan(claims[0].sessions, claims, _callers.this_task(), seconds)
 
     def _claim(self, options: Options) -> Claim:
         if options.callbacks:

@@ -15,15 +15,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from ticketlock import _options, _process, _work, aio
+from ticketlock import _options, _process, aio
+from ticketlock._attempt import attempt_in_thread
 from ticketlock._client import Configuration, Sessions
+from ticketlock._ending import conclude, queues_again
 from ticketlock._leader import Candidate
-from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim, is_busy
+from ticketlock._lock import CANCEL_SECONDS, BaseLock, Claim
 from ticketlock._loops import Task
 from ticketlock._options import UNSTATED, Options, Seconds
-from ticketlock._runs import Run
+from ticketlock._plan import Plan, check_work, for_all_keys, for_one_key
 from ticketlock._threads import CallbackThread, ThreadLoop
-from ticketlock._waits import POLL_SECONDS, Result, ask, new_event
+from ticketlock._waits import POLL_SECONDS, Result, ask
 from ticketlock.errors import LockLost, NotAcquired, Unavailable
 from ticketlock.info import LockInfo, ReleaseRequest, WaitDetails
 
@@ -94,9 +96,9 @@ class Client:
         Another thread or a signal handler can set `cancel`. That ends the wait with
         `NotAcquired`, or sets `stop` if the work has begun.
         """
-        _work.check(work, is_blocking=True)
-        run = self._new_run([key], timeout, cancel, options)
-        return run.result(_work.in_thread(run, _work.for_one_key(work, Lock)))
+        check_work(work, is_blocking=True)
+        plan = self._plan([key], timeout, cancel, options)
+        return conclude(attempt_in_thread(plan, for_one_key(work, Lock)))
 
     def run_many(
         self,
@@ -111,9 +113,9 @@ class Client:
 
         See `ticketlock.aio.Client.run_many`.
         """
-        _work.check(work, is_blocking=True)
-        run = self._new_run(_options.sorted_keys(keys), timeout, cancel, options)
-        return run.result(_work.in_thread(run, _work.for_all_keys(work, Lock)))
+        check_work(work, is_blocking=True)
+        plan = self._plan(_options.sorted_keys(keys), timeout, cancel, options)
+        return conclude(attempt_in_thread(plan, for_all_keys(work, Lock)))
 
     def lead(
         self,
@@ -127,14 +129,14 @@ class Client:
 
         See `ticketlock.aio.Client.lead`. Set `cancel` to end the call.
         """
-        _work.check(work, is_blocking=True)
-        candidate = Candidate(options)
+        check_work(work, is_blocking=True)
+        candidate = Candidate(key, options)
         while True:
-            run = self._new_run([key], None, cancel, options)
-            candidate.prepare(run)
-            value = _work.in_thread(run, _work.for_one_key(work, Lock))
-            if not candidate.continues_after(run):
-                return run.result(value)
+            plan = candidate.next_term(self._plan([key], None, cancel, options))
+            ending = attempt_in_thread(plan, for_one_key(work, Lock))
+            if not queues_again(ending):
+                return conclude(ending)
+            candidate.queue_again(ending)
 
     def lock(
         self,
@@ -249,7 +251,7 @@ class Client:
         try:
             return self._acquire(options, cancel=None)
         except NotAcquired as refusal:
-            if is_busy(refusal):
+            if refusal._is_retryable():
                 return None
             raise
 
@@ -393,20 +395,20 @@ class Client:
                     Result(claim.sessions, claim.withdraw).wait(CANCEL_SECONDS)
             raise
 
-    def _new_run(
+    def _plan(
         self,
         keys: list[str],
         timeout: Seconds | None,
         cancel: threading.Event | None,
         options: Mapping[str, Any],
-    ) -> Run[threading.Event]:
+    ) -> Plan:
         _check_cancel(cancel)
         seconds = _options.limit("timeout", timeout)
         arguments = _options.for_run(Client.lock, options)
         runtime = self._runtime()
         claims = [runtime.claim(Options.of(key, arguments)) for key in keys]
         caller = runtime.sessions.callers.this_thread()
-        return Run(claims, caller, new_event(), timeout=seconds, cancel=cancel)
+        return Plan(runtime.sessions, claims, caller, seconds, cancel)
 
     def _runtime(self) -> _Runtime:
         process = _process.current()

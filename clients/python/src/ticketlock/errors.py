@@ -10,6 +10,9 @@ from ticketlock import _api, _remedies
 class Error(Exception):
     """A failed request."""
 
+    # The server is overloaded, or has reached a limit.
+    _is_exhausted = False
+
     def __init__(self, reason: str, message: str | None = None) -> None:
         if message is None:
             # Frameworks such as Celery rebuild an error from its `args`, which only has the whole text.
@@ -27,6 +30,11 @@ class Error(Exception):
             self.metadata, self.retry_after = details.metadata, details.retry_after
         return self
 
+    def _is_retryable(self) -> bool:
+        """True if the same request can succeed later."""
+        # The same message would be too large again.
+        return self.retry_after is not None or (self._is_exhausted and self.reason != "MESSAGE_TOO_LARGE")
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Lets `multiprocessing` and Celery pass the error to another process."""
         return type(self), (self.reason, self._message), self.__dict__
@@ -35,9 +43,16 @@ class Error(Exception):
 class Unavailable(Error):
     """No server has accepted the request in time."""
 
+    def _is_retryable(self) -> bool:
+        return True
+
 
 class NotAcquired(Error):
     """The request has ended without a lock, for example because somebody else holds it."""
+
+    def _is_retryable(self) -> bool:
+        """False if the job is done or outdated."""
+        return self.reason not in ("ALREADY_DONE", "REPLACED")
 
 
 class AlreadyDone(NotAcquired):
@@ -46,6 +61,9 @@ class AlreadyDone(NotAcquired):
 
 class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
+
+    def _is_retryable(self) -> bool:
+        return True
 
 
 class WorkInterrupted(Error):
@@ -60,9 +78,11 @@ class WorkUnconfirmed(Error):
 
 
 def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
-    """Converts an error of the server. The codes are DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE."""
+    """Converts an error of the server. The codes are DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE, and then RESOURCE_EXHAUSTED."""
     message = _remedies.with_token_remedy(details.reason, message)
-    return (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)
+    error = (Unavailable if code in (4, 13, 14) else Error)(details.reason, message)._with_details(details)
+    error._is_exhausted = code == 8
+    return error
 
 
 def from_grpc(error: Any) -> Error:

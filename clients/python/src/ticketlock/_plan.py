@@ -1,0 +1,67 @@
+"""What the caller of `run`, `run_many` or `lead` asks for, and the checks of its work."""
+
+from __future__ import annotations
+
+import inspect
+import threading
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+from ticketlock._client import Sessions
+from ticketlock._lock import Claim
+from ticketlock._ticket import Ticket
+
+_T = TypeVar("_T")
+_Lock = TypeVar("_Lock")
+_Event = TypeVar("_Event")
+# The application's work. It gets the claims, their grants, and the signal to stop.
+Work = Callable[[list[Claim], list[Ticket], _Event], _T]
+NEEDS_ASYNCIO = "work: a coroutine function needs `ticketlock.aio.Client`"
+
+
+class Plan(NamedTuple):
+    """The checked arguments of one run."""
+
+    sessions: Sessions
+    # One for each key, in the order of the requests.
+    claims: list[Claim]
+    # Stands for the caller's thread or task.
+    caller: object
+    # The caller gives up after these seconds, or if it sets this event.
+    timeout: float
+    cancel: threading.Event | None = None
+    # A leader also stops if an operator asks for its lock.
+    is_leader: bool = False
+    # The time before the first request.
+    pause_seconds: float = 0.0
+
+
+def check_work(work: object, *, is_blocking: bool) -> None:
+    if not callable(work):
+        raise TypeError(
+            f"work: expected a function with two parameters, not {type(work).__name__}"
+        )
+    if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
+        raise TypeError(
+            f"work: {work!r} is a generator, whose body would run after the unlock"
+        )
+    if is_blocking and inspect.iscoroutinefunction(work):
+        raise TypeError(NEEDS_ASYNCIO)
+
+
+def for_one_key(
+    work: Callable[[_Lock, _Event], _T], new_lock: Callable[[Claim, Ticket], _Lock]
+) -> Work[_Event, _T]:
+    return lambda claims, tickets, stop: work(new_lock(claims[0], tickets[0]), stop)
+
+
+def for_all_keys(
+    work: Callable[[dict[str, _Lock], _Event], _T],
+    new_lock: Callable[[Claim, Ticket], _Lock],
+) -> Work[_Event, _T]:
+    def call(claims: list[Claim], tickets: list[Ticket], stop: _Event) -> _T:
+        grants = zip(claims, tickets, strict=True)
+        locks = {ticket.key: new_lock(claim, ticket) for claim, ticket in grants}
+        return work(locks, stop)
+
+    return call

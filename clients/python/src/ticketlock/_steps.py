@@ -1,0 +1,276 @@
+"""The three steps of a run: `Acquisition`, `Working` and `Unlocks`. `_attempt` takes them
+in turn.
+
+The first and the last run in the loop of the sessions, and `Working` in the thread or task
+of the work.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import sys
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from ticketlock import _exits, _options
+from ticketlock._client import closed
+from ticketlock._ending import Cause
+from ticketlock._lock import Claim
+from ticketlock._loops import Timer
+from ticketlock._plan import Plan
+from ticketlock._process import clock
+from ticketlock._stop import Stop
+from ticketlock._ticket import Done, Ticket, because_of
+from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
+
+_log = logging.getLogger("ticketlock")
+_T = TypeVar("_T")
+# The time for which a caller that has cancelled still waits for the unlock.
+_UNLOCK_SECONDS = 0.25
+# The same if the work never began. A program that then exits leaves no request behind.
+_WITHDRAWAL_SECONDS = 0.1
+# A message shortens a key to this length, because an invalid one can have any.
+_KEY_LENGTH_MAX = 200
+
+
+class Acquisition:
+    """Requests one key after the other, until all are granted or the run has to stop."""
+
+    def __init__(self, plan: Plan, stop: Stop) -> None:
+        self._plan = plan
+        self._stop = stop
+        self._wait_end = clock() + plan.claims[0].options.terms.wait_timeout
+        # The grants so far, in the order of the claims.
+        self._tickets: list[Ticket] = []
+        # Set while the caller waits.
+        self._done: Done[list[Ticket]] | None = None
+        self._pause_timer: Timer | None = None
+
+    def start(self, done: Done[list[Ticket]]) -> None:
+        plan = self._plan
+        self._done = done
+        self._stop.on_give_up = self._on_give_up
+        if plan.sessions.is_closed:
+            self._stop.give_up(Cause.CLOSED)
+            return
+        # Order: a re-entry reports a loss, and not the cancellation that it has caused.
+        try:
+            for claim in plan.claims:
+                claim.check_reentry(plan.caller)
+        except Error as error:
+            self._fail(error)
+            return
+
+        self._stop.watch()
+        if plan.pause_seconds and not self._stop.cause:
+            loop = plan.sessions.loop
+            self._pause_timer = loop.call_later(plan.pause_seconds, self._request_next)
+        else:
+            self._request_next()
+
+    def _next_claim(self) -> Claim:
+        return self._plan.claims[len(self._tickets)]
+
+    def _request_next(self) -> None:
+        if self._done:
+            claim = self._next_claim()
+            claim.options.wait_end = self._wait_end
+            claim.options.is_for_work = True
+            claim.acquire(self._plan.caller, self._on_answer)
+
+    def _on_answer(self, answer: Ticket | Exception) -> None:
+        if not self._done:
+            return
+        claim = self._next_claim()
+        if type(answer) is Error:
+            answer = self._with_key(answer, claim)
+        if isinstance(answer, Exception):
+            self._fail(answer)
+            return
+
+        self._tickets.append(answer)
+        claim.watch(lambda _: self._on_claim_ended(claim))
+        if len(self._tickets) < len(self._plan.claims):
+            # A re-entry answers at once, so a direct call would be a recursion.
+            self._plan.sessions.loop.call_soon(self._request_next)
+            return
+
+        for claim_of_work in self._plan.claims:
+            claim_of_work.is_in_block = True
+            claim_of_work.outlasts_close = True
+        self._finish(self._tickets)
+
+    def _on_claim_ended(self, claim: Claim) -> None:
+        """Without a reason, the claim was released."""
+        if claim.reason and self._done:
+            self._fail(self._with_key(claim.reason, claim))
+        elif claim.reason:
+            self._stop.on_loss(claim.options.key)
+
+    def _on_give_up(self, cause: Cause) -> None:
+        self._fail(_refusal(cause, self._next_claim()))
+
+    def _fail(self, refusal: Exception) -> None:
+        if self._pause_timer:
+            self._pause_timer.cancel()
+        # `close` must not wait for this caller, whose own signal handler may call it.
+        self._stop.unwatch()
+        self._finish(refusal)
+
+    def _finish(self, result: list[Ticket] | Exception) -> None:
+        done = self._done
+        self._done = None
+        self._stop.on_give_up = None
+        if done:
+            done(result)
+
+    def _with_key(self, error: Error, claim: Claim) -> Error:
+        """The server's message does not say which of several keys it means."""
+        if len(self._plan.claims) == 1:
+            return error
+        key = claim.options.key[:_KEY_LENGTH_MAX]
+        named = type(error)(error.reason, f'{error._message} (for the key "{key}")')
+        named.metadata = error.metadata
+        named.retry_after = error.retry_after
+        return named
+
+
+class Working(Generic[_T]):
+    """The block around the work. Entering it raises an error if the work must not begin.
+
+    It keeps the work's exception, and the state of the locks at the end of the work.
+    """
+
+    def __init__(self, plan: Plan, stop: Stop) -> None:
+        self.value: _T | None = None
+        self.error: BaseException | None = None
+        self.seconds = 0.0
+        # The claims that were not certainly held at the end of the work.
+        self.lapsed: set[Claim] = set()
+        # What the server has to record. It stays `None` if the work never begins.
+        self.outcome: _messages.Outcome | None = None
+
+        self._plan = plan
+        self._stop = stop
+        # An exception that the caller already handles says nothing about the work.
+        self._earlier_error = sys.exc_info()[1]
+
+    def __enter__(self) -> None:
+        if cause := self._stop.check():
+            raise _refusal(cause, self._plan.claims[-1])
+        for claim in self._plan.claims:
+            if claim.has_lapsed():
+                raise claim.not_held()
+        if self._stop.revocation:
+            raise self._stop.revocation
+
+        self._began = clock()
+        self._token = self._stop.begin_work()
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
+        self.error = error
+        self.seconds = clock() - self._began
+        for claim in self._plan.claims:
+            if claim.has_lapsed():
+                self.lapsed.add(claim)
+        self._stop.end_work(self._token)
+
+        # After the loss of one key, the others must not record a finished job.
+        is_cut_short = self.lapsed or (error is not None and self._stop.is_due())
+        is_success = not is_cut_short and _exits.is_success(error, self._earlier_error)
+        self.outcome = _options.outcome(is_success, "")
+        return True
+
+
+class Unlocks(Generic[_T]):
+    """Unlocks all claims at once, or withdraws them if the work never began.
+
+    If the caller has cancelled, it only waits a moment. The unlocks then continue in the
+    background.
+    """
+
+    def __init__(self, plan: Plan, stop: Stop, working: Working[_T]) -> None:
+        # The results and errors of the unlocks so far.
+        self.answers: dict[Claim, object] = {}
+        self._plan = plan
+        self._stop = stop
+        self._working = working
+        # Set while the caller waits.
+        self._done: Done[None] | None = None
+        self._timer: Timer | None = None
+
+    def start(self, done: Done[None]) -> None:
+        self._done = done
+        if self._working.outcome is None:
+            self._stop.forgo_work()
+            self._limit_wait(_WITHDRAWAL_SECONDS)
+        elif self._stop.is_cancelled:
+            self._limit_wait(_UNLOCK_SECONDS)
+        self._stop.on_give_up = self._on_give_up
+
+        for claim in reversed(self._plan.claims):
+            self._give_back(claim)
+
+    def _give_back(self, claim: Claim) -> None:
+        claim.is_in_block = False
+        claim.is_given_back = True
+        on_answer = functools.partial(self._on_answer, claim)
+        if self._working.outcome is None:
+            claim.withdraw(on_answer)
+        elif claim.hold and claim in self._working.lapsed:
+            claim.hold.give_up()
+            claim.watch(on_answer)
+        else:
+            claim.unlock(self._working.outcome, on_answer)
+        if claim.hold and claim.reason:
+            claim.hold.abandon_if_unused()
+
+    def _on_answer(self, claim: Claim, answer: object) -> None:
+        if isinstance(answer, Error) and not isinstance(answer, LockLost):
+            _log.warning("%s", answer)
+        self.answers[claim] = answer
+        if len(self.answers) == len(self._plan.claims):
+            self._finish()
+
+    def _on_give_up(self, _: Cause) -> None:
+        if self._stop.is_cancelled:
+            self._limit_wait(_UNLOCK_SECONDS)
+
+    def _limit_wait(self, seconds: float) -> None:
+        if not self._timer:
+            self._timer = self._plan.sessions.loop.call_later(seconds, self._finish)
+
+    def _finish(self) -> None:
+        done = self._done
+        self._done = None
+        if self._timer:
+            self._timer.cancel()
+        self._stop.unwatch()
+        if done:
+            done(None)
+
+
+def _refusal(cause: Cause, claim: Claim) -> Exception:
+    """Returns the error for a caller that has given up before the work began."""
+    key = claim.options.key
+    if cause is Cause.CLOSED:
+        return closed()
+    if cause is Cause.TIMED_OUT:
+        return _timeout(claim)
+    text = f"the wait for {key} was cancelled"
+    if cause is Cause.ENCLOSING_STOPPED:
+        text += ", because the enclosing work was told to stop"
+    return NotAcquired("CANCELLED", text)
+
+
+def _timeout(claim: Claim) -> Error:
+    text = f"the lock {claim.options.key} was not acquired within the timeout"
+    if claim.hold and (outage := claim.hold.connection.session.requests.outage):
+        return Unavailable(outage.reason, f"{text}: {outage._message}")
+    ticket = claim.hold.ticket if claim.hold else None
+    if ticket and not ticket.token and (freeze := ticket.wait_details.freeze):
+        text += because_of(freeze)
+    return NotAcquired("WAIT_TIMEOUT", text)
