@@ -167,10 +167,8 @@ class NewProjectTest(ManualTest):
             *blocks(README, "xml"),
             dependency("net.javacrumbs.shedlock:shedlock-core", NEWEST["shedlock"]),
         ]
-        # The leader never ends, so it is only compiled.
         statements = [
-            f"if (false) {it}" if it.startswith("client.lead(") else it
-            for it in blocks(README, "java")[3:-1]
+            it for it in blocks(README, "java") if not it.startswith("import ")
         ]
         path = self.build(
             dependencies,

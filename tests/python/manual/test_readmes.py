@@ -212,6 +212,19 @@ class JavaTest(ProgramChecks):
     def test_handler(self) -> None:
         self.check_handler(self.save(JAVA, JAVA.program(HANDLER)))
 
+    def test_a_leader_finishes_a_long_step_after_sigterm(self) -> None:
+        # This step consumes the interrupt, and then takes longer than closing waits.
+        step = """try { Thread.sleep(600_000); } catch (InterruptedException told) { Thread.sleep(6_000); }
+            System.out.println("held " + lock.isHeld());"""
+        program = replaced(JAVA.program("A leader"), "// Your work.", step)
+        leader = self.start(f"exec {self.save(JAVA, program)}")
+        leader.expect(TOKEN)
+        leader.process.terminate()
+        status, output = leader.finish()
+        self.assertEqual(status, 143, output)
+        self.assertRegex(output, r"\Atoken \d+\nheld true\Z")
+        self.assertFalse(self.show("jobs/leader/mailer")["holders"])
+
 
 class GoTest(ProgramChecks):
     """clients/go/tests/test_go.py builds the program for SIGTERM, in a new module."""

@@ -172,7 +172,7 @@ final class WorkAgent {
       try {
         Step step = nextStep();
         while (step.nested() != null) {
-          callNested(step.nested());
+          callNested(step.nested(), locks.iterator().next());
           step = nextStep();
         }
         if (step.action().equals("fail")) {
@@ -187,7 +187,11 @@ final class WorkAgent {
       }
     }
 
-    private void callNested(WorkCall nested) throws Exception {
+    private void callNested(WorkCall nested, Lock lock) throws Exception {
+      // The agent has to clear the status to wait for its next step. Only a cancellation needs it.
+      if (isTold && !lock.isStopRequested()) {
+        Thread.currentThread().interrupt();
+      }
       Exception error = nested.callAndReport();
       if (Thread.interrupted() || error instanceof InterruptedException) {
         onTold();

@@ -13,7 +13,10 @@ import java.util.concurrent.CompletableFuture;
 final class Claim {
   /** Learns in the loop what stops the work. A slow callback of the application cannot delay it. */
   interface Listener {
-    void onLost(LockLostException error);
+    /** Any thread may call this. */
+    boolean isStopRequested();
+
+    void onLost(String key, LockLostException error);
 
     void onClosing();
 
@@ -106,17 +109,19 @@ final class Claim {
   }
 
   /**
-   * True if the lease is over, but the loop has not noticed. Any thread may call this after the
-   * grant.
+   * Returns null if the lock is certainly held, or the application has released it. The
+   * application's threads call this after the grant.
    */
-  boolean isOverdue() {
-    return !isStopped && hold.ticket.deadline <= Clock.now();
-  }
-
-  /** Ends a lock that was overdue, even if a renewal has arrived since. */
-  void expire(CompletableFuture<Void> result) {
-    hold.connection.expire(hold.ticket);
-    result.complete(null);
+  LockLostException findLoss() {
+    if (!isStopped && hold.ticket.deadline <= Clock.now()) {
+      // The loop has not noticed yet. The lock ends even if a renewal arrives before this task.
+      sessions.ask(
+          result -> {
+            hold.connection.expire(hold.ticket);
+            result.complete(null);
+          });
+    }
+    return reason;
   }
 
   void acquire() {
@@ -178,6 +183,9 @@ final class Claim {
     isStopped = true;
     unlocking.add(result);
     if (hasEnded) {
+      if (hold != null) {
+        hold.onLateUnlock();
+      }
       onUnlockResult(loss);
     } else if (hold.claims.size() == 1) {
       hold.release(outcome);
@@ -269,7 +277,7 @@ final class Claim {
     hasEnded = true;
     loss = cause == error ? cause : null;
     if (cause != null && listener != null) {
-      listener.onLost(cause);
+      listener.onLost(key(), cause);
     }
     if (cause != null && options.onLost != null) {
       sessions.callbacks.run(() -> options.onLost.accept(cause));

@@ -101,8 +101,16 @@ public final class Client implements AutoCloseable {
    *
    * <p>The client interrupts the work once if the lock is lost, the client is closed, or the work
    * of an enclosing call in this thread has to stop. It clears its own interrupt before this call
-   * ends. To cancel the call, interrupt the thread: that ends the wait with {@link
-   * InterruptedException}, and otherwise leaves the interrupt status set.
+   * ends. A loop that catches exceptions can miss the interrupt, so it has to check {@link
+   * Lock#isStopRequested}.
+   *
+   * <p>If no server confirms a lease of at least 3 s, the lock counts as lost a sixth of the lease
+   * before its end, but at most 5 s. So the work has time to stop before the next holder begins.
+   *
+   * <p>To cancel the call, interrupt the thread: that ends the wait with {@link
+   * InterruptedException}, and otherwise leaves the interrupt status set. An interrupt is no
+   * cancellation if the work handles and clears it before the client's own, as it does for a
+   * timeout.
    *
    * <p>Once the work has done blocking I/O on a channel of {@code java.nio}, Java does not reveal
    * who interrupts it. If both the client and the application then do so, the client can take the
@@ -182,7 +190,8 @@ public final class Client implements AutoCloseable {
    *
    * <p>The call ends like {@link #run(String, LockOptions, Work)} if the work ends by itself, the
    * application interrupts the thread, or the client is closed. An error that a retry cannot cure
-   * ends it, too, such as an invalid key or a missing permission.
+   * ends it, too, such as an invalid key or a missing permission. So work that takes further locks
+   * has to catch their {@link UnavailableException}, or an outage ends the call.
    */
   public <T, E extends Exception> T lead(String key, LockOptions options, Work<T, E> work)
       throws E, InterruptedException {
@@ -348,6 +357,8 @@ public final class Client implements AutoCloseable {
             // With the id, the server gives a repetition the answer to the first attempt.
             .setUnlockId(RequestIds.single())
             .build();
+    Hold.Place place = new Hold.Place(Thread.currentThread(), key);
+    sessions.loop.post(() -> sessions.noteUnlockByToken(place, fencingToken));
     return ((UnlockResponse) call(key, request)).getResult() == UnlockResult.UNLOCK_RESULT_RELEASED;
   }
 

@@ -32,6 +32,9 @@ final class Hold implements Ticket.Observer {
   private final LockOptions options;
   private final long waitEnd;
 
+  /** A re-entry does not change this. */
+  private final boolean isForWork;
+
   /** The number of partitions that have referred to another one. */
   private int hops;
 
@@ -44,6 +47,7 @@ final class Hold implements Ticket.Observer {
     this.sessions = sessions;
     this.place = place;
     options = claim.options;
+    isForWork = claim.listener != null;
     waitEnd =
         options.terms.hasWaitTimeout()
             ? Clock.after(Clock.now(), Messages.nanos(options.terms.getWaitTimeout()))
@@ -55,6 +59,7 @@ final class Hold implements Ticket.Observer {
   void send() {
     if (!claims.isEmpty()) {
       ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
+      ticket.margin.isForWork = isForWork;
       if (Messages.canWait(options.terms)) {
         ticket.enclosing = sessions.nesting.enclosing(place.thread());
       }
@@ -93,6 +98,21 @@ final class Hold implements Ticket.Observer {
     boolean isUnlocked = lostClaims.stream().allMatch(claim -> claim.isGivenBack);
     boolean isKnown = lostClaims.stream().anyMatch(claim -> claim.endSeenAt == ticket.deadline);
     return hasOpenBlock() || !(isUnlocked || isKnown);
+  }
+
+  /** The thread has released the lock, with all its entries. */
+  void noteGivenBack() {
+    for (Claim claim : loss == null ? claims : lostClaims) {
+      claim.isGivenBack = true;
+    }
+  }
+
+  /** An entry has been unlocked after its end. */
+  void onLateUnlock() {
+    boolean isUnlocked = lostClaims.stream().allMatch(claim -> claim.isGivenBack);
+    if (loss != null && isUnlocked && !hasOpenBlock()) {
+      connection.session.onWorkStopped(ticket);
+    }
   }
 
   /** Reports the end of the lease now, instead of at the next tick. */

@@ -16,16 +16,19 @@ import java.util.Set;
  * observation, so {@link StopSignal} also reads the status of the thread.
  */
 final class InterruptWatch extends AbstractSelector {
-  /** The application has interrupted the thread. */
-  volatile boolean isCancelled;
+  /** Another thread of the application has interrupted this one, at any time. */
+  volatile boolean hasSeenApplication;
+
+  /** This library has interrupted the thread, and the work that has to stop has not ended yet. */
+  volatile boolean hasSent;
+
+  /** An interrupt of the application was pending at that time, or has followed. */
+  volatile boolean hasOverlap;
 
   final Thread thread = Thread.currentThread();
 
   /** The thread that is inside {@link #send}, or null. */
   private volatile Thread sender;
-
-  /** Until this library has set the status for the first time, only the application can have. */
-  private boolean hasSent;
 
   InterruptWatch() {
     super(null);
@@ -43,7 +46,7 @@ final class InterruptWatch extends AbstractSelector {
   /** Interrupts the thread for this library. Calls must not overlap. */
   void send() {
     if (!hasSent && thread.isInterrupted()) {
-      isCancelled = true;
+      hasOverlap = true;
     }
     hasSent = true;
 
@@ -55,12 +58,21 @@ final class InterruptWatch extends AbstractSelector {
     }
   }
 
+  /** Call this when the status means only the application again. It must not overlap a send. */
+  void forgetSent() {
+    hasSent = false;
+    hasOverlap = false;
+  }
+
   @Override
   public Selector wakeup() {
     // Work that interrupts itself usually restores a status that it has cleared.
     Thread source = Thread.currentThread();
     if (source != sender && source != thread) {
-      isCancelled = true;
+      hasSeenApplication = true;
+      if (hasSent) {
+        hasOverlap = true;
+      }
     }
     return this;
   }

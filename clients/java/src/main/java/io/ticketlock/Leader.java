@@ -94,8 +94,12 @@ final class Leader {
     // The random part keeps the candidates from coming back together.
     long nanos = ThreadLocalRandom.current().nextLong(pauseNanos * 3 / 4, pauseNanos);
     pauseNanos = Math.min(2 * pauseNanos, PAUSE_MAX_NANOS);
-    if (sessions.closing.await(Math.max(nanos, Clock.nanos(minimum)), TimeUnit.NANOSECONDS)) {
-      throw Sessions.closedBeforeWork();
+    try {
+      if (sessions.closing.await(Math.max(nanos, Clock.nanos(minimum)), TimeUnit.NANOSECONDS)) {
+        throw Sessions.closedBeforeWork();
+      }
+    } catch (InterruptedException error) {
+      throw StopSignal.explain(error);
     }
   }
 }

@@ -38,10 +38,15 @@ final class Leases {
 
   void add(Ticket ticket) {
     held.add(ticket);
-    expiryAt = Math.min(expiryAt, ticket.deadline);
+    expiryAt = Math.min(expiryAt, ticket.margin.checkAt());
     if (!ticket.autoRenew) {
       excluded.add(ticket);
     }
+  }
+
+  /** Makes sure that there is a search for a held lock whose time has changed. */
+  void planSearch(Ticket ticket, long now) {
+    expiryAt = Math.min(expiryAt, Math.max(ticket.margin.checkAt(), now + PAUSE_NANOS));
   }
 
   /** Leaves a lock to its lease, although it may still belong to the stream. */
@@ -57,8 +62,14 @@ final class Leases {
 
   /** Records a lease that counts from {@code sent}. */
   void confirm(Ticket ticket, long sent, long length, long now) {
-    ticket.deadline = Math.max(ticket.deadline, Clock.after(sent, certainPart(length)));
+    long deadline = Clock.after(sent, certainPart(length));
+    ticket.margin.onConfirmed(length, deadline > ticket.deadline);
+    ticket.deadline = Math.max(ticket.deadline, deadline);
     ticket.leaseEnd = Math.max(ticket.leaseEnd, Clock.after(now, length));
+    if (ticket.phase == Ticket.Phase.HELD) {
+      // The margin depends on the lease.
+      planSearch(ticket, now);
+    }
     if (sent >= ticket.stallEnd) {
       ticket.stall = 0;
     }
@@ -72,19 +83,42 @@ final class Leases {
    * renewal is already due, or if the lock gets no renewals.
    */
   void confirmFinalGrant(Ticket ticket, long sent, long length, long now) {
-    if (sent != Clock.NEVER && now - sent < length / 3 && ticket.autoRenew) {
+    long pause = renewalPause(ticket, length);
+    if (sent != Clock.NEVER && now - sent < pause && ticket.autoRenew) {
       confirm(ticket, sent, length, now);
-      roundAt = Math.min(roundAt, Clock.after(sent, length / 3));
+      roundAt = Math.min(roundAt, Clock.after(sent, pause));
     }
   }
 
-  /** Makes sure that there is a round after a third of the time that a lock has left. */
+  /** Plans the renewal that follows a confirmation. */
   void planRound(Ticket ticket, long now) {
+    long left = Math.min(ticket.lease, ticket.deadline - now);
+    planRoundAfter(ticket, renewalPause(ticket, left), now);
+  }
+
+  /** After a failed renewal, plans the next one for a third of the time until the loss. */
+  void planRetry(Ticket ticket, long now) {
+    long left = Math.min(ticket.lease, ticket.margin.start() - now);
+    planRoundAfter(ticket, left / 3, now);
+  }
+
+  private void planRoundAfter(Ticket ticket, long pause, long now) {
     if (ticket.autoRenew) {
-      long left = Math.min(ticket.lease, ticket.deadline - now);
-      long pause = Math.max(PAUSE_NANOS, left / 3);
-      roundAt = Math.min(roundAt, Clock.after(now, pause));
+      roundAt = Math.min(roundAt, Clock.after(now, Math.max(PAUSE_NANOS, pause)));
     }
+  }
+
+  /**
+   * A lock is renewed after a third of the time that it has left. With a margin, that happens
+   * earlier, so that the lock survives the same outages.
+   */
+  private long renewalPause(Ticket ticket, long left) {
+    long margin = ticket.margin.nanos();
+    if (margin == 0) {
+      return left / 3;
+    }
+    long pause = Math.min(left / 3, interval);
+    return pause - Math.min(margin, pause / 2);
   }
 
   boolean allowsHeartbeat() {
@@ -97,7 +131,7 @@ final class Leases {
     long pause = interval;
     for (Ticket ticket : held) {
       if (ticket.autoRenew) {
-        pause = Math.min(pause, ticket.lease / 3);
+        pause = Math.min(pause, renewalPause(ticket, ticket.lease));
         // A heartbeat misses a lock whose lock call the server has refused on this stream.
         boolean needsCall =
             !hasHeartbeat || ticket.hasNewTtl || ticket.grantedAsOf == Long.MAX_VALUE;
@@ -118,9 +152,9 @@ final class Leases {
         .findAny();
   }
 
-  /** True if less than 80 % of the lease is left. */
+  /** True if less than 80 % of the lease is left before the margin. */
   private static boolean isDue(Ticket ticket, long now) {
-    return ticket.deadline - now < ticket.lease - ticket.lease / 5;
+    return ticket.margin.start() - now < ticket.lease - ticket.lease / 5;
   }
 
   void onHeartbeat(HeartbeatDone done, long sent, long now) {
@@ -131,7 +165,7 @@ final class Leases {
     }
     for (Ticket ticket : held) {
       if (notRenewed.contains(ticket.callId)) {
-        planRound(ticket, now);
+        planRetry(ticket, now);
       } else if (ticket.grantedAsOf < done.getAsOf() && ticket.autoRenew && !ticket.hasNewTtl) {
         Long length = shorter.get(ticket.callId);
         confirm(ticket, sent, length == null ? ticket.lease : length, now);
@@ -144,20 +178,22 @@ final class Leases {
     }
   }
 
-  List<Ticket> expired(long now) {
+  /** Returns the locks that have reached their {@link Margin#checkAt}. */
+  List<Ticket> unconfirmed(long now) {
     if (now < expiryAt) {
       return List.of();
     }
-    List<Ticket> expired = new ArrayList<>();
+    List<Ticket> found = new ArrayList<>();
     long earliest = Clock.NEVER;
     for (Ticket ticket : held) {
-      if (ticket.deadline <= now) {
-        expired.add(ticket);
+      long checkAt = ticket.margin.checkAt();
+      if (checkAt <= now) {
+        found.add(ticket);
       } else {
-        earliest = Math.min(earliest, ticket.deadline);
+        earliest = Math.min(earliest, checkAt);
       }
     }
     expiryAt = Math.max(earliest, now + PAUSE_NANOS);
-    return expired;
+    return found;
   }
 }

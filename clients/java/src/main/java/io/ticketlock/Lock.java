@@ -79,6 +79,26 @@ public final class Lock implements AutoCloseable {
     return validNanos() > 0;
   }
 
+  /**
+   * True if the work under this lock has to stop. Unlike the interrupt, this signal stays set, so
+   * check it in each loop that catches exceptions.
+   *
+   * <p>A loss sets it, and so does {@link Client#close}. For the work of {@link Client#run}, {@link
+   * Client#runMany} and {@link Client#lead}, so do the loss of another of its keys, the timeout of
+   * the call, an operator's request to a leader, and the signal of an enclosing work. The lock can
+   * then still be held. An interrupt by your application does not set it.
+   *
+   * <p>These three calls refuse to begin inside work that has to stop, so a clean-up takes its
+   * locks with {@link Client#withLock}, after {@link Thread#interrupted} has cleared the status.
+   */
+  public boolean isStopRequested() {
+    if (claim.findLoss() != null) {
+      claim.noteEndSeen(ticket.deadline);
+      return true;
+    }
+    return claim.listener != null && claim.listener.isStopRequested();
+  }
+
   /** The time for which the lock is certainly held without another renewal. */
   public Duration validFor() {
     return Duration.ofNanos(validNanos());

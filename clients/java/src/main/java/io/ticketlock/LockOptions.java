@@ -58,7 +58,9 @@ public final class LockOptions {
   }
 
   /**
-   * The lock blocks others for at least this time, even if it is released earlier. Default: zero.
+   * The lock blocks others for at least this time, even if it is released earlier. Use this and an
+   * unlock instead of leaving a lock to expire, which is a loss that refuses the thread's next
+   * re-entry. Default: zero.
    */
   public LockOptions minHold(Duration minHold) {
     return with(terms.toBuilder().setMinHold(duration("minHold", minHold)));

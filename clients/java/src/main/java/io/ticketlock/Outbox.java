@@ -135,6 +135,17 @@ final class Outbox {
     delayed.add(new Delayed(at, ++lastId, call));
   }
 
+  /** Sends the delayed unlock of a ticket now, if it has one. */
+  void hastenUnlock(Ticket ticket) {
+    for (Delayed entry : delayed) {
+      if (entry.call().ticket == ticket && entry.call().kind == Call.Kind.UNLOCK) {
+        delayed.remove(entry);
+        add(entry.call());
+        return;
+      }
+    }
+  }
+
   Call takeRetry() {
     return delayed.remove().call();
   }

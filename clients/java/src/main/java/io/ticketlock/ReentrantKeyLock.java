@@ -87,14 +87,16 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   /**
    * Ends the latest entry of this thread, and releases the lock with the last one. Throws {@link
    * IllegalMonitorStateException} if the thread has none, and {@link LockLostException} if the lock
-   * was lost or the client was closed meanwhile.
+   * was lost or the client was closed meanwhile. An object for the exclusive lock also ends an
+   * entry with {@link LockOptions#permits}.
    */
   @Override
   public void unlock() {
-    Deque<Lock> own = ownEntries();
+    Holder holder = enteredHolder();
+    Deque<Lock> own = entries.get(holder);
     Lock latest = own.pop();
     if (own.isEmpty()) {
-      entries.remove(holder());
+      entries.remove(holder);
     }
     latest.endWork(null);
   }
@@ -162,11 +164,19 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   }
 
   private Deque<Lock> ownEntries() {
-    Deque<Lock> own = entries.get(holder());
-    if (own == null) {
+    return entries.get(enteredHolder());
+  }
+
+  /** Programs name the options of a permit when they lock it, but only the key afterwards. */
+  private Holder enteredHolder() {
+    Holder holder = holder();
+    if (!entries.containsKey(holder) && Messages.isExclusive(options.terms)) {
+      holder = new Holder(Thread.currentThread(), key, LockMode.LOCK_MODE_PERMITS);
+    }
+    if (!entries.containsKey(holder)) {
       throw new IllegalMonitorStateException("this thread has not locked " + key + " in this mode");
     }
-    return own;
+    return holder;
   }
 
   private Holder holder() {

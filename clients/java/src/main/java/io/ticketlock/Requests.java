@@ -349,7 +349,7 @@ final class Requests {
     }
   }
 
-  /** Handles the end of a lease in the client. */
+  /** Handles the end of a lease in the client, which a {@link Margin} makes earlier. */
   void giveUp(Ticket ticket) {
     LockLostException error = ticket.loss(ticket.expiryReason, expiryCause(ticket));
     UnlockRequest.Builder request = ticket.unlockRequest().setAbandoned(true);

@@ -94,6 +94,8 @@ final class Responses {
           notifications.add(() -> ticket.observer.onContended(event.getContended().getWaiters()));
       case REVOKE_REQUESTED -> {
         RevokeRequested asked = event.getRevokeRequested();
+        long revokedAt = Clock.after(now, Messages.nanos(asked.getTimeLeft()));
+        ticket.margin.limit = Math.min(ticket.margin.limit, revokedAt);
         ReleaseRequest request =
             new ReleaseRequest(
                 asked.getBy(), asked.getReason(), Messages.fromProto(asked.getTimeLeft()));
@@ -120,6 +122,10 @@ final class Responses {
     }
     ticket.phase = Phase.GRANTED;
     ticket.token = granted.getFencingToken();
+    ticket.margin.limit =
+        granted.hasMaxHoldLeft()
+            ? Clock.after(now, Messages.nanos(granted.getMaxHoldLeft()))
+            : Clock.NEVER;
     ticket.lowestValid = granted.getLowestValid();
     ticket.previousOutcome = granted.getPreviousOutcome();
     ticket.slot = granted.hasSlot() ? OptionalInt.of(granted.getSlot()) : OptionalInt.empty();
@@ -139,11 +145,11 @@ final class Responses {
   }
 
   /**
-   * Gives a grant to the caller if its lease is certain. Otherwise, asks for a lease, which also
-   * acknowledges the grant.
+   * Gives a grant to the caller if its lease is certain and beyond doubt. Otherwise, asks for a
+   * lease, which also acknowledges the grant.
    */
   private void handOver(Ticket ticket, long now) {
-    if (ticket.deadline <= now) {
+    if (ticket.margin.checkAt() <= now) {
       requests.renew(ticket);
       return;
     }
@@ -181,7 +187,7 @@ final class Responses {
     if (ticket.phase == Phase.HELD) {
       // The lease continues, whatever the error.
       requests.problem = error.getMessage();
-      leases.planRound(ticket, now);
+      leases.planRetry(ticket, now);
     } else if (isUnavailable) {
       isFinal = requests.isOutOfPatience(ticket, now);
     } else {
@@ -244,7 +250,7 @@ final class Responses {
     if (call.kind == Kind.RENEW && call.done == null) {
       requests.problem = error.getMessage();
       if (call.ticket.phase == Phase.HELD) {
-        leases.planRound(call.ticket, now);
+        leases.planRetry(call.ticket, now);
       } else if ((isUnavailable || error.retryAfter().isPresent())
           && !requests.isOutOfPatience(call.ticket, now)) {
         outbox.addLater(call, now + Requests.RETRY_NANOS);

@@ -52,6 +52,9 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   /** Fires the signal at the deadline. Only the loop uses it. */
   private Future<?> timer;
 
+  /** Only the loop uses this. */
+  private boolean hasLost;
+
   private T value;
   private Throwable failure;
   private long workNanos;
@@ -99,7 +102,7 @@ final class Run<T, E extends Exception> implements Claim.Listener {
       signal.onWaitInterrupted();
       withdraw();
       checkReentries(keys);
-      throw error;
+      throw StopSignal.explain(error);
     } catch (RuntimeException | Error error) {
       withdraw();
       signal.passOn();
@@ -198,7 +201,16 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   }
 
   @Override
-  public void onLost(LockLostException error) {
+  public boolean isStopRequested() {
+    return signal.isRequested();
+  }
+
+  @Override
+  public void onLost(String key, LockLostException error) {
+    if (!hasLost) {
+      hasLost = true;
+      signal.watchAfterLoss(key);
+    }
     stop(error);
   }
 
@@ -315,11 +327,9 @@ final class Run<T, E extends Exception> implements Claim.Listener {
   /** Returns null if each lock is certainly held, or the work itself has released it. */
   private LockLostException findLoss() {
     for (Claim claim : claims) {
-      if (claim.isOverdue()) {
-        sessions.ask(claim::expire);
-      }
-      if (claim.reason != null) {
-        return claim.reason;
+      LockLostException found = claim.findLoss();
+      if (found != null) {
+        return found;
       }
     }
     return null;

@@ -122,6 +122,13 @@ final class Session {
     }
   }
 
+  /** Nothing runs under a lost lock any more, so the next holder need not wait for its margin. */
+  void onWorkStopped(Ticket ticket) {
+    if (ticket.phase == Phase.GIVEN_UP && ticket.margin.nanos() > 0) {
+      outbox.hastenUnlock(ticket);
+    }
+  }
+
   /** Leaves a lock to its lease. */
   void detach(Ticket ticket) {
     requests.detach(ticket);
@@ -194,7 +201,9 @@ final class Session {
     measureStall(now);
     requests.runTime += Math.min(now - lastTick, STEP_MAX_NANOS);
     lastTick = now;
-    leases.expired(now).forEach(requests::giveUp);
+    for (Ticket ticket : leases.unconfirmed(now)) {
+      doubtOrGiveUp(ticket, now);
+    }
     while (outbox.nextRetry() <= now) {
       Call call = outbox.takeRetry();
       if (call.kind == Kind.LOCK) {
@@ -208,7 +217,8 @@ final class Session {
       searchAt = now + SEARCH_NANOS;
       requests.failOverdue(now);
     }
-    if (now >= nextRound()) {
+    // A heartbeat that was not sent yet must not renew a lock that was given up since.
+    if (now >= nextRound() || needsHeartbeat && !leases.allowsHeartbeat()) {
       startRound(now);
     }
   }
@@ -322,6 +332,19 @@ final class Session {
       if (ticket.phase == Phase.WAITING && (isFinal || requests.isOutOfPatience(ticket, now))) {
         requests.failRequest(ticket, error, now);
       }
+    }
+  }
+
+  private void doubtOrGiveUp(Ticket ticket, long now) {
+    if (ticket.margin.isLost(now)) {
+      requests.giveUp(ticket);
+      return;
+    }
+    ticket.margin.beginDoubt(now);
+    leases.planSearch(ticket, now);
+    // Without a stream, the next one renews the lock.
+    if (requests.isWelcomed && !ticket.isRenewing) {
+      requests.renew(ticket);
     }
   }
 

@@ -105,6 +105,14 @@ final class Sessions {
     return ((RenewResponse) response).getResults(0);
   }
 
+  /** A thread that unlocks its own lock by the token may lock it again, as after any unlock. */
+  void noteUnlockByToken(Hold.Place place, long token) {
+    Hold hold = own.containsKey(place) ? own.get(place) : lost.find(place);
+    if (hold != null && hold.ticket.token == token) {
+      hold.noteGivenBack();
+    }
+  }
+
   /**
    * Returns the connection for a key. It opens another session if the others have reached the
    * limits of the server.

@@ -1,21 +1,33 @@
 package io.ticketlock;
 
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.stream.Stream;
 
 /**
  * Tells the work of one {@link Run} to stop, by interrupting its thread. Nested calls share the
  * thread, so they get the interrupt, too. Only that thread may use the methods, except for {@link
- * #fire}.
+ * #fire} and {@link #isRequested}.
+ *
+ * <p>The application cancels a call with an interrupt of its own. If the work has cleared that
+ * before this library has interrupted it, the work has handled it, as it does for a timeout.
  *
  * <p>Invariant: a signal only interrupts between {@link #beginWork} and {@link #endWork}, which
  * clears the status. So its interrupt never leaves the call.
  */
 final class StopSignal {
   private static final ThreadLocal<StopSignal> WORKING = new ThreadLocal<>();
+
+  /** Work that still runs this long after a loss is logged. */
+  private static final long LINGER_SECONDS = 5;
+
+  /** Limits the search in a chain of causes, which can be circular. */
+  private static final int CAUSES_MAX = 20;
 
   /** An interrupt waits for the thread's I/O on a file channel, which must not delay renewals. */
   private static final Executor SENDERS =
@@ -35,9 +47,12 @@ final class StopSignal {
   /** Protects {@link #isWorking} and {@link #hasInterrupted} of all signals of the thread. */
   private final ReentrantLock guard = enclosing == null ? new ReentrantLock() : enclosing.guard;
 
-  private boolean isWorking;
+  private volatile boolean isWorking;
   private boolean hasInterrupted;
   private volatile boolean isFired;
+
+  /** The application has interrupted a wait of this call, or work that has not handled it. */
+  private boolean isInterruptedByCaller;
 
   /** Only the client's loop calls this. It never blocks. */
   void fire() {
@@ -47,14 +62,36 @@ final class StopSignal {
     }
   }
 
-  /** True if the application has interrupted the thread, or an enclosing work has to stop. */
+  /** True if this signal or that of an enclosing work has fired. */
+  boolean isRequested() {
+    return isFired || isEnclosingStopped();
+  }
+
+  /** True if the application has cancelled the call, or an enclosing work has to stop. */
   boolean isCancelled() {
-    for (StopSignal outer = enclosing; outer != null; outer = outer.enclosing) {
-      if (outer.isFired) {
-        return true;
-      }
-    }
-    return watch.isCancelled;
+    return isInterruptedByCaller || isEnclosingStopped();
+  }
+
+  /** Logs a warning if the work has not ended some seconds from now. */
+  void watchAfterLoss(String key) {
+    String text =
+        ("the work under the lock %s still runs %d s after that lock was lost; it has to check"
+                + " isStopRequested() of its lock")
+            .formatted(key, LINGER_SECONDS);
+    // The loop has no timers after the client was closed.
+    CompletableFuture.delayedExecutor(LINGER_SECONDS, TimeUnit.SECONDS, SENDERS)
+        .execute(
+            () -> {
+              if (isWorking) {
+                Settings.LOG.log(System.Logger.Level.WARNING, text);
+              }
+            });
+  }
+
+  /** Returns the error for a wait that an interrupt has ended. */
+  static InterruptedException explain(InterruptedException error) {
+    boolean isNested = WORKING.get() != null;
+    return isNested ? new InterruptedException("the enclosing work was told to stop") : error;
   }
 
   void throwIfCancelled() throws InterruptedException {
@@ -66,8 +103,8 @@ final class StopSignal {
 
   /** Records an interrupt that has ended a wait before or after the work. */
   void onWaitInterrupted() {
-    if (!isCancelled()) {
-      watch.isCancelled = true;
+    if (!isEnclosingStopped()) {
+      isInterruptedByCaller = true;
     }
   }
 
@@ -92,9 +129,10 @@ final class StopSignal {
     guard.lock();
     try {
       isWorking = false;
-      boolean wasInterrupted = Thread.interrupted() || error instanceof InterruptedException;
-      if (wasInterrupted && !hasAnyInterrupted()) {
-        watch.isCancelled = true;
+      boolean wasInterrupted = Thread.interrupted() || isCausedByInterrupt(error);
+      isInterruptedByCaller = watch.hasSent ? watch.hasOverlap : wasInterrupted;
+      if (!hasEnclosingInterrupted()) {
+        watch.forgetSent();
       }
 
       if (enclosing == null) {
@@ -118,7 +156,11 @@ final class StopSignal {
           outer.interrupt();
         }
       }
-      if (watch.isCancelled || enclosing != null && enclosing.hasAnyInterrupted()) {
+      if (isInterruptedByCaller && watch.hasSent) {
+        // The enclosing work was interrupted while this call had cleared the status.
+        watch.hasOverlap = true;
+      }
+      if (isInterruptedByCaller || hasEnclosingInterrupted()) {
         watch.thread.interrupt();
       }
     } finally {
@@ -129,7 +171,7 @@ final class StopSignal {
   private void interrupt() {
     guard.lock();
     try {
-      if (isWorking && !hasAnyInterrupted()) {
+      if (isWorking && !hasInterrupted && !hasEnclosingInterrupted()) {
         hasInterrupted = true;
         watch.send();
       }
@@ -138,12 +180,23 @@ final class StopSignal {
     }
   }
 
-  private boolean hasAnyInterrupted() {
-    for (StopSignal signal = this; signal != null; signal = signal.enclosing) {
-      if (signal.hasInterrupted) {
-        return true;
-      }
+  private boolean isEnclosingStopped() {
+    return enclosing != null && enclosing.isRequested();
+  }
+
+  private boolean hasEnclosingInterrupted() {
+    return enclosing != null && (enclosing.hasInterrupted || enclosing.hasEnclosingInterrupted());
+  }
+
+  /** Work that only wraps the exception has not handled the interrupt. */
+  private boolean isCausedByInterrupt(Throwable error) {
+    if (error instanceof InterruptedException) {
+      return true;
     }
-    return false;
+    // Otherwise, a cause comes from another thread, as in an ExecutionException.
+    return watch.hasSeenApplication
+        && Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+            .limit(CAUSES_MAX)
+            .anyMatch(InterruptedException.class::isInstance);
   }
 }

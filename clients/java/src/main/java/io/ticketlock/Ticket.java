@@ -121,6 +121,8 @@ final class Ticket {
   /** The length of the lease after a renewal. */
   long lease;
 
+  final Margin margin = new Margin(this);
+
   /**
    * Only heartbeats with a higher number renew the lock. There is none until it is granted on the
    * present stream.

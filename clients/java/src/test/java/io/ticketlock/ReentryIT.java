@@ -99,6 +99,31 @@ class ReentryIT extends WithServers {
   }
 
   @Test
+  void onlyTheThreadsOwnUnlockByTokenLetsItLockAfresh() throws Exception {
+    client.unlockToken("k", client.lock("k", options).fencingToken());
+    losses.take();
+
+    long token = client.lock("k", options).fencingToken();
+    inThread(() -> client.unlockToken("k", token)).get();
+    losses.take();
+    client.unlockToken("k", token - 1);
+    assertFails("UNLOCKED", () -> client.lock("k", options));
+
+    assertFalse(client.unlockToken("k", token));
+    assertTrue(client.lock("k", options).release());
+  }
+
+  @Test
+  void thePlainObjectUnlocksAPermit() {
+    client.reentrantLock("k", new LockOptions().permits(1, 3)).lock();
+    ReentrantKeyLock plain = client.reentrantLock("k");
+    assertFalse(plain.isHeldByCurrentThread());
+    plain.unlock();
+    assertEquals(0, client.get("k").getHoldersCount());
+    assertThrows(IllegalMonitorStateException.class, plain::unlock);
+  }
+
+  @Test
   void aReaderDoesNotHaveTheWriteLock() throws Exception {
     ReentrantKeyLock write = client.reentrantLock("k");
     client.reentrantLock("k", new LockOptions().shared()).lock();

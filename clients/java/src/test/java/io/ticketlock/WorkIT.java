@@ -86,6 +86,90 @@ class WorkIT extends WithServers {
   }
 
   @Test
+  void aWrappedInterruptIsACancellation() {
+    assertInterrupted(
+        "CANCELLED",
+        lock -> {
+          interruptFromOutside();
+          throw new IllegalStateException(awaitInterrupt());
+        });
+    assertTrue(Thread.interrupted());
+  }
+
+  @Test
+  void aHandledInterruptIsNoCancellation() {
+    Client.Work<Void, Exception> work =
+        lock -> {
+          interruptFromOutside();
+          awaitInterrupt();
+          assertFalse(lock.isStopRequested());
+          client.run("inner", Lock::key);
+          throw new IOException();
+        };
+    assertThrows(IOException.class, () -> client.run("k", work));
+    assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void theOuterWorkCanHandleTheCancellationOfANestedCall() throws Exception {
+    AtomicInteger terms = new AtomicInteger();
+    client.lead(
+        "outer",
+        outer -> {
+          assertInterrupted(
+              "UNLOCKED",
+              inner -> {
+                lose(inner);
+                interruptFromOutside();
+                return null;
+              });
+          assertTrue(Thread.interrupted());
+          return terms.incrementAndGet() == 1 ? lose(outer) : null;
+        });
+    assertEquals(2, terms.get());
+    assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void theSignalOutlastsTheInterrupt() throws Exception {
+    Client.Work<Boolean, RuntimeException> stopsWithItsLock =
+        lock -> {
+          awaitInterrupt();
+          return lock.isStopRequested() && lock.isHeld();
+        };
+    assertTrue(client.run("k", new LockOptions(), Duration.ofSeconds(5), stopsWithItsLock));
+
+    assertInterrupted(
+        "UNLOCKED",
+        outer -> {
+          assertEquals(
+              true,
+              client.run(
+                  "inner",
+                  inner -> {
+                    lose(outer);
+                    return stopsWithItsLock.run(inner);
+                  }));
+          assertTrue(Thread.interrupted());
+          assertTrue(outer.isStopRequested());
+          return client.withLock("clean-up", lock -> null);
+        });
+
+    Lock plain = client.lock("plain");
+    assertFalse(plain.isStopRequested());
+    assertEquals(
+        true,
+        client.run(
+            "k",
+            lock -> {
+              Loop.daemon(client::close, "test").start();
+              return stopsWithItsLock.run(lock);
+            }));
+    client.close();
+    assertTrue(plain.isStopRequested());
+  }
+
+  @Test
   void anInterruptFromOutsideStaysAfterALoss() {
     assertInterrupted(
         "UNLOCKED",
@@ -226,7 +310,8 @@ class WorkIT extends WithServers {
     Client.Work<Void, RuntimeException> work =
         lock -> {
           if (began.complete(null)) {
-            assertThrows(InterruptedException.class, new CompletableFuture<>()::get);
+            awaitInterrupt();
+            assertTrue(lock.isStopRequested());
           }
           return null;
         };
@@ -292,9 +377,13 @@ class WorkIT extends WithServers {
   /** Waits for the signal, and restores the status as well-behaved work does. */
   private Void lose(Lock lock) {
     other.unlockToken(lock.key(), lock.fencingToken());
-    assertThrows(InterruptedException.class, new CompletableFuture<>()::get);
+    awaitInterrupt();
     Thread.currentThread().interrupt();
     return null;
+  }
+
+  private static InterruptedException awaitInterrupt() {
+    return assertThrows(InterruptedException.class, new CompletableFuture<>()::get);
   }
 
   private static void interruptFromOutside() {
