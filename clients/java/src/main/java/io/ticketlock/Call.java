@@ -51,8 +51,8 @@ final class Call {
   /** The run time of the first failure. */
   long unservedSince = Clock.NEVER;
 
-  /** The run time since which the present stream has owed the response. */
-  long owedSince = Clock.NEVER;
+  /** For how long the present stream has owed the response. */
+  final Stopwatch unanswered = new Stopwatch();
 
   /**
    * The server has refused the outcome of an unlock. The caller gets this error after the unlock

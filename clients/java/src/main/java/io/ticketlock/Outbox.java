@@ -121,7 +121,7 @@ final class Outbox {
   }
 
   void add(Call call) {
-    call.owedSince = Clock.NEVER;
+    call.unanswered.reset();
     if (call.kind == Call.Kind.UNARY) {
       unary.add(call);
     } else if (call.kind == Call.Kind.LOCK && !call.ticket.mayExist) {

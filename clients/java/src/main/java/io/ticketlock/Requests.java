@@ -36,9 +36,6 @@ final class Requests {
    */
   private static final long EXTRA_NANOS = TimeUnit.SECONDS.toNanos(3);
 
-  /** The same for a server that keeps its stream alive. */
-  private static final long OWED_NANOS = TimeUnit.SECONDS.toNanos(5);
-
   /**
    * The shortest wait timeout that is sent for a request that may wait. With a timeout of 0, the
    * reason of a refusal would be another one.
@@ -55,12 +52,6 @@ final class Requests {
   long runTime;
 
   boolean isWelcomed;
-
-  /** A call other than a renewal was answered since the last {@link #failOverdue}. */
-  boolean hasProgress;
-
-  /** That has found a request whose wait is over. */
-  boolean hasLateRequest;
 
   /** From the welcome. */
   int ticketsMax = Integer.MAX_VALUE;
@@ -186,7 +177,7 @@ final class Requests {
     attached.put(id, ticket);
     ticket.callId = id;
     ticket.mayExist = true;
-    ticket.owedSince = Clock.NEVER;
+    ticket.unanswered.reset();
     return true;
   }
 
@@ -226,61 +217,14 @@ final class Requests {
     return true;
   }
 
-  /**
-   * Keeps the time limits while the disk of the server hangs. It still answers renewals then, so
-   * the stream does not fail. The time before a call is sent does not count while the server
-   * answers others.
-   */
-  void failOverdue(long now) {
-    hasLateRequest = false;
-    if (!isWelcomed) {
-      return;
-    }
-
-    for (Ticket ticket : List.copyOf(tickets)) {
-      if (ticket.isWanted() && ticket.phase != Phase.HELD && now >= ticket.waitEnd) {
-        hasLateRequest = true;
-        checkLateRequest(ticket, now);
-      }
-    }
-
-    outbox.sent().forEach(this::checkTimeout);
-    for (Call call : outbox.unsent()) {
-      if (hasProgress) {
-        call.owedSince = Clock.NEVER;
-      } else {
-        checkTimeout(call);
-      }
-    }
-    outbox.dropObsoleteUnary();
-    hasProgress = false;
-  }
-
-  private void checkLateRequest(Ticket ticket, long now) {
-    if (ticket.owedSince == Clock.NEVER || hasProgress && ticket.callId == 0) {
-      ticket.owedSince = runTime;
-    } else if (runTime - ticket.owedSince >= OWED_NANOS) {
-      failRequest(ticket, noResponse(), now);
-    }
-  }
-
-  private void checkTimeout(Call call) {
-    call.owedSince = Math.min(call.owedSince, runTime);
-    // A short timeout must not fail the calls of a server that works.
-    if (runTime - call.owedSince < Math.max(timeout, OWED_NANOS)) {
-      return;
-    }
-    call.owedSince = runTime;
+  /** Tells the caller that the stream has not answered in time. Only an unlock continues. */
+  void reportOverdue(Call call, TicketlockException error) {
     if (call.done != null) {
-      answer(call, null, noResponse());
+      answer(call, null, error);
       call.done = null;
     } else if (call.kind == Kind.UNLOCK) {
       notifications.add(call.ticket.observer::onUnlockOverdue);
     }
-  }
-
-  private static UnavailableException noResponse() {
-    return new UnavailableException("DEADLINE_EXCEEDED", "the server does not respond");
   }
 
   /** Handles an error after which a repetition would not help. */

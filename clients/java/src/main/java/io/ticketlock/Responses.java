@@ -27,12 +27,19 @@ final class Responses {
   private final Requests requests;
   private final Outbox outbox;
   private final Leases leases;
+  private final Watchdog watchdog;
   private final Queue<Runnable> notifications;
 
-  Responses(Requests requests, Outbox outbox, Leases leases, Queue<Runnable> notifications) {
+  Responses(
+      Requests requests,
+      Outbox outbox,
+      Leases leases,
+      Watchdog watchdog,
+      Queue<Runnable> notifications) {
     this.requests = requests;
     this.outbox = outbox;
     this.leases = leases;
+    this.watchdog = watchdog;
     this.notifications = notifications;
   }
 
@@ -41,7 +48,9 @@ final class Responses {
       return;
     }
     Call call = outbox.takeAnswered(event.getId());
-    requests.hasProgress |= call != null && call.kind != Kind.RENEW;
+    if (call != null) {
+      watchdog.onAnswered(call.kind);
+    }
     Ticket ticket = requests.attached.get(event.getId());
     if (ticket != null) {
       onLockEvent(ticket, call, event, now);
@@ -52,7 +61,7 @@ final class Responses {
 
   void onUnaryResult(long id, Message response, TicketlockException error, long now) {
     Call call = outbox.takeAnsweredUnary(id);
-    requests.hasProgress = true;
+    watchdog.onAnswered(Kind.UNARY);
     if (call == null) {
       return;
     }

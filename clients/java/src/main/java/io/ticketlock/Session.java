@@ -27,9 +27,10 @@ import java.util.concurrent.TimeUnit;
  * runs the {@link #notifications}, and sends what {@link #nextMessage} and the outbox return.
  * writing-a-client.md in the manual explains the rules, and session.proto the protocol.
  *
- * <p>This class handles the stream and the timers, and has four parts. {@link Responses} interprets
+ * <p>This class handles the stream and the timers, and has five parts. {@link Responses} interprets
  * the events of the server, and {@link Requests} starts and ends tickets and calls. Both use the
- * {@link Outbox} and the {@link Leases}. No part calls the session.
+ * {@link Outbox} and the {@link Leases}. The {@link Watchdog} finds overdue calls. No part calls
+ * the session.
  *
  * <p>Leases count in real time. The patience with a server counts in {@link #runTime}, which stands
  * still while the client cannot run.
@@ -56,9 +57,6 @@ final class Session {
   /** The run time before each renewal that tests a silent server. */
   private static final long TEST_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
 
-  /** The minimum time between two searches for overdue calls. */
-  private static final long SEARCH_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
-
   /** A tick that is this late shows that the program could not run. */
   private static final long STALL_NANOS = TimeUnit.MILLISECONDS.toNanos(50);
 
@@ -71,6 +69,7 @@ final class Session {
   final Outbox outbox = new Outbox();
   private final Leases leases = new Leases();
   private final Requests requests;
+  private final Watchdog watchdog;
   private final Responses responses;
 
   private final String owner;
@@ -85,7 +84,6 @@ final class Session {
 
   private long heardAt;
   private long lastTick;
-  private long searchAt;
 
   /** The time for which the session has requested its next tick. */
   private long tickDueAt = Clock.NEVER;
@@ -96,7 +94,8 @@ final class Session {
   Session(String owner, long timeout) {
     this.owner = owner;
     requests = new Requests(outbox, leases, notifications, timeout);
-    responses = new Responses(requests, outbox, leases, notifications);
+    watchdog = new Watchdog(requests, outbox, timeout);
+    responses = new Responses(requests, outbox, leases, watchdog, notifications);
   }
 
   /** See {@link Requests#lock}. */
@@ -190,7 +189,7 @@ final class Session {
   long nextDeadline(long now) {
     boolean isWaiting =
         outbox.nextRetry() < Clock.NEVER || (requests.isWelcomed || hasWork()) && expectsResponse();
-    long step = isWaiting || requests.hasLateRequest ? now + STEP_NANOS : Clock.NEVER;
+    long step = isWaiting || watchdog.hasLateRequest ? now + STEP_NANOS : Clock.NEVER;
     long deadline =
         Math.min(Math.min(leases.expiryAt, outbox.nextRetry()), Math.min(step, nextRound()));
     tickDueAt = Math.max(now, deadline);
@@ -213,10 +212,7 @@ final class Session {
         outbox.add(call);
       }
     }
-    if (now >= searchAt) {
-      searchAt = now + SEARCH_NANOS;
-      requests.failOverdue(now);
-    }
+    watchdog.tick(now);
     // A heartbeat that was not sent yet must not renew a lock that was given up since.
     if (now >= nextRound() || needsHeartbeat && !leases.allowsHeartbeat()) {
       startRound(now);
@@ -294,8 +290,8 @@ final class Session {
   }
 
   /**
-   * Also reports a failed attempt to open a stream. Requests run out of patience here, in {@link
-   * Requests#failOverdue}, or after an error of their own.
+   * Also reports a failed attempt to open a stream. Requests run out of patience here, in the
+   * {@link Watchdog}, or after an error of their own.
    */
   void onStreamLost(TicketlockException cause, long now) {
     // A stream that has worked is opened again in any case, because there may be a new token.

@@ -100,8 +100,8 @@ final class Ticket {
   /** The run time since which the request has had no server. */
   long unservedSince = Clock.NEVER;
 
-  /** The run time since which the present stream has owed the end of the wait. */
-  long owedSince = Clock.NEVER;
+  /** For how long the present stream has owed the end of the wait. */
+  final Stopwatch unanswered = new Stopwatch();
 
   /** The request is sent again after a pause, and not earlier because of a new stream. */
   boolean isDelayed;

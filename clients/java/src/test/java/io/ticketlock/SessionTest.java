@@ -228,6 +228,20 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aRequestInTheClientOnlyTimesOutIfTheServerAnswersNothing() {
+    IntStream.range(0, 1_000).forEach(number -> request("" + number, new LockOptions()));
+    List<SessionCall> ahead = calls();
+    request("late", new LockOptions().waitTimeout(Duration.ZERO));
+    for (SessionCall call : ahead.subList(0, 10)) {
+      answer(call, "queued {}");
+      runFor(seconds(1));
+    }
+    assertFalse(events().contains("late answer DEADLINE_EXCEEDED"));
+    runFor(seconds(5));
+    assertEquals(List.of("late answer DEADLINE_EXCEEDED"), events());
+  }
+
+  @Test
   void aFullSessionReturnsRequests() {
     session.onStreamLost(BROKEN, now);
     List.of("a", "b", "c").forEach(key -> request(key, new LockOptions()));
