@@ -100,10 +100,14 @@ final class Bench {
     };
   }
 
+  /** Uses {@code run}, which the manual recommends. BENCH_FORM=plain selects the plain lock. */
   private static Supplier<Pair> ticketlock(String address) {
     Client client = new Client(address);
     LockOptions options = new LockOptions().ttl(Duration.ofMillis(TTL_MS));
-    return () -> key -> client.lock(key, options).unlock();
+    if ("plain".equals(System.getenv("BENCH_FORM"))) {
+      return () -> key -> client.lock(key, options).unlock();
+    }
+    return () -> key -> client.run(key, options, lock -> null);
   }
 
   private static Pair jedis(String address) {
