@@ -37,7 +37,8 @@ pub struct ManualArgs {
 #[command(
     after_help = "Examples:\n  ticketlock hold deploy/web --for 3d --reason \"we move to another building\"\n  \
     ticketlock hold staging --permits 1 --for 2h --reason demo\n\n\
-    If the key is in use, the request waits in its queue, and the command returns at once. A restart of the server keeps the end."
+    If the key is in use, the request waits in its queue, and the command returns at once. The wait counts towards the \
+    time of --for. A restart of the server keeps the end."
 )]
 pub struct HoldArgs {
     /// Time from now until the end, up to 30d.
@@ -64,6 +65,10 @@ pub struct ExtendArgs {
 #[command(after_help = "Exit status: 0 changed, 75 not found, 69 server unavailable.")]
 pub struct ReleaseArgs {
     /// Ticket that `hold` has printed. Default: your own reservation in a pool, or else the key's only hold.
+    ///
+    /// If you have made no reservation, one of your identity counts as yours, such as one from another host. If several
+    /// fit, nothing is changed. The only hold of a key is chosen even if a colleague has taken it, and `history` then
+    /// names you in `extended_by` or `released_by`.
     #[arg(long)]
     ticket: Option<u64>,
     #[command(flatten)]

@@ -46,7 +46,13 @@ impl PoolArgs {
 #[derive(Debug, clap::Subcommand)]
 enum PoolAction {
     /// Define the members of a key, or change them while it is in use. Holders keep their locks.
-    #[command(group = clap::ArgGroup::new("size").required(true))]
+    #[command(
+        group = clap::ArgGroup::new("size").required(true),
+        after_help = "If you replace a named member, the new one is available at once, even while a job still has the old one. \
+        So for a while, more jobs can run than the pool has members. If you lower --capacity, no job starts until the running \
+        jobs fit into the new size.\n\n\
+        A member that was taken out stays out, even if you remove it and later add it again."
+    )]
     Set {
         #[command(flatten)]
         change: ChangeArgs,

@@ -45,7 +45,9 @@ Examples:
 
 Environment variables of the command:
   TICKETLOCK_KEY              key of the lock
-  TICKETLOCK_KEYS             keys of all nested locks, separated by tabs
+  TICKETLOCK_KEYS             keys of all nested locks, separated by tabs;
+                              pass it on through sudo or env -i, so that
+                              `ticketlock why` can find deadlocks
   TICKETLOCK_GRANTED_BY       URL of the server that granted the lock
   TICKETLOCK_OWNER            owner of the lock
   TICKETLOCK_FENCING_TOKEN    number that increases with each grant of the key
@@ -60,7 +62,8 @@ Environment variables of the command:
   TICKETLOCK_MEMBER           the first of these names
   TICKETLOCK_PREVIOUS_STATUS  result of the previous holder: SUCCESS, FAILURE
                               or LOST; empty if the command did not have to wait
-  TICKETLOCK_PREVIOUS_NOTE    details of that result
+  TICKETLOCK_PREVIOUS_NOTE    details of that result, up to 4096 characters;
+                              quote it, because another client wrote it
 
 Durations: 500ms, 30s, 10m, 1h; a number without a unit means seconds.
 Keys that start with a hyphen: put them after --, for example: lock -- -key cmd
@@ -68,6 +71,10 @@ Keys that start with a hyphen: put them after --, for example: lock -- -key cmd
 If the server cannot be reached until the lease is about to end, all processes of the command are ended \
 before another client gets the lock. Processes that other programs start for the command (docker run, systemd-run, at, ssh) \
 cannot be ended.
+
+Signals are forwarded to the command after 0.1s. One only arrives twice if /bin/sh is missing, or if you send it with \
+pkill -f. If ticketlock is started with a signal ignored, the command ignores it too, except for SIGPIPE. A signal that \
+the command sends itself, as with `kill 0`, does not count as a request to stop.
 
 Exit status:
   that of the command, or 128+n if signal n ended it
@@ -98,6 +105,9 @@ pub struct LockArgs {
     #[arg(long)]
     permits: Option<u32>,
     /// Total number of permits of the key. Use the same number in all commands. It implies `--permits 1`.
+    ///
+    /// If the key has a pool, the command only gets one of the slots below this number, and waits while those are in
+    /// use.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub capacity: Option<u32>,
     /// Length of the lease, 100ms to 24h. It is renewed while the command runs. If this host fails, others wait until
@@ -130,7 +140,11 @@ pub struct LockArgs {
     /// calendar, and weeks begin on Monday.
     ///
     /// This is `--once` with an ID from the local time of the period's start: 2030-12-24T18+01:00, 2030-12-24, 2030-W52
-    /// or 2030-12. The variable TZ selects the time zone.
+    /// or 2030-12. The variable TZ selects the time zone. Without it, that of the host applies, or else UTC.
+    ///
+    /// If daylight saving time skips the stated time, the period starts when the clocks change. If that time occurs
+    /// twice, the first one counts, but `hour` treats the repeated hour as a new one. A month without the stated day
+    /// uses its last day.
     #[arg(long, value_name = "PERIOD", value_parser = parse_every, add = ArgValueCandidates::new(complete_periods))]
     #[arg(conflicts_with_all = ["once", "shared", "permits", "capacity"])]
     every: Option<String>,
@@ -140,6 +154,10 @@ pub struct LockArgs {
     pub min_hold: Option<Duration>,
     /// Cancel an older request that is still waiting for the same key and also used this option. Without `--sequence`,
     /// this request fails if it loses its place while it is stalled or disconnected.
+    ///
+    /// It does not join the queue again, because it would then count as the newest. The exit status is 75 in that case,
+    /// even with `-E` or `--skip-exit-code`. With `--detach`, a broken connection or a stall of 5s can already cost the
+    /// place.
     #[arg(long, conflicts_with = "no_wait")]
     pub newest: bool,
     /// As `--newest`, but the higher sequence counts as newer. Use the count of commits, for example. The lock
@@ -191,10 +209,15 @@ pub struct LockArgs {
     /// Exit status if the command is skipped, because its job has already succeeded (`--once`), or a newer request
     /// takes its place (`--newest`, `--sequence`). It overrides `-E` for these two causes, so that a timeout or a
     /// freeze can still fail.
+    ///
+    /// With `--detach` and the status 0, check that a fencing token was printed, or your script continues without a
+    /// lock.
     #[arg(long, value_name = "CODE")]
     pub skip_exit_code: Option<u8>,
     /// If the command is skipped, write a line for scripts to this file: `ALREADY_DONE` or `REPLACED`, a space, and the
     /// owner of the job that has caused the skip. Otherwise, the file is left empty.
+    ///
+    /// The owner is empty if you may not inspect the key.
     #[arg(long, value_name = "FILE")]
     pub skip_file: Option<PathBuf>,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until
@@ -212,6 +235,9 @@ pub struct LockArgs {
     #[arg(long, conflicts_with = "hide_command")]
     pub show_command: bool,
     /// Do not show the command line to other users. The host and the process id are always visible.
+    ///
+    /// Without this option, others see the program, the names of options, and the names of existing files. They can also
+    /// see the first two arguments, if these are lower-case words of up to 12 characters or numbers of up to 4 digits.
     #[arg(long)]
     pub hide_command: bool,
     /// Print a line when waiting starts, every minute, and when the lock is acquired. By default, a terminal shows a

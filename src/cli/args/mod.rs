@@ -128,7 +128,9 @@ pub enum Command {
     Verify(super::server::verify::VerifyArgs),
     /// Check if a server is ready, and show the role of each address.
     #[command(
-        after_help = "Exit status: 0 the active server is ready, 69 it is not. Further addresses do not change the status."
+        after_help = "The first line describes the active server. With -o json, the list `endpoints` has the role of each other \
+        address: STANDBY, ACTIVE, or UNREACHABLE after 2s without a response.\n\n\
+        Exit status: 0 the active server is ready, 69 it is not. Further addresses do not change the status."
     )]
     Health(HealthArgs),
     /// Print the version of this program.
@@ -219,6 +221,9 @@ pub struct RestoreArgs {
     /// A file that `ticketlock backup` has written.
     pub file: PathBuf,
     /// The new store, as in `serve --store`, or the name of a directory. It must not contain a store yet.
+    ///
+    /// If root restores into a directory, the store belongs to the owner of that directory. A new directory inside that
+    /// of a system user, such as /var/lib/ticketlock/store, belongs to that user.
     #[arg(value_parser = parse_store_or_directory)]
     pub store: StoreUrl,
     /// Start above this fencing token, such as the highest one that a resource has stored. It can only raise the start.
@@ -349,7 +354,10 @@ pub struct ShowArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The server keeps the last runs of each job, 20 by default. Of other locks and waits, it keeps the latest 128 in each of \
-                  its shards, and the oldest of these may be missing after a restart."
+                  its shards, and the oldest of these may be missing after a restart.\n\n\
+                  A run that has reached its --max-hold is shown as expired, and has the outcome FAILURE in JSON. A run that \
+                  ends because of `ticketlock revoke` is shown as revoked. If it has unlocked before the deadline, its own \
+                  outcome counts for --failed and the metrics."
 )]
 pub struct HistoryArgs {
     /// Key of the lock, as in `ticketlock lock KEY`. Default: all keys.
@@ -395,6 +403,10 @@ pub struct WhyArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Freezes cause no events. Neither does a request that is turned down at once, because it changes neither the \
+    holders nor the queue. `ticketlock history` lists such a request if it is a job."
+)]
 pub struct WatchArgs {
     /// Print only events of keys that start with this text. Default: all keys.
     #[arg(default_value = "", add = ArgValueCompleter::new(complete_keys))]

@@ -35,7 +35,9 @@ pub struct InitArgs {
 #[command(
     after_help = "Examples:\n  sudo ticketlock invite jobs --prefix jobs/ --prefix deploy/\n  \
     sudo ticketlock invite ann --operator\n  sudo ticketlock invite --remove ann\n\n\
-    The printed line is a secret. Give it to `ticketlock join`, or put it into TICKETLOCK_INVITATION."
+    The printed line is a secret. Give it to `ticketlock join`, or put it into TICKETLOCK_INVITATION.\n\n\
+    While the identity has a valid access token, --prefix and --operator only add rights. If all its access tokens have \
+    expired, these options replace the rules that `invite` has written, except those whose `allow` you have changed."
 )]
 pub struct InviteArgs {
     /// Name of the client. It becomes the first part of the owner of its locks.
@@ -54,6 +56,8 @@ pub struct InviteArgs {
     #[arg(long, conflicts_with_all = ["identity", "remove", "prefix", "operator", "expires", "address", "ca"])]
     pub list: bool,
     /// End all invitations of IDENTITY. To end only one, give its id from --list instead.
+    ///
+    /// The rules of an identity are removed with its last invitation, and its clients then lose their locks.
     #[arg(long, conflicts_with_all = ["prefix", "operator", "expires", "address", "ca"])]
     pub remove: bool,
     /// The folder of `init --dir`. Default: the server's settings are in --config, or in /etc/ticketlock.toml.
@@ -63,6 +67,10 @@ pub struct InviteArgs {
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url, hide_short_help = true)]
     pub address: Vec<String>,
     /// PEM file with the authority that has signed the server's certificate, if the command does not find it.
+    ///
+    /// The command looks for a ca.pem beside the certificate, at the setting `ca` of the server's client.toml, and into
+    /// the certificate's own file. If only the authorities of this system accept the certificate, the client uses those
+    /// of its own system.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     #[arg(from_global)]
