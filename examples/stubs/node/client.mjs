@@ -1,6 +1,7 @@
 // Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 
 import { execFileSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -8,90 +9,105 @@ import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
 const KEY = "jobs/daily";
+const OWNER = "ann";
 // Well above the longest step. After a crash, others wait for up to this time.
 const TTL_SECONDS = 60;
-// Without pings, `acquire` would wait forever for a server that has gone silent.
-const KEEPALIVE = {
-  "grpc.keepalive_time_ms": 10_000,
-  "grpc.keepalive_timeout_ms": 10_000,
-};
+const TEMPORARY_CODES = [
+  grpc.status.UNAVAILABLE,
+  grpc.status.DEADLINE_EXCEEDED,
+  grpc.status.RESOURCE_EXHAUSTED,
+];
 
 async function work(step, token) {
   console.log(`step ${step} with token ${token}`);
   execFileSync("sleep", ["1"]); // Your work. It may block.
 }
 
-/** Uses the variables that `ticketlock join` writes, or else a local server. */
-function connect(LockService) {
-  const endpoints =
-    process.env.TICKETLOCK_ENDPOINT?.trim() || "http://127.0.0.1:8476";
-  const [endpoint] = endpoints.split(",");
+/** Returns one of the variables that `ticketlock join` writes. */
+function variable(name) {
+  return process.env[name]?.trim();
+}
+
+function connect(endpoint) {
   let credentials = grpc.credentials.createInsecure();
   if (endpoint.startsWith("https://")) {
-    const ca = process.env.TICKETLOCK_CA?.trim();
+    const ca = variable("TICKETLOCK_CA");
     credentials = grpc.credentials.createSsl(ca ? readFileSync(ca) : null);
   }
   const address = endpoint.replace(/^https?:\/\/|\/$/g, "");
-  return new LockService(address, credentials, KEEPALIVE);
+  return new LockService(address, credentials);
 }
 
-/** Returns the metadata with the access token, if there is one. */
-function authorization() {
-  const file = process.env.TICKETLOCK_TOKEN_FILE?.trim();
+/** Returns the access token, and a deadline for the connection and the whole call. */
+function options() {
+  const file = variable("TICKETLOCK_TOKEN_FILE");
   const secret = file
     ? readFileSync(file, "utf8")
-    : process.env.TICKETLOCK_TOKEN;
+    : variable("TICKETLOCK_TOKEN");
   const metadata = new grpc.Metadata();
   if (secret) metadata.set("authorization", `Bearer ${secret.trim()}`);
-  return metadata;
+  return [metadata, { deadline: Date.now() + 4000 }];
 }
 
-/** Waits for the lock, and returns its fencing token. */
-async function acquire(locks) {
-  // grpc-js has no timeout for a connection on which the server never answers.
-  await promisify(locks.waitForReady).call(locks, Date.now() + 20_000);
+/** Tries one server after the other for 30 s, and begins with the last good one. */
+async function withRetries(call) {
+  const giveUpAt = performance.now() + 30_000;
+  for (;;) {
+    const locks = connect(endpoints[0].trim());
+    try {
+      return await call(locks);
+    } catch (error) {
+      if (isFinal(error) || performance.now() > giveUpAt) throw error;
+      console.error(`${endpoints[0]}: ${error.details}`);
+    } finally {
+      locks.close();
+    }
+    endpoints.push(endpoints.shift());
+    await setTimeout(500);
+  }
+}
 
-  // Write the fields in camelCase: proto-loader silently drops `on_disconnect`.
-  const request = {
-    key: KEY,
-    owner: "ann",
-    onDisconnect: "ON_DISCONNECT_LEASE", // The lock outlives the stream.
-    ttl: { seconds: TTL_SECONDS },
-  };
-  const stream = locks.lock(request, authorization());
+function isFromGrpc(error) {
+  return error.metadata instanceof grpc.Metadata;
+}
+
+/** Returns true if no retry can cure an error. */
+function isFinal(error) {
+  if (!isFromGrpc(error)) return true;
+  // An error without a reason comes from the network or a proxy.
+  const isFromServer = error.metadata.get("ticketlock-reason").length > 0;
+  return isFromServer && !TEMPORARY_CODES.includes(error.code);
+}
+
+/** Returns the fencing token, or null if the stream ends while the request waits. */
+async function awaitGrant(locks, request) {
+  const stream = locks.lock(request, ...options());
   // The stream also reports its cancellation, which must not end the process.
   stream.on("error", () => {});
+  let isQueued = false;
   try {
-    for await (const { granted, refused } of stream) {
+    for await (const { granted, refused, lost } of stream) {
       if (granted) return granted.fencingToken;
       if (refused) throw new Error(`not acquired: ${refused.reason}`);
+      if (lost) throw new Error("the lock was lost");
+      isQueued = true;
     }
-    throw new Error("not acquired: the stream has ended");
+  } catch (error) {
+    if (!isQueued || !isFromGrpc(error)) throw error;
   } finally {
     stream.cancel();
   }
+  return null;
 }
 
 /** Confirms that the lock is still held, and starts a new lease. */
-async function renew(locks, token) {
-  const items = [{ key: KEY, fencingToken: token }];
-  const response = await withRetries(locks.renew.bind(locks), { items });
+async function renew(token) {
+  const request = { items: [{ key: KEY, fencingToken: token }] };
+  const response = await withRetries((locks) =>
+    promisify(locks.renew).call(locks, request, ...options()),
+  );
   if (response.results[0].status !== "RENEW_STATUS_RENEWED") {
     throw new Error("the lock was lost");
-  }
-}
-
-/** Tries a call for 30 s, because the connection can have broken during the work. */
-async function withRetries(call, request) {
-  const deadline = Date.now() + 30_000;
-  for (;;) {
-    try {
-      const options = { deadline: Date.now() + 5000 };
-      return await promisify(call)(request, authorization(), options);
-    } catch (error) {
-      if (Date.now() > deadline) throw error;
-      await setTimeout(500);
-    }
   }
 }
 
@@ -101,16 +117,34 @@ const api = protoLoader.loadSync("ticketlock/v1/service.proto", {
   longs: Number,
 });
 const { LockService } = grpc.loadPackageDefinition(api).ticketlock.v1;
-const locks = connect(LockService);
+const list = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476";
+const endpoints = list.split(",");
 
-const token = await acquire(locks);
+// Write the fields in camelCase: proto-loader silently drops `on_disconnect`.
+const request = {
+  key: KEY,
+  owner: OWNER,
+  requestId: randomBytes(16), // A repeated request keeps its place or its lock.
+  onDisconnect: "ON_DISCONNECT_GRACE", // Both outlive the stream.
+  clientRenews: true, // The lock lasts until its lease ends.
+  ttl: { seconds: TTL_SECONDS },
+};
 try {
-  await renew(locks, token); // The grant can be old if this process has stalled.
+  let token = null;
+  while (token === null) {
+    token = await withRetries((locks) => awaitGrant(locks, request));
+  }
+  await renew(token); // The grant can be old if this process has stalled.
   for (const step of [1, 2, 3]) {
     await work(step, token);
-    await renew(locks, token);
+    await renew(token);
   }
 } finally {
-  const request = { key: KEY, fencingToken: token };
-  await withRetries(locks.unlock.bind(locks), request);
+  // This releases the lock, or cancels the request if it still waits.
+  const unlock = { key: KEY, owner: OWNER, requestId: request.requestId };
+  await withRetries((locks) =>
+    promisify(locks.unlock).call(locks, unlock, ...options()),
+  );
 }
+// grpc-js never ends its handshake with a server that hangs, which would keep the process alive.
+process.exit();

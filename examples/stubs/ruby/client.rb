@@ -1,18 +1,14 @@
 # Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 
+require "securerandom"
 require "ticketlock/v1/service_services_pb"
 
 V1 = Ticketlock::V1
 KEY = "jobs/daily"
+OWNER = "ann"
 # Well above the longest step. After a crash, others wait for up to this time.
 TTL_SECONDS = 60
-# Without pings, `acquire` would wait forever for a server that has gone silent.
-KEEPALIVE = {
-  "grpc.keepalive_time_ms" => 10_000,
-  "grpc.keepalive_timeout_ms" => 10_000,
-  "grpc.http2.ping_timeout_ms" => 10_000,
-  "grpc.http2.max_pings_without_data" => 0
-}
+TEMPORARY_ERRORS = [GRPC::Unavailable, GRPC::DeadlineExceeded, GRPC::ResourceExhausted]
 
 def work(step, token)
   puts "step #{step} with token #{token}"
@@ -20,74 +16,93 @@ def work(step, token)
   sleep 1 # Your work. It may block.
 end
 
+# Returns one of the variables that `ticketlock join` writes.
 def variable(name)
   value = ENV.fetch(name, "").strip
   value unless value.empty?
 end
 
-# Uses the variables that `ticketlock join` writes, or else a local server.
-def connect
-  endpoints = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476"
-  scheme, _, address = endpoints.split(",").first.chomp("/").rpartition("://")
+# Yields stubs with a new connection, and closes it afterwards.
+def connect(endpoint)
+  scheme, _, address = endpoint.strip.chomp("/").rpartition("://")
   credentials = :this_channel_is_insecure
   if scheme == "https"
     ca = variable("TICKETLOCK_CA")
     credentials = GRPC::Core::ChannelCredentials.new(ca && File.read(ca))
   end
-  V1::LockService::Stub.new(address, credentials, channel_args: KEEPALIVE)
+  channel = GRPC::Core::Channel.new(address, {}, credentials)
+  yield V1::LockService::Stub.new(address, credentials, channel_override: channel)
+ensure
+  channel&.close
 end
 
-# Returns the metadata with the access token, if there is one.
-def authorization
+# Returns the access token, and a deadline for the connection and the whole call.
+def options
   file = variable("TICKETLOCK_TOKEN_FILE")
   secret = file ? File.read(file, encoding: "bom|utf-8") : variable("TICKETLOCK_TOKEN")
-  secret ? { "authorization" => "Bearer #{secret.strip}" } : {}
+  metadata = secret ? { "authorization" => "Bearer #{secret.strip}" } : {}
+  { metadata: metadata, deadline: Time.now + 4 }
 end
 
-# Waits for the lock, and returns its fencing token.
-def acquire(locks)
-  request = V1::LockRequest.new(
-    key: KEY,
-    owner: "ann",
-    on_disconnect: :ON_DISCONNECT_LEASE, # The lock outlives the stream.
-    ttl: { seconds: TTL_SECONDS }
-  )
-  locks.lock(request, metadata: authorization).each do |message|
-    return message.granted.fencing_token if message.granted
-    raise "not acquired: #{message.refused.reason}" if message.refused
-  end
-  raise "not acquired: the stream has ended"
-end
-
-# Confirms that the lock is still held, and starts a new lease.
-def renew(locks, token)
-  request = V1::RenewRequest.new(items: [{ key: KEY, fencing_token: token }])
-  response = with_retries { |deadline| locks.renew(request, metadata: authorization, deadline: deadline) }
-  raise "the lock was lost" unless response.results[0].status == :RENEW_STATUS_RENEWED
-end
-
-# Tries a call for 30 s, because the connection can have broken during the work.
-def with_retries
-  deadline = Time.now + 30
+# Tries one server after the other for 30 s, and begins with the last good one.
+def with_retries(&call)
+  give_up_at = Time.now + 30
   begin
-    yield Time.now + 5
-  rescue GRPC::BadStatus
-    raise if Time.now > deadline
+    connect($endpoints.first, &call)
+  rescue GRPC::BadStatus => error
+    # An error without a reason comes from the network or a proxy.
+    is_from_server = error.metadata.key?("ticketlock-reason")
+    is_final = is_from_server && !TEMPORARY_ERRORS.include?(error.class)
+    raise if is_final || Time.now > give_up_at
 
+    warn "#{$endpoints.first}: #{error.details}"
+    $endpoints.rotate!
     sleep 0.5
     retry
   end
 end
 
-locks = connect
-token = acquire(locks)
+# Returns the fencing token, or nil if the stream ends while the request waits.
+def await_grant(locks, request)
+  is_queued = false
+  locks.lock(request, **options).each do |message|
+    return message.granted.fencing_token if message.granted
+    raise "not acquired: #{message.refused.reason}" if message.refused
+    raise "the lock was lost" if message.lost
+
+    is_queued = true
+  end
+  nil
+rescue GRPC::BadStatus
+  raise unless is_queued
+end
+
+# Confirms that the lock is still held, and starts a new lease.
+def renew(token)
+  request = V1::RenewRequest.new(items: [{ key: KEY, fencing_token: token }])
+  response = with_retries { |locks| locks.renew(request, **options) }
+  raise "the lock was lost" unless response.results[0].status == :RENEW_STATUS_RENEWED
+end
+
+$endpoints = (variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476").split(",")
+request = V1::LockRequest.new(
+  key: KEY,
+  owner: OWNER,
+  request_id: SecureRandom.bytes(16), # A repeated request keeps its place or its lock.
+  on_disconnect: :ON_DISCONNECT_GRACE, # Both outlive the stream.
+  client_renews: true, # The lock lasts until its lease ends.
+  ttl: { seconds: TTL_SECONDS }
+)
 begin
-  renew(locks, token) # The grant can be old if this process has stalled.
+  token = nil
+  token = with_retries { |locks| await_grant(locks, request) } while token.nil?
+  renew(token) # The grant can be old if this process has stalled.
   (1..3).each do |step|
     work(step, token)
-    renew(locks, token)
+    renew(token)
   end
 ensure
-  request = V1::UnlockRequest.new(key: KEY, fencing_token: token)
-  with_retries { |deadline| locks.unlock(request, metadata: authorization, deadline: deadline) }
+  # This releases the lock, or cancels the request if it still waits.
+  unlock = V1::UnlockRequest.new(key: KEY, owner: OWNER, request_id: request.request_id)
+  with_retries { |locks| locks.unlock(unlock, **options) }
 end

@@ -8,6 +8,7 @@ import signal
 from support.paths import ROOT
 
 from manual.examples import LocalTest, ManualTest, blocks, shown_commands
+from manual.standby_site import ACTIVE, STANDBY, StandbySite
 
 PROGRAM_GUIDE = "docs/guides/program.md"
 PYTHON_CLIENT = str(ROOT / "clients/python/src")
@@ -37,6 +38,17 @@ class FirstExampleTest(ManualTest):
         self.take("jobs/report")
         self.assertTrue(json.loads(self.output_of(command))["held"])
         self.assertIn("use https", self.output_of("curl -sS locks.example.com:8476"))
+
+
+class StandbyTest(ManualTest):
+    site_type = StandbySite
+
+    def test_curl_finds_the_active_server(self) -> None:
+        (block,) = blocks("docs/reference/http.md", "console", "Find the active server")
+        block = block.replace("https://locks1.example.com:8476", ACTIVE)
+        block = block.replace("https://locks2.example.com:8476", STANDBY)
+        ((command, shown),) = shown_commands(block)
+        self.assertEqual(self.output_of(command), shown.strip())
 
 
 class GrpcurlTest(ManualTest):

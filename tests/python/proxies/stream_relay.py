@@ -61,7 +61,7 @@ class RelayedConnection(socketserver.BaseRequestHandler):
             while not self._disturb():
                 for source in self._readable():
                     if not (
-                        data := self._read_frame(source)
+                        data := self.read_frame(source)
                         if self.is_http2
                         else source.recv(CHUNK_BYTES)
                     ):
@@ -79,7 +79,7 @@ class RelayedConnection(socketserver.BaseRequestHandler):
             poll.register(number, select.POLLIN)
         return [sockets[number] for number, _ in poll.poll(TICK_SECONDS * 1000)]
 
-    def _read_frame(self, source: socket.socket) -> bytes:
+    def read_frame(self, source: socket.socket) -> bytes:
         header = source.recv(HEADER_BYTES, socket.MSG_WAITALL)
         if len(header) < HEADER_BYTES:
             return b""

@@ -53,7 +53,7 @@ RUBY = Language(
     EXAMPLES / "ruby/client.rb",
     work='GC.start; puts "blocked"; $stdout.flush; $stdin.readline',
 )
-# C++ has no collector, and destroys the stream when `Acquire` returns.
+# C++ has no collector, and destroys the stream before `Acquire` returns.
 CPP = Language(
     "C++",
     EXAMPLES / "cpp/client.cc",

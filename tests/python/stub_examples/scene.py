@@ -10,7 +10,8 @@ from typing import Any
 
 from manual.examples import Terminal
 from manual.sites import LocalSite
-from processes import BOUND_SECONDS
+from processes import BOUND_SECONDS, Child
+from support.paths import ROOT
 from support.pauses import wait_for
 
 from stub_examples.programs import Program
@@ -28,6 +29,11 @@ class Client(Terminal):
     def end_steps(self, count: int) -> None:
         self.process.stdin.write("continue\n" * count)
         self.process.stdin.flush()
+
+    def complete(self) -> None:
+        """Lets the remaining steps run, and checks that the program succeeds."""
+        self.end_steps(3)
+        self.check_end(status=0, steps=3)
 
     def check_end(
         self, *, status: int, steps: int, text: str = "", seconds: float = BOUND_SECONDS
@@ -47,10 +53,36 @@ class Client(Terminal):
         return super().stop()
 
 
+class GrantRelay(Child):
+    """Runs grant_relay.py in the network of a site."""
+
+    def __init__(self, site: LocalSite) -> None:
+        super().__init__(
+            *site.shell("exec python3 -m stub_examples.grant_relay"),
+            env=site.variables | {"PYTHONPATH": str(ROOT / "tests/python")},
+            stdin=subprocess.PIPE,
+        )
+        site.cleanup.callback(self.process.stdin.close)
+        site.cleanup.enter_context(self)
+        self.endpoint = self.expect("^http://.*")[0]
+
+    def await_grant(self) -> int:
+        """Returns the fencing token of the next grant, which waits for `decide`."""
+        return int(self.expect(r"^grant (\d+)$")[1])
+
+    def decide(self, action: str, repetitions: str = "forward") -> None:
+        self.process.stdin.write(f"{action} {repetitions}\n")
+        self.process.stdin.flush()
+
+
 class Scene:
     def __init__(self, site: LocalSite, program: Program) -> None:
         self.site = site
         self.program = program
+
+    def end_server(self, stop: signal.Signals) -> None:
+        self.site.server.process.send_signal(stop)
+        self.site.server.process.wait(BOUND_SECONDS)
 
     def silence_server(self) -> None:
         self.site.server.process.send_signal(signal.SIGSTOP)
@@ -67,10 +99,10 @@ class Scene:
         )
         return self.site.cleanup.enter_context(client)
 
-    def start_waiter(self) -> Client:
-        before = len(self.waiters())
-        client = self.start()
-        wait_for("a further waiter", lambda: len(self.waiters()) > before)
+    def start_waiter(self, **variables: str) -> Client:
+        before = set(self.tickets())
+        client = self.start(**variables)
+        wait_for("a further waiter", lambda: set(self.tickets()) - before)
         return client
 
     def command(self, line: str) -> str:
@@ -86,6 +118,9 @@ class Scene:
 
     def waiters(self) -> list[dict[str, Any]]:
         return self.show(KEY)["waiters"]
+
+    def tickets(self) -> list[int]:
+        return [int(waiter["ticket"]) for waiter in self.waiters()]
 
     def tokens(self, key: str = KEY) -> list[int]:
         holders = self.show(key)["holders"]

@@ -3,7 +3,7 @@
 import unittest
 
 from stub_examples.programs import GO, NODE, PYTHON
-from stub_examples.situations import QUICK, check_table
+from stub_examples.table import QUICK, check_table
 
 
 class QuickTest(unittest.TestCase):

@@ -1,0 +1,77 @@
+"""A program that relays connections to the local server, and disturbs grants on their way.
+
+It prints its endpoint. For each new fencing token, it prints `grant TOKEN`, and holds the grant back until it has read a line with
+two of these words: the first is for this grant, and the second for its repetitions.
+
+- `forward` passes the grant on.
+- `close` closes the connection.
+- `reset` resets the stream, as a proxy does. The client gets an error without a reason.
+- `swallow` keeps the connection open, but forwards nothing more on it.
+"""
+
+import socket
+import struct
+import threading
+
+from proxies.stream_relay import (
+    DATA,
+    HEADER_BYTES,
+    INTERNAL_ERROR,
+    RST_STREAM,
+    RelayedConnection,
+    Relay,
+)
+from stubs import lock_pb2
+
+MESSAGE_HEADER = struct.Struct(">?I")
+
+asking = threading.Lock()
+actions_for_repetitions: dict[int, str] = {}
+
+
+def granted_token(frame: bytes) -> int | None:
+    """The server's messages are so small that none spans two frames."""
+    if not frame or frame[3] != DATA:
+        return None
+    rest = frame[HEADER_BYTES:]
+    while rest:
+        _, length = MESSAGE_HEADER.unpack_from(rest)
+        end = MESSAGE_HEADER.size + length
+        # The responses to Renew and Unlock have no field that could be read as a grant.
+        message = lock_pb2.LockResponse.FromString(rest[MESSAGE_HEADER.size : end])
+        if message.HasField("granted"):
+            return message.granted.fencing_token
+        rest = rest[end:]
+    return None
+
+
+def action_for(token: int) -> str:
+    with asking:
+        if token in actions_for_repetitions:
+            return actions_for_repetitions[token]
+        print(f"grant {token}", flush=True)
+        action, actions_for_repetitions[token] = input().split()
+        return action
+
+
+class DisturbedConnection(RelayedConnection):
+    def read_frame(self, source: socket.socket) -> bytes:
+        frame = super().read_frame(source)
+        token = granted_token(frame) if source is self.upstream else None
+        action = action_for(token) if token else "forward"
+
+        if action == "close":
+            return b""
+        if action == "reset":
+            (stream,) = struct.unpack(">I", frame[5:HEADER_BYTES])
+            return struct.pack(">IBBII", 4, RST_STREAM, 0, stream, INTERNAL_ERROR)[1:]
+        if action == "swallow":
+            threading.Event().wait()
+        return frame
+
+
+if __name__ == "__main__":
+    relay = Relay(("127.0.0.1", 8476))
+    relay.RequestHandlerClass = DisturbedConnection
+    print(f"http://127.0.0.1:{relay.server_address[1]}", flush=True)
+    threading.Event().wait()

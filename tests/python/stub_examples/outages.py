@@ -1,0 +1,143 @@
+"""Situations in which a server or the network fails."""
+
+import signal
+from collections.abc import Callable
+
+from manual.standby_site import ACTIVE, STANDBY
+from processes import BOUND_SECONDS
+from support.pauses import pause, wait_for
+
+from stub_examples.scene import KEY, Client, GrantRelay, Scene
+
+# For how long an example tries a call: 30 s, a pause, and the deadline of the last attempt.
+RETRY_SECONDS = 35
+
+
+def survive(
+    scene: Scene,
+    failure: Callable[[], None] = lambda: None,
+    repair: Callable[[], None] = lambda: None,
+) -> None:
+    """The holder keeps its lock, although a step ends during the outage. Two waiters keep their places."""
+    holder = scene.start()
+    token = holder.await_step(1)
+    waiters = [scene.start_waiter(), scene.start_waiter()]
+    tickets = scene.tickets()
+
+    failure()
+    holder.end_steps(1)
+    repair()
+    holder.await_step(2)
+    wait_for(
+        "the return of the waiters",
+        lambda: [waiter["connected"] for waiter in scene.waiters()] == [True, True],
+    )
+    assert scene.tokens() == [token]
+    assert scene.tickets() == tickets
+
+    holder.complete()
+    for waiter in waiters:
+        next_token = waiter.await_step(1)
+        assert next_token > token
+        assert scene.tokens() == [next_token]
+        token = next_token
+        waiter.complete()
+    scene.check_released()
+
+
+def standby_first(scene: Scene) -> None:
+    scene.site.variables["TICKETLOCK_ENDPOINT"] = f"{STANDBY},{ACTIVE}"
+    survive(scene)
+
+
+def active_server_stopped(scene: Scene) -> None:
+    survive(scene, lambda: scene.end_server(signal.SIGTERM))
+
+
+def active_server_killed(scene: Scene) -> None:
+    survive(scene, lambda: scene.end_server(signal.SIGKILL))
+
+
+def active_server_frozen(scene: Scene) -> None:
+    survive(scene, scene.silence_server)
+
+
+def restart_after_a_crash(scene: Scene) -> None:
+    survive(scene, lambda: scene.end_server(signal.SIGKILL), scene.site.start_server)
+
+
+def slow_restart(scene: Scene) -> None:
+    """The outage is longer than the time for which a server keeps the place of a disconnected waiter."""
+
+    def start_late() -> None:
+        pause(15)
+        scene.site.start_server()
+
+    survive(scene, lambda: scene.end_server(signal.SIGTERM), start_late)
+
+
+def silent_server(scene: Scene) -> None:
+    """A waiter, a program that starts later, and the holder all fail without further work."""
+    holder = scene.start()
+    holder.await_step(1)
+    waiter = scene.start_waiter()
+
+    scene.silence_server()
+    newcomer = scene.start()
+    holder.end_steps(1)
+    # Each program also tries to unlock.
+    waiter.check_end(status=1, steps=0, seconds=2 * RETRY_SECONDS + BOUND_SECONDS)
+    newcomer.check_end(status=1, steps=0)
+    holder.check_end(status=1, steps=1)
+
+
+def lose_grants(scene: Scene, action: str) -> None:
+    """A holder and two waiters each miss their grant, and then work with its token."""
+    relay = GrantRelay(scene.site)
+
+    def check_missed_grant(program: Client) -> None:
+        token = relay.await_grant()
+        relay.decide(action)
+        assert program.await_step(1) == token
+        assert scene.tokens() == [token]
+
+    holder = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
+    check_missed_grant(holder)
+    waiters = [scene.start_waiter(TICKETLOCK_ENDPOINT=relay.endpoint) for _ in range(2)]
+    holder.complete()
+    for waiter in waiters:
+        check_missed_grant(waiter)
+        waiter.complete()
+    scene.check_released()
+
+
+def grant_lost_with_its_connection(scene: Scene) -> None:
+    lose_grants(scene, "close")
+
+
+def grant_lost_with_its_stream(scene: Scene) -> None:
+    lose_grants(scene, "reset")
+
+
+def grant_lost_in_silence(scene: Scene) -> None:
+    lose_grants(scene, "swallow")
+
+
+def late_grant(scene: Scene) -> None:
+    """A program does not work if its lock has ended before it reads the grant, or before it repeats its request."""
+    relay = GrantRelay(scene.site)
+    for action in ("forward", "close"):
+        program = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
+        scene.command(f"force-unlock {KEY} --token {relay.await_grant()} --reason test")
+        relay.decide(action)
+        program.check_end(status=1, steps=0, text="the lock was lost")
+
+
+def giving_up(scene: Scene) -> None:
+    """A program that never learns its fencing token still releases the lock."""
+    relay = GrantRelay(scene.site)
+    program = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
+    relay.await_grant()
+    relay.decide("close", repetitions="close")
+    program.check_end(status=1, steps=0, seconds=RETRY_SECONDS + BOUND_SECONDS)
+    scene.check_released()

@@ -1,0 +1,74 @@
+"""The table of situations that each example has to pass. The servers and the examples keep their real times."""
+
+import unittest
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+from manual.sites import LocalSite, TeamSite
+from manual.standby_site import StandbySite
+
+from stub_examples import outages, situations
+from stub_examples.programs import Language, Program, controlled, unchanged
+from stub_examples.scene import Scene
+
+Situation = Callable[[Scene], None]
+# Each situation has the site on which it runs. All except `LocalSite` have TLS and access tokens.
+Table = dict[Situation, type[LocalSite]]
+
+QUICK: Table = {
+    situations.as_printed: TeamSite,
+    situations.local_server: LocalSite,
+    situations.other_settings: TeamSite,
+    situations.variables_from_windows: TeamSite,
+    situations.wrong_token: TeamSite,
+    situations.wait_and_garbage_collection: TeamSite,
+    situations.refusal: TeamSite,
+    situations.loss: TeamSite,
+    situations.failed_work: TeamSite,
+    situations.killed_waiter: TeamSite,
+    outages.late_grant: LocalSite,
+    outages.grant_lost_with_its_connection: LocalSite,
+    outages.active_server_stopped: StandbySite,
+}
+OUTAGES: Table = {
+    outages.standby_first: StandbySite,
+    outages.active_server_killed: StandbySite,
+    outages.active_server_frozen: StandbySite,
+    outages.restart_after_a_crash: TeamSite,
+    outages.grant_lost_with_its_stream: LocalSite,
+    outages.grant_lost_in_silence: LocalSite,
+}
+SLOW: Table = {
+    outages.silent_server: TeamSite,
+    situations.blocking_work: TeamSite,
+    situations.killed_holder: TeamSite,
+    outages.giving_up: LocalSite,
+    outages.slow_restart: TeamSite,
+}
+
+
+def play(situation: Situation, site_type: type[LocalSite], program: Program) -> None:
+    with ExitStack() as cleanup:
+        situation(Scene(site_type(cleanup), program))
+
+
+def check_table(
+    test: unittest.TestCase,
+    table: Table,
+    languages: list[Language],
+    *,
+    at_once: int,
+) -> None:
+    """Plays each situation in each language, each with a server of its own."""
+    runs = {}
+    with ThreadPoolExecutor(at_once) as pool:
+        for situation, site_type in table.items():
+            build = unchanged if situation is situations.as_printed else controlled
+            for language in languages:
+                name = f"{situation.__name__} in {language.heading}"
+                runs[name] = pool.submit(play, situation, site_type, build(language))
+
+    for name, run in runs.items():
+        with test.subTest(name):
+            run.result()
