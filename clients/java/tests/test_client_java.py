@@ -108,7 +108,8 @@ class JavaTest(unittest.TestCase):
             "PARTITION_ORDERS": orders.grpc,
         }
         names = [f"-Djdk.net.hosts.file={folder}/hosts", "-Dsun.net.inetaddr.ttl=-1"]
-        self.check(BUILD, *names, **partitions)
+        endings = ROOT / "tests/client_scenarios/services/endings.txt"
+        self.check(BUILD, *names, ENDINGS_TABLE=str(endings), **partitions)
 
     def test_the_provider_for_shedlock(self) -> None:
         self.check(

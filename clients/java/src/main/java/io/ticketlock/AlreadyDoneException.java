@@ -8,4 +8,9 @@ public final class AlreadyDoneException extends NotAcquiredException {
   AlreadyDoneException(String reason, String message) {
     super(reason, message);
   }
+
+  @Override
+  boolean isRetryable() {
+    return false;
+  }
 }

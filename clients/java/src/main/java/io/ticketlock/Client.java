@@ -138,8 +138,9 @@ public final class Client implements AutoCloseable {
       throws E, InterruptedException {
     Arguments.required("work", work);
     long nanos = Clock.nanos(Arguments.required("timeout", timeout));
-    Run<T, E> run = new Run<>(sessions, options, nanos, locks -> work.run(locks.get(0)));
-    return run.call(List.of(Arguments.required("key", key)));
+    Run run = Run.withTimeout(sessions, options, nanos);
+    List<String> keys = List.of(Arguments.required("key", key));
+    return run.attempt(keys, locks -> work.run(locks.get(0))).<E>conclude();
   }
 
   /** Like {@link #runMany(Collection, LockOptions, ManyWork)}, with the default options. */
@@ -172,8 +173,8 @@ public final class Client implements AutoCloseable {
       throws E, InterruptedException {
     Arguments.required("work", work);
     long nanos = Clock.nanos(Arguments.required("timeout", timeout));
-    Run<T, E> run = new Run<>(sessions, options, nanos, locks -> work.run(byKey(locks)));
-    return run.call(Arguments.sortedKeys(keys));
+    Run run = Run.withTimeout(sessions, options, nanos);
+    return run.attempt(Arguments.sortedKeys(keys), locks -> work.run(byKey(locks))).<E>conclude();
   }
 
   /** Like {@link #lead(String, LockOptions, Work)}, with the default options. */
@@ -196,7 +197,8 @@ public final class Client implements AutoCloseable {
   public <T, E extends Exception> T lead(String key, LockOptions options, Work<T, E> work)
       throws E, InterruptedException {
     Arguments.required("work", work);
-    return new Leader(sessions, key, options).<T, E>lead(locks -> work.run(locks.get(0)));
+    Leader leader = new Leader(sessions, key, options);
+    return leader.lead(locks -> work.run(locks.get(0))).<E>conclude();
   }
 
   /** Waits for a lock. If the thread is interrupted, the request leaves the queue. */

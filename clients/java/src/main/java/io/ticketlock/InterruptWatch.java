@@ -13,7 +13,7 @@ import java.util.Set;
  *
  * <p>This is a selector only because {@link Thread#interrupt} calls {@link #wakeup}, which is
  * Java's way to observe each interrupt. It has no resources. Blocking I/O on a channel ends the
- * observation, so {@link StopSignal} also reads the status of the thread.
+ * observation, so {@link Interrupter} also reads the status of the thread.
  */
 final class InterruptWatch extends AbstractSelector {
   /** Another thread of the application has interrupted this one, at any time. */

@@ -32,55 +32,39 @@ final class Leader {
     }
   }
 
-  <T, E extends Exception> T lead(Run.Body<T, E> work) throws E, InterruptedException {
+  /** Returns the ending of the last term. */
+  <T> Ending<T> lead(Run.Body<T> work) throws InterruptedException {
     while (true) {
-      Run<T, E> term = new Run<>(sessions, options, Clock.NEVER, work);
-      term.isLeader = true;
-      if (!begin(term)) {
-        continue;
+      Ending<T> ending = Run.forLeader(sessions, options).attempt(List.of(key), work);
+      if (!ending.queuesAgain()) {
+        return ending;
       }
 
-      term.work();
-      RuntimeException end = term.endOfTerm();
-      if (end == null) {
-        return term.result();
+      if (ending.refusal() == null) {
+        pauseAfterTerm(ending);
+      } else {
+        pauseAfterRefusal((TicketlockException) ending.refusal().error());
       }
-
-      warn(end, term.failure());
-      if (term.workNanos() >= STABLE_NANOS) {
-        pauseNanos = PAUSE_MIN_NANOS;
-      }
-      pause(Duration.ZERO);
     }
   }
 
-  /** Returns false, after a pause, if the request has to be repeated. */
-  private boolean begin(Run<?, ?> term) throws InterruptedException {
-    try {
-      term.begin(List.of(key));
-      hasWarned = false;
-      return true;
-    } catch (TicketlockException error) {
-      if (term.isRefusedLocally() || !isTemporary(error)) {
-        throw error;
-      }
-      if (!hasWarned) {
-        warn(error, null);
-        hasWarned = true;
-      }
-      pause(error.retryAfter().orElse(Duration.ZERO));
-      return false;
+  private void pauseAfterTerm(Ending<?> ending) throws InterruptedException {
+    hasWarned = false;
+    RuntimeException cause = ending.revocation() == null ? ending.loss() : ending.revocation();
+    warn(cause, ending.result().error());
+
+    if (ending.result().nanos() >= STABLE_NANOS) {
+      pauseNanos = PAUSE_MIN_NANOS;
     }
+    pause(Duration.ZERO);
   }
 
-  private static boolean isTemporary(TicketlockException error) {
-    if (error instanceof NotAcquiredException) {
-      return !(error instanceof AlreadyDoneException) && !error.reason().equals("REPLACED");
+  private void pauseAfterRefusal(TicketlockException error) throws InterruptedException {
+    if (!hasWarned) {
+      warn(error, null);
+      hasWarned = true;
     }
-    if (error instanceof UnavailableException) {
-      return !error.reason().equals("CLOSED");
-    }
-    return error instanceof LockLostException || error.isExhausted();
+    pause(error.retryAfter().orElse(Duration.ZERO));
   }
 
   private void warn(RuntimeException cause, Throwable failure) {
@@ -99,7 +83,7 @@ final class Leader {
         throw Sessions.closedBeforeWork();
       }
     } catch (InterruptedException error) {
-      throw StopSignal.explain(error);
+      throw Interrupter.explain(error);
     }
   }
 }

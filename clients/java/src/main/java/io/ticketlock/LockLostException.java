@@ -5,4 +5,9 @@ public final class LockLostException extends TicketlockException {
   LockLostException(String reason, String message) {
     super(reason, message);
   }
+
+  @Override
+  boolean isRetryable() {
+    return true;
+  }
 }

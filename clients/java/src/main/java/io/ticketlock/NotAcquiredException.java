@@ -5,4 +5,9 @@ public class NotAcquiredException extends TicketlockException {
   NotAcquiredException(String reason, String message) {
     super(reason, message);
   }
+
+  @Override
+  boolean isRetryable() {
+    return !reason().equals("REPLACED");
+  }
 }

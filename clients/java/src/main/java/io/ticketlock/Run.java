@@ -3,7 +3,7 @@ package io.ticketlock;
 import io.ticketlock.v1.Outcome;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Set;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -11,268 +11,105 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
 /**
- * One call of {@link Client#run} or {@link Client#runMany}, or one term of a leader: it acquires
- * the keys, runs the work, releases the keys, and decides what the caller is told. It belongs to
- * the caller's thread, except that the loop calls the methods of {@link Claim.Listener}.
+ * One call of {@link Client#run} or {@link Client#runMany}, or one term of a {@link Leader}. Only
+ * the caller's thread uses it. Begin with {@link #attempt}. {@link Stop} has the causes that stop a
+ * run, and {@link Ending} decides its result.
  */
-final class Run<T, E extends Exception> implements Claim.Listener {
+final class Run {
   /** The work, which gets the locks in the order of their keys. */
-  interface Body<T, E extends Exception> {
-    T run(List<Lock> locks) throws E;
+  interface Body<T> {
+    T run(List<Lock> locks) throws Exception;
   }
 
   /** How long a caller that wants to leave still waits for the unlocks. */
-  private static final long LEAVE_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
-
-  /**
-   * If this is set before {@link #begin}, an operator's request for the lock stops the work, too.
-   */
-  boolean isLeader;
+  private static final long LEAVE_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
 
   private final Sessions sessions;
   private final LockOptions options;
-  private final Body<T, E> work;
+  private final Stop stop;
 
-  /** The limit for the whole call, on the {@link Clock}. */
-  private final long deadline;
+  /** The requests so far. All but the last one were granted. */
+  private final List<Claim> claims = new ArrayList<>(1);
 
-  private final StopSignal signal = new StopSignal();
-
-  /** The claims that were granted, and their locks. */
-  private final List<Claim> claims = new ArrayList<>();
-
-  private final List<Lock> locks = new ArrayList<>();
-
-  /** The latest request. */
-  private volatile Claim request;
-
-  /** Why the signal has fired, as the error for a call whose work has not begun. */
-  private volatile RuntimeException stopCause;
-
-  /** Fires the signal at the deadline. Only the loop uses it. */
-  private Future<?> timer;
-
-  /** Only the loop uses this. */
-  private boolean hasLost;
-
-  private T value;
-  private Throwable failure;
-  private long workNanos;
-
-  /** A loss that may have preceded the end of the work, or null. */
-  private LockLostException loss;
-
-  /** {@code CANCELLED} or {@code CLOSED} if the work was told to stop for that reason, or null. */
-  private String stopReason;
-
-  /** The {@link #stopCause} at the end of the work. */
-  private RuntimeException stoppedBy;
-
-  Run(Sessions sessions, LockOptions options, long timeout, Body<T, E> work) {
+  private Run(Sessions sessions, LockOptions options, long deadline, boolean isLeader) {
     this.sessions = sessions;
     this.options = Arguments.required("options", options).copy().checked();
-    this.work = work;
-    deadline = Clock.after(Clock.now(), Math.max(0, timeout));
+    stop = new Stop(sessions, deadline, isLeader);
   }
 
-  T call(List<String> keys) throws E, InterruptedException {
-    begin(keys);
-    work();
-    return result();
+  static Run withTimeout(Sessions sessions, LockOptions options, long nanos) {
+    return new Run(sessions, options, Clock.after(Clock.now(), Math.max(0, nanos)), false);
   }
 
-  /** Acquires the keys in their order. Unless this throws, {@link #work} must follow. */
-  void begin(List<String> keys) throws InterruptedException {
+  static Run forLeader(Sessions sessions, LockOptions options) {
+    return new Run(sessions, options, Clock.NEVER, true);
+  }
+
+  /** Acquires the keys in their order, runs the work, and releases them. */
+  <T> Ending<T> attempt(List<String> keys, Body<T> work) {
+    List<Lock> locks;
     try {
-      long started = Clock.now();
-      for (String key : keys) {
-        checkWanted(key);
-        acquire(key, Clock.now() - started, keys.size() > 1);
-      }
-
-      LockLostException early = findLoss();
-      if (early != null) {
-        throw early.copy();
-      }
-      checkWanted(keys.get(0));
-      if (!signal.beginWork()) {
-        throw Sessions.forCaller(stopCause);
-      }
-    } catch (InterruptedException error) {
-      signal.onWaitInterrupted();
-      withdraw();
-      checkReentries(keys);
-      throw StopSignal.explain(error);
-    } catch (RuntimeException | Error error) {
-      withdraw();
-      signal.passOn();
-      if (Sessions.isClosedError(error)) {
-        throw Sessions.closedBeforeWork();
-      }
-      throw error;
+      locks = acquireAll(keys);
+      stop.beginWork();
+    } catch (InterruptedException | RuntimeException | Error error) {
+      return Ending.refused(withdraw(keys, error));
     }
-  }
 
-  /** Runs the work, and releases the locks. */
-  void work() {
-    long started = Clock.now();
-    try {
-      startTimer();
-      value = work.run(locks);
-    } catch (Throwable error) {
-      failure = error;
-    }
-    signal.endWork(failure);
-    workNanos = Clock.now() - started;
-    stopReason = findStopReason();
-    stoppedBy = stopCause;
-    loss = findLoss();
-    stopTimer();
+    Ending.Result<T> result = call(work, locks);
+    stop.endWork(result.error());
+    Ending.Cause cause = stop.cause();
+    NotAcquiredException revocation = stop.revocation;
+    List<LockLostException> lapses = findLosses();
 
-    // After a loss, the responses cannot change the result.
-    boolean isLeaving = loss != null || signal.isCancelled();
     // After the loss of one key, the others must not record a finished job.
-    release(failure == null && loss == null ? Messages.SUCCESS : Messages.FAILURE, isLeaving);
-    if (loss == null) {
-      loss = findLossInResponses();
-    }
-    if (stoppedBy != null && stopReason == null) {
+    boolean hasLapsed = lapses.stream().anyMatch(Objects::nonNull);
+    Outcome outcome = result.error() == null && !hasLapsed ? Messages.SUCCESS : Messages.FAILURE;
+    unlockAll(outcome, hasLapsed || stop.interrupter.isCancelled());
+    if (revocation != null && cause == null) {
       // A leader that has given way can be cancelled during its unlock.
-      stopReason = findStopReason();
+      cause = stop.cause();
     }
-    signal.passOn();
+    stop.interrupter.passOn();
+
+    List<Release> releases = judgeReleases(lapses);
+    return new Ending<>(null, result, cause, revocation, releases, Messages.isJob(options.terms));
   }
 
-  /** Returns or throws what the caller gets after {@link #work}. */
-  T result() throws E {
-    if (failure instanceof Error error) {
-      throw error;
-    }
-    String key = claims.get(0).key();
-    if (loss != null) {
-      throw new WorkInterruptedException(
-          key, loss.reason(), loss.text(), failure == null ? loss.copy() : failure);
-    }
-    if (failure == null) {
-      checkConfirmed();
-      return value;
+  private List<Lock> acquireAll(List<String> keys) throws InterruptedException {
+    List<Lock> locks = new ArrayList<>(keys.size());
+    long started = Clock.now();
+    for (String key : keys) {
+      checkWanted(key);
+      locks.add(acquire(key, options.afterWaiting(Clock.now() - started), keys.size() > 1));
     }
 
-    if (stopReason != null) {
-      String problem =
-          stopReason.equals("CLOSED")
-              ? "the client was closed"
-              : "the call was cancelled, or has reached its timeout";
-      throw new WorkInterruptedException(key, stopReason, problem, failure);
+    for (LockLostException loss : findLosses()) {
+      if (loss != null) {
+        throw loss.copy();
+      }
     }
-    // The caller would take these for errors of this call, whose work never began.
-    if (failure instanceof TicketlockException nested) {
-      throw new WorkInterruptedException(key, nested.reason(), nested.text(), failure);
-    }
-    if (Sessions.isClosedError(failure)) {
-      throw new WorkInterruptedException(key, "CLOSED", failure.getMessage(), failure);
-    }
-    throw Run.<E>rethrow(failure);
-  }
-
-  /**
-   * After {@link #work}: returns the loss or the operator's request that has ended a leader's term.
-   * Returns null if the call has to end.
-   */
-  RuntimeException endOfTerm() {
-    if (stopReason != null || failure instanceof Error) {
-      return null;
-    }
-    return stoppedBy == null ? loss : stoppedBy;
-  }
-
-  long workNanos() {
-    return workNanos;
-  }
-
-  /** Returns what the work has thrown, or null. */
-  Throwable failure() {
-    return failure;
-  }
-
-  /** See {@link Claim#isRefusedLocally}. */
-  boolean isRefusedLocally() {
-    return request == null || request.isRefusedLocally();
-  }
-
-  @Override
-  public boolean isStopRequested() {
-    return signal.isRequested();
-  }
-
-  @Override
-  public void onLost(String key, LockLostException error) {
-    if (!hasLost) {
-      hasLost = true;
-      signal.watchAfterLoss(key);
-    }
-    stop(error);
-  }
-
-  @Override
-  public void onClosing() {
-    stop(Sessions.closedError());
-  }
-
-  @Override
-  public void onReleaseRequested(ReleaseRequest asked) {
-    if (isLeader) {
-      stop(
-          new NotAcquiredException(
-              "REVOKED", asked.by() + " asks for the lock: " + asked.message()));
-    }
-  }
-
-  private void stop(RuntimeException cause) {
-    if (stopCause == null) {
-      stopCause = cause;
-    }
-    signal.fire();
-    request.answer.completeExceptionally(cause);
+    checkWanted(keys.get(0));
+    return locks;
   }
 
   private void checkWanted(String key) throws InterruptedException {
-    signal.throwIfCancelled();
-    if (Clock.now() >= deadline) {
+    stop.interrupter.throwIfCancelled();
+    if (stop.isPastDeadline()) {
       throw timeoutError(key, null);
     }
   }
 
-  /** A re-entry reports a loss, and not the interrupt that it has caused. The status stays set. */
-  private void checkReentries(List<String> keys) {
-    if (!options.isReentrant) {
-      return;
-    }
-    for (String key : keys) {
-      Hold.Place place = new Hold.Place(Thread.currentThread(), key);
-      Hold lost = sessions.ask(result -> result.complete(sessions.lost.find(place)));
-      if (lost != null) {
-        signal.passOn();
-        throw lost.loss.copy();
-      }
-    }
-  }
-
-  private void acquire(String key, long waited, boolean isOneOfSeveral)
+  private Lock acquire(String key, LockOptions request, boolean isOneOfSeveral)
       throws InterruptedException {
-    Claim claim = new Claim(sessions, key, options.afterWaiting(waited));
-    claim.listener = this;
+    Claim claim = new Claim(sessions, key, request);
+    claim.listener = stop;
     claim.isInBlock = true;
-    request = claim;
+    claims.add(claim);
+    stop.failOnStop(claim.answer);
     sessions.loop.post(claim::acquire);
-    // Order: a later stop finds this request, and ends its wait.
-    if (stopCause != null) {
-      throw Sessions.forCaller(stopCause);
-    }
 
     try {
-      locks.add(claim.answer.get(deadline - Clock.now(), TimeUnit.NANOSECONDS));
-      claims.add(claim);
+      return await(claim.answer, stop.deadline);
     } catch (ExecutionException error) {
       if (isOneOfSeveral && error.getCause() instanceof TicketlockException known) {
         throw known.withKey(key);
@@ -295,84 +132,72 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     return new NotAcquiredException("WAIT_TIMEOUT", text);
   }
 
-  private void startTimer() {
-    if (deadline != Clock.NEVER) {
-      sessions.loop.post(
-          () -> {
-            if (!sessions.isClosing) {
-              timer = sessions.loop.postLater(deadline - Clock.now(), signal::fire);
-            }
-          });
+  /** Ends the requests of a call whose work has not begun because of this error. */
+  private Ending.Refusal withdraw(List<String> keys, Throwable error) {
+    if (error instanceof InterruptedException) {
+      stop.interrupter.onWaitInterrupted();
     }
+    unlockAll(null, true);
+
+    if (error instanceof InterruptedException interrupt) {
+      LockLostException reentered = findLostReentry(keys);
+      if (reentered == null) {
+        return new Ending.Refusal(Interrupter.explain(interrupt), false);
+      }
+      // A re-entry reports the loss, and not the interrupt that it has caused.
+      stop.interrupter.passOn();
+      return new Ending.Refusal(reentered.copy(), true);
+    }
+
+    stop.interrupter.passOn();
+    boolean isLocal = claims.isEmpty() || claims.get(claims.size() - 1).isRefusedLocally();
+    return new Ending.Refusal(
+        Sessions.isClosedError(error) ? Sessions.closedBeforeWork() : error, isLocal);
   }
 
-  private void stopTimer() {
-    if (deadline != Clock.NEVER) {
-      sessions.loop.post(
-          () -> {
-            if (timer != null && !sessions.isClosing) {
-              timer.cancel(false);
-            }
-          });
+  private LockLostException findLostReentry(List<String> keys) {
+    if (!options.isReentrant) {
+      return null;
     }
-  }
-
-  private String findStopReason() {
-    if (sessions.isClosing) {
-      return "CLOSED";
-    }
-    return signal.isCancelled() || Clock.now() >= deadline ? "CANCELLED" : null;
-  }
-
-  /** Returns null if each lock is certainly held, or the work itself has released it. */
-  private LockLostException findLoss() {
-    for (Claim claim : claims) {
-      LockLostException found = claim.findLoss();
-      if (found != null) {
-        return found;
+    for (String key : keys) {
+      Hold.Place place = new Hold.Place(Thread.currentThread(), key);
+      Hold lost = sessions.ask(result -> result.complete(sessions.lost.find(place)));
+      if (lost != null) {
+        return lost.loss;
       }
     }
     return null;
   }
 
-  /** The leases were certain at the end of the work, but any other loss may have been earlier. */
-  private LockLostException findLossInResponses() {
-    for (Claim claim : claims) {
-      LockLostException end = claim.reason;
-      if (end != null && !Set.of("EXPIRED", "MAX_HOLD", "CLOSED").contains(end.reason())) {
-        return end;
-      }
-    }
-    return null;
-  }
-
-  private void checkConfirmed() {
-    for (Claim claim : claims) {
-      if (Messages.isJob(options.terms)
-          && !Messages.isJobSuccess(options.terms, claim.confirmedOutcome)) {
-        throw new WorkUnconfirmedException(claim.key(), value);
-      }
+  private static <T> Ending.Result<T> call(Body<T> work, List<Lock> locks) {
+    long started = Clock.now();
+    try {
+      T value = work.run(locks);
+      return new Ending.Result<>(value, null, Clock.now() - started);
+    } catch (Throwable error) {
+      return new Ending.Result<>(null, error, Clock.now() - started);
     }
   }
 
-  /** Ends a call whose work has not begun. */
-  private void withdraw() {
-    if (request != null && !claims.contains(request)) {
-      unlock(request, null);
+  /** Returns the {@link Claim#findLoss} of each claim. */
+  private List<LockLostException> findLosses() {
+    List<LockLostException> losses = new ArrayList<>(claims.size());
+    for (Claim claim : claims) {
+      losses.add(claim.findLoss());
     }
-    release(null, true);
+    return losses;
   }
 
-  private void release(Outcome outcome, boolean isLeaving) {
-    List<CompletableFuture<Boolean>> unlocks = new ArrayList<>();
-    for (Claim claim : claims) {
-      unlocks.add(unlock(claim, outcome));
+  /** The unlocks continue in the background if the caller leaves before their answers. */
+  private void unlockAll(Outcome outcome, boolean isLeaving) {
+    CompletableFuture<?>[] unlocks = new CompletableFuture<?>[claims.size()];
+    for (int index = 0; index < unlocks.length; index++) {
+      unlocks[index] = unlock(claims.get(index), outcome);
     }
-    CompletableFuture<Void> all =
-        CompletableFuture.allOf(unlocks.toArray(CompletableFuture<?>[]::new));
+    CompletableFuture<Void> all = CompletableFuture.allOf(unlocks);
 
-    if (isLeaving || !awaitUnlocks(all, deadline - Clock.now())) {
-      awaitUnlocks(all, LEAVE_NANOS);
+    if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
+      awaitUnlocks(all, Clock.now() + LEAVE_NANOS);
     }
   }
 
@@ -384,12 +209,10 @@ final class Run<T, E extends Exception> implements Claim.Listener {
     return result;
   }
 
-  /**
-   * Returns false after a timeout or an interrupt. The releases then continue in the background.
-   */
-  private boolean awaitUnlocks(Future<Void> unlocks, long nanos) {
+  /** Returns false at the deadline, or after an interrupt. */
+  private boolean awaitUnlocks(Future<Void> unlocks, long deadline) {
     try {
-      unlocks.get(nanos, TimeUnit.NANOSECONDS);
+      await(unlocks, deadline);
       return true;
     } catch (ExecutionException error) {
       if (!(error.getCause() instanceof LockLostException)) {
@@ -397,15 +220,29 @@ final class Run<T, E extends Exception> implements Claim.Listener {
       }
       return true;
     } catch (InterruptedException error) {
-      signal.onWaitInterrupted();
+      stop.interrupter.onWaitInterrupted();
       return false;
     } catch (TimeoutException error) {
       return false;
     }
   }
 
-  @SuppressWarnings("unchecked") // The work can only throw X and unchecked exceptions.
-  private static <X extends Throwable> X rethrow(Throwable error) throws X {
-    throw (X) error;
+  private List<Release> judgeReleases(List<LockLostException> lapses) {
+    List<Release> releases = new ArrayList<>(claims.size());
+    for (int index = 0; index < claims.size(); index++) {
+      Claim claim = claims.get(index);
+      releases.add(
+          Release.judge(claim.key(), lapses.get(index), claim.reason, claim.confirmedOutcome));
+    }
+    return releases;
+  }
+
+  /** A wait with a limit costs a timer in the kernel. */
+  private static <V> V await(Future<V> future, long deadline)
+      throws InterruptedException, ExecutionException, TimeoutException {
+    if (deadline == Clock.NEVER) {
+      return future.get();
+    }
+    return future.get(deadline - Clock.now(), TimeUnit.NANOSECONDS);
   }
 }

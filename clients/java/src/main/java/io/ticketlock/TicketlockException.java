@@ -97,7 +97,8 @@ public class TicketlockException extends RuntimeException {
     return copyAs((name, message) -> new UnavailableException(name, message + "; " + remedy));
   }
 
-  boolean isExhausted() {
+  /** True if the same request can succeed later. */
+  boolean isRetryable() {
     return isExhausted;
   }
 

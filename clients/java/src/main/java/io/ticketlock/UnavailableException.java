@@ -8,4 +8,9 @@ public final class UnavailableException extends TicketlockException {
   UnavailableException(String reason, String message) {
     super(reason, message);
   }
+
+  @Override
+  boolean isRetryable() {
+    return !reason().equals("CLOSED");
+  }
 }

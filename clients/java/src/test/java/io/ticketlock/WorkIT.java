@@ -32,27 +32,8 @@ class WorkIT extends WithServers {
   }
 
   @Test
-  void theResultOfFinishedWorkIsUnchanged() throws Exception {
-    assertEquals("k", client.run("k", Lock::key));
+  void workCanReleaseItsLock() throws Exception {
     assertTrue(client.run("k", Lock::release));
-    assertThrows(
-        IOException.class,
-        () ->
-            client.run(
-                "k",
-                lock -> {
-                  throw new IOException();
-                }));
-    assertThrows(
-        StackOverflowError.class,
-        () ->
-            client.run(
-                "k",
-                lock -> {
-                  lose(lock);
-                  throw new StackOverflowError();
-                }));
-    assertFalse(Thread.interrupted());
   }
 
   @Test
@@ -244,22 +225,6 @@ class WorkIT extends WithServers {
   }
 
   @Test
-  void anUnconfirmedJobKeepsItsValue() {
-    Client.Work<String, InterruptedException> job =
-        lock -> {
-          server.kill();
-          interruptFromOutside();
-          return "value";
-        };
-    WorkUnconfirmedException error =
-        assertThrows(
-            WorkUnconfirmedException.class,
-            () -> client.run("k", new LockOptions().once("1"), job));
-    assertEquals("value", error.value());
-    assertTrue(Thread.interrupted());
-  }
-
-  @Test
   void aLeaderOutlastsALossButNotAnInterruptDuringIt() {
     AtomicInteger terms = new AtomicInteger();
     Client.Work<Void, IOException> work =
@@ -276,9 +241,7 @@ class WorkIT extends WithServers {
   }
 
   @Test
-  void aLeaderDoesNotRepeatAHopelessRequest() throws Exception {
-    assertFails("MESSAGE_TOO_LARGE", () -> client.lead("k".repeat(100_000), lock -> fail()));
-
+  void aLeaderDoesNotRepeatTheReentryOfALostLock() throws Exception {
     CompletableFuture<LockLostException> lost = new CompletableFuture<>();
     Lock outer = client.lock("k", new LockOptions().onLost(lost::complete));
     other.unlockToken("k", outer.fencingToken());

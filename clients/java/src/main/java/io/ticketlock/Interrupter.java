@@ -1,7 +1,6 @@
 package io.ticketlock;
 
 import java.util.Objects;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -12,7 +11,7 @@ import java.util.stream.Stream;
 /**
  * Tells the work of one {@link Run} to stop, by interrupting its thread. Nested calls share the
  * thread, so they get the interrupt, too. Only that thread may use the methods, except for {@link
- * #fire} and {@link #isRequested}.
+ * #fire}, {@link #isRequested} and {@link #isWorking()}.
  *
  * <p>The application cancels a call with an interrupt of its own. If the work has cleared that
  * before this library has interrupted it, the work has handled it, as it does for a timeout.
@@ -20,17 +19,14 @@ import java.util.stream.Stream;
  * <p>Invariant: a signal only interrupts between {@link #beginWork} and {@link #endWork}, which
  * clears the status. So its interrupt never leaves the call.
  */
-final class StopSignal {
-  private static final ThreadLocal<StopSignal> WORKING = new ThreadLocal<>();
-
-  /** Work that still runs this long after a loss is logged. */
-  private static final long LINGER_SECONDS = 5;
+final class Interrupter {
+  private static final ThreadLocal<Interrupter> WORKING = new ThreadLocal<>();
 
   /** Limits the search in a chain of causes, which can be circular. */
   private static final int CAUSES_MAX = 20;
 
   /** An interrupt waits for the thread's I/O on a file channel, which must not delay renewals. */
-  private static final Executor SENDERS =
+  static final Executor SENDERS =
       new ThreadPoolExecutor(
           0,
           Integer.MAX_VALUE,
@@ -40,7 +36,7 @@ final class StopSignal {
           task -> Loop.daemon(task, "ticketlock-stop"));
 
   /** The signal of the work that makes this call, or null. */
-  private final StopSignal enclosing = WORKING.get();
+  private final Interrupter enclosing = WORKING.get();
 
   private final InterruptWatch watch = enclosing == null ? new InterruptWatch() : enclosing.watch;
 
@@ -72,20 +68,8 @@ final class StopSignal {
     return isInterruptedByCaller || isEnclosingStopped();
   }
 
-  /** Logs a warning if the work has not ended some seconds from now. */
-  void watchAfterLoss(String key) {
-    String text =
-        ("the work under the lock %s still runs %d s after that lock was lost; it has to check"
-                + " isStopRequested() of its lock")
-            .formatted(key, LINGER_SECONDS);
-    // The loop has no timers after the client was closed.
-    CompletableFuture.delayedExecutor(LINGER_SECONDS, TimeUnit.SECONDS, SENDERS)
-        .execute(
-            () -> {
-              if (isWorking) {
-                Settings.LOG.log(System.Logger.Level.WARNING, text);
-              }
-            });
+  boolean isWorking() {
+    return isWorking;
   }
 
   /** Returns the error for a wait that an interrupt has ended. */
@@ -137,10 +121,8 @@ final class StopSignal {
 
       if (enclosing == null) {
         watch.stop();
-        WORKING.remove();
-      } else {
-        WORKING.set(enclosing);
       }
+      WORKING.set(enclosing);
     } finally {
       guard.unlock();
     }
@@ -151,7 +133,7 @@ final class StopSignal {
     guard.lock();
     try {
       // The sender of an enclosing signal may not have run yet.
-      for (StopSignal outer = enclosing; outer != null; outer = outer.enclosing) {
+      for (Interrupter outer = enclosing; outer != null; outer = outer.enclosing) {
         if (outer.isFired) {
           outer.interrupt();
         }
