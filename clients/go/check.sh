@@ -20,6 +20,6 @@ echo "go: $(env -u GOROOT "$oldest" version)"
 (cd clients/go && env -u GOROOT "$oldest" "${run[@]}")
 
 echo "go: the newest libraries"
-cp -r clients/go/. "$copy"
-(cd "$copy" && go get google.golang.org/{genproto/googleapis/rpc,grpc,protobuf}@latest golang.org/x/{net,text}@latest && go mod tidy &&
+cp -r --parents clients/go tests/client_scenarios/services/endings.txt "$copy"
+(cd "$copy/clients/go" && go get google.golang.org/{genproto/googleapis/rpc,grpc,protobuf}@latest golang.org/x/{net,text}@latest && go mod tidy &&
   go list -m google.golang.org/grpc && go "${run[@]}")

@@ -194,6 +194,16 @@ func (c *Client) unlockAll() <-chan struct{} {
 	return released
 }
 
+// isClosed needs no mutex.
+func (c *Client) isClosed() bool {
+	select {
+	case <-c.closeBegun:
+		return true
+	default:
+		return false
+	}
+}
+
 func (c *Client) hasUnlocks() bool {
 	for _, connections := range c.connections {
 		for _, conn := range connections {

@@ -65,6 +65,15 @@ func (e *Error) Metadata() map[string]string {
 // isTransient returns true if the same request can succeed later, or at another server.
 func (e *Error) isTransient() bool { return e.kind == ErrUnavailable }
 
+// isRetryable returns true if a new request can succeed after this error has ended one.
+func (e *Error) isRetryable() bool {
+	switch e.Reason {
+	case "ALREADY_DONE", "REPLACED", "MESSAGE_TOO_LARGE":
+		return false
+	}
+	return e.isTransient() || e.isExhausted || errors.Is(e, ErrNotAcquired) || errors.Is(e, ErrLockLost)
+}
+
 // copy gives each caller an error of its own, because the fields can be changed.
 func (e *Error) copy() *Error {
 	other := *e

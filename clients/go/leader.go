@@ -38,23 +38,24 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 		r := c.newRun(ctx)
 		r.yields = true
 		var term time.Duration
-		err := r.withLock(key, options, func(ctx context.Context, lock *Lock) error {
+		e := r.attemptOne(key, options, func(ctx context.Context, lock *Lock) error {
 			began := now()
 			defer func() { term = now() - began }()
 			return work(ctx, lock)
 		})
-		if !r.queuesAgain(err) {
-			return err
+		if !queuesAgain(e) {
+			return conclude(e)
 		}
 
-		if r.hasBegun || r.revocation != nil || !hasWarned {
-			log.Printf("ticketlock: the candidate for %s queues again after: %v", key, r.endOfTerm(err))
+		if e.refusal == nil || e.stop.cause == stoppedByRevocation || !hasWarned {
+			log.Printf("ticketlock: the candidate for %s queues again after: %v", key, endOfTerm(e))
 		}
-		hasWarned = !r.hasBegun
+		hasWarned = e.refusal != nil
+
 		if term >= stableTerm {
 			pause = leadPauseMin
 		}
-		if err := c.pauseAfter(ctx, err, pause); err != nil {
+		if err := c.pauseFor(ctx, delayAfter(e, pause)); err != nil {
 			explainCancellation(ctx, err, key)
 			return err
 		}
@@ -62,50 +63,31 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 	}
 }
 
-// endOfTerm explains the result of a run for the log. It leaves out the cancellation that an operator's request has caused.
-func (r *run) endOfTerm(err error) error {
+// endOfTerm explains an ending for the log. It leaves out the cancellation that an operator's request has caused.
+func endOfTerm(e ending) error {
+	err := conclude(e)
 	switch {
-	case r.revocation == nil:
+	case e.stop.cause != stoppedByRevocation:
 		return err
-	case err == nil, r.loss == nil && errors.Is(err, context.Canceled):
-		return r.revocation
+	case err == nil, e.loss() == nil && errors.Is(err, context.Canceled):
+		return e.stop.err
 	}
-	return fmt.Errorf("%v; then: %w", r.revocation, err)
+	return fmt.Errorf("%v; then: %w", e.stop.err, err)
 }
 
-// queuesAgain returns false if the result of a run ends Lead.
-func (r *run) queuesAgain(err error) bool {
-	r.client.mu.Lock()
-	hasYielded := r.revocation != nil
-	isClosed := r.client.closed
-	r.client.mu.Unlock()
-
-	if r.isLostReentry {
-		return false
+// delayAfter returns 75 to 100 % of the pause, so that the candidates do not come back together, but at least what the server has asked for.
+func delayAfter(e ending, pause time.Duration) time.Duration {
+	delay := pause - randomPart(pause)/2
+	var refusal *Error
+	if errors.As(e.refusal, &refusal) {
+		return later(delay, refusal.RetryAfter)
 	}
-	if r.hasBegun {
-		return (r.loss != nil || hasYielded) && !isClosed && contextError(r.caller) == nil
-	}
-	var details *Error
-	if !errors.As(err, &details) {
-		return hasYielded
-	}
-	switch details.Reason {
-	case "ALREADY_DONE", "REPLACED", "MESSAGE_TOO_LARGE":
-		return false
-	}
-	return details.isTransient() || details.isExhausted || errors.Is(err, ErrNotAcquired) || errors.Is(err, ErrLockLost)
+	return delay
 }
 
-// pauseAfter waits for 50 to 100 % of the pause, so that the candidates do not come back together. It adds what the server has asked for.
-func (c *Client) pauseAfter(ctx context.Context, cause error, pause time.Duration) error {
-	pause -= randomPart(pause)
-	var details *Error
-	if errors.As(cause, &details) {
-		pause = after(pause, details.RetryAfter)
-	}
-
-	timer := time.NewTimer(pause)
+// pauseFor returns an error if the context ends, or the client is closed.
+func (c *Client) pauseFor(ctx context.Context, delay time.Duration) error {
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
 	case <-timer.C:

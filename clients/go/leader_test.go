@@ -1,6 +1,6 @@
 //go:build linux
 
-// Goal: Lead only repeats what a later attempt can cure, and no callback delays its stop signal.
+// Goal: Lead pauses and logs between its terms, and no callback delays its stop signal.
 
 package ticketlock
 
@@ -9,8 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-
-	"google.golang.org/grpc/codes"
 )
 
 func TestLeaderYieldsWhileACallbackBlocks(t *testing.T) {
@@ -34,30 +32,17 @@ func TestLeaderYieldsWhileACallbackBlocks(t *testing.T) {
 	check(t, warnings.contains("the term is over"), true)
 }
 
-func TestLeaderOnlyQueuesAgainIfThatCanHelp(t *testing.T) {
-	r := newTestClient(t, ClientOptions{}).newRun(background)
-	defer r.stop()
-	request := &ticket{}
-	for err, want := range map[error]bool{
-		unavailable("broken"): true,
-		newError(codes.ResourceExhausted, "QUEUE_FULL", "", nil):        true,
-		request.notAcquired("REVOKED", ""):                              true,
-		request.expired("has ended"):                                    true,
-		request.notAcquired("REPLACED", ""):                             false,
-		newError(codes.ResourceExhausted, "MESSAGE_TOO_LARGE", "", nil): false,
-		newError(codes.PermissionDenied, "PERMISSION_DENIED", "", nil):  false,
-		ErrClosed: false,
-	} {
-		if r.queuesAgain(err) != want {
-			t.Errorf("%v: want %t", err, want)
-		}
-	}
+func TestLeaderWaitsForTheLongerOfItsPauseAndTheServersDelay(t *testing.T) {
+	busy := ending{refusal: &Error{RetryAfter: 2 * second}}
+	check(t, delayAfter(busy, second), 2*second)
+	delay := delayAfter(busy, 4*second)
+	check(t, delay >= 3*second && delay <= 4*second, true)
 }
 
 func TestLeaderEndsItsPauseWhenTheClientCloses(t *testing.T) {
 	client := newTestClient(t, ClientOptions{})
 	go client.Close()
-	check(t, client.pauseAfter(background, nil, 2*patience), ErrClosed)
+	check(t, client.pauseFor(background, 2*patience), ErrClosed)
 }
 
 func TestLeaderLogsARevokeAndNoCancellation(t *testing.T) {

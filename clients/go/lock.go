@@ -242,7 +242,7 @@ func (l *Lock) stop() {
 	l.cancel()
 	// A request without a grant may be repeated on another connection.
 	if l.run != nil && l.token != 0 {
-		l.run.stop()
+		l.run.cancel()
 	}
 }
 

@@ -21,13 +21,14 @@ func (c *Client) WithLocks(
 		return invalid("key", "keys", "the list is empty; name at least one key")
 	}
 	r := c.newRun(ctx)
-	return r.execute(inLockingOrder(keys), options, func(ctx context.Context) error {
+	e := r.attempt(inLockingOrder(keys), options, func(ctx context.Context) error {
 		locks := make(map[string]*Lock, len(r.locks))
 		for _, lock := range r.locks {
 			locks[lock.Key()] = lock
 		}
 		return work(ctx, locks)
 	})
+	return conclude(e)
 }
 
 func inLockingOrder(keys []string) (unique []string) {

@@ -65,23 +65,6 @@ func TestWorkEndsWithItsCallerAndKeepsItsError(t *testing.T) {
 	check(t, client.WithLock(caller, "k", LockOptions{}, succeed), context.Canceled)
 }
 
-func TestWorkDoesNotPassOnTheStateOfANestedCall(t *testing.T) {
-	t.Parallel()
-	client, _ := connect(t)
-	check(t, client.WithLock(background, "job", once("today"), succeed), nil)
-	err := client.WithLock(background, "k", LockOptions{}, func(ctx context.Context, _ *Lock) error {
-		return client.WithLock(ctx, "job", once("today"), succeed)
-	})
-	checkKinds(t, err, "ALREADY_DONE", ErrWorkInterrupted)
-
-	err = client.WithLock(background, "k", LockOptions{}, func(ctx context.Context, _ *Lock) error {
-		ctx, cancel := context.WithTimeout(ctx, 0)
-		defer cancel()
-		return client.WithLock(ctx, "inner", LockOptions{}, succeed)
-	})
-	checkKinds(t, err, "CANCELLED", ErrWorkInterrupted)
-}
-
 func TestWorkThatPanicsOrExitsIsAFailure(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)

@@ -1,0 +1,126 @@
+package ticketlock
+
+// This part of a run releases its locks, and waits for the answers as long as the caller does.
+
+import (
+	"time"
+
+	pb "ticketlock/v1"
+)
+
+// The time for which a call still waits for its unlocks if the caller's context has ended, or the work has never begun.
+const unlockPatience = 250 * time.Millisecond
+
+// All runs share these outcomes, which nobody changes.
+var (
+	workSucceeded = newOutcome(true, "")
+	workFailed    = newOutcome(false, "")
+)
+
+// abandon releases the locks of work that has never begun.
+func (r *run) abandon() {
+	unlocks := make([]pendingUnlock, len(r.locks))
+	r.client.mu.Lock()
+	r.startUnlocks(unlocks, nil)
+	r.cancel()
+	r.client.mu.Unlock()
+	r.awaitUnlocks(unlocks, r.ctx.Done())
+}
+
+// pendingUnlock has the arguments of judgeRelease for one lock.
+type pendingUnlock struct {
+	lapse  error
+	answer chan error
+}
+
+// release ends the work, and returns how each lock was released.
+func (r *run) release(success bool) []release {
+	c := r.client
+	unlocks := make([]pendingUnlock, len(r.locks))
+	outcome := workFailed
+	if success {
+		outcome = workSucceeded
+	}
+
+	c.mu.Lock()
+	for i, l := range r.locks {
+		unlocks[i].lapse = l.lapse()
+		if isLoss(unlocks[i].lapse) {
+			// Interrupted work must not count as done for its remaining keys.
+			outcome = workFailed
+		}
+		l.hold.working.Add(-1)
+	}
+	r.startUnlocks(unlocks, outcome)
+
+	delete(c.working, r)
+	if r.overrun != nil {
+		r.overrun.Stop()
+	}
+	if c.closed {
+		// Close must also learn of the end of work that needs no unlock.
+		c.eachConnection((*connection).wake)
+	}
+	c.mu.Unlock()
+
+	return r.awaitUnlocks(unlocks, r.caller.Done())
+}
+
+// lapse returns why the lock has not outlasted its work, or nil. It needs the mutex.
+func (l *Lock) lapse() error {
+	switch {
+	case l.notHeld() == nil:
+		return nil
+	case isLoss(l.err):
+		return l.err
+	case l.hold.ticket.options.isJobSuccess(l.outcome):
+		// The work has reported its success itself, so the answer to that unlock counts.
+		return nil
+	}
+	return errReleasedByWork
+}
+
+// startUnlocks needs the mutex.
+func (r *run) startUnlocks(unlocks []pendingUnlock, outcome *pb.Outcome) {
+	for i := len(r.locks) - 1; i >= 0; i-- {
+		unlocks[i].answer = make(chan error, 1)
+		r.locks[i].startUnlock(outcome, unlocks[i].answer)
+	}
+}
+
+// awaitUnlocks gives up shortly after hurry is closed.
+func (r *run) awaitUnlocks(unlocks []pendingUnlock, hurry <-chan struct{}) []release {
+	wait := unlockWait{hurry: hurry, disconnected: r.client.disconnected}
+	releases := make([]release, len(unlocks))
+	for i, unlock := range unlocks {
+		releases[i] = judgeRelease(r.locks[i].Key(), unlock.lapse, wait.receive(unlock.answer))
+	}
+	return releases
+}
+
+// unlockWait is one time limit for all unlocks of a run.
+type unlockWait struct {
+	hurry, disconnected <-chan struct{}
+	// It is nil until hurry is closed.
+	timeout <-chan time.Time
+	// Why the run waits no longer, or nil.
+	gaveUp error
+}
+
+// receive returns the answer to an unlock, or why there is none.
+func (w *unlockWait) receive(answer <-chan error) error {
+	for w.gaveUp == nil || len(answer) > 0 {
+		select {
+		case err := <-answer:
+			return err
+		case <-w.hurry:
+			w.hurry = nil
+			w.timeout = time.After(unlockPatience)
+		case <-w.timeout:
+			w.gaveUp = orSilence(nil)
+		case <-w.disconnected:
+			w.gaveUp = ErrClosed
+		}
+	}
+	return w.gaveUp
+}
