@@ -258,9 +258,6 @@ impl Guard {
 
     /// As [`unlock`](Self::unlock), for a guard that others may still read.
     pub(crate) async fn unlock_shared(&self, outcome: Outcome) -> Result<Unlocked, Error> {
-        if let Some(reason) = self.lost_reason() {
-            return Ok(Unlocked::AlreadyLost(reason));
-        }
         if self.handle.unlock(outcome)
             && let Some(answer) = self.handle.status.unlock_result().await
         {

@@ -33,7 +33,7 @@ pub(crate) struct LockOptions {
     pub request_id: [u8; 16],
     /// Other processes may repeat the request with this id, so the client must not replace it.
     pub has_chosen_id: bool,
-    /// A run releases the lock when its work has ended, so closing the client must not.
+    /// A run releases the lock when its work has ended, so closing the client must not. Its lease has a margin.
     pub is_released_by_work: bool,
     pub mode: Mode,
     pub ttl: Option<Duration>,

@@ -55,7 +55,8 @@ pub(crate) struct LockStatus {
     /// The time until which the server guarantees the lock, on the client's clock. `None` if it has not guaranteed any
     /// time yet.
     pub promised_until: Option<Duration>,
-    /// The server knows that the client has received the grant, so it guarantees the full lease.
+    /// The server knows that the client has received the grant, so it guarantees the full lease. For work, enough of
+    /// that lease was left when its confirmation arrived.
     pub is_confirmed: bool,
     /// The lock requires a live stream ([`OnDisconnect::Release`](crate::OnDisconnect::Release)), and there is none.
     pub lacks_required_stream: bool,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
+use super::margin::MarginStep;
 use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use crate::Error;
 use crate::types::{LostReason, OnDisconnect};
@@ -25,14 +26,12 @@ impl<C: LockObserver> SessionState<C> {
             return None;
         }
         let mut fields = Fields::default();
+        let mut heartbeat = false;
         if self.is_welcomed {
+            heartbeat = self.take_heartbeat();
             fields = self.outbox.take_calls();
         }
         // The calls are encoded already, so only the other fields are appended to them.
-        let heartbeat = self.is_welcomed && self.is_heartbeat_due;
-        if heartbeat {
-            self.is_heartbeat_due = false;
-        }
         let rest = v1::SessionRequest {
             number: self.record_sent_message(now),
             seen: self.last_received,
@@ -42,6 +41,18 @@ impl<C: LockObserver> SessionState<C> {
         };
         fields.merge(&rest);
         Some(fields)
+    }
+
+    /// Returns true if the next message has a heartbeat. If none is allowed, `renew` calls take its place.
+    fn take_heartbeat(&mut self) -> bool {
+        let is_due = std::mem::take(&mut self.is_heartbeat_due);
+        if !is_due || !self.forbids_heartbeats() {
+            return is_due;
+        }
+        for id in self.locks_without_heartbeat() {
+            self.send_renewal(id);
+        }
+        false
     }
 
     /// Acknowledges the new grants, except for locks that are already being unlocked.
@@ -99,8 +110,8 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             };
             // Include this deadline, because the next check of all locks may be later.
-            if let Some(give_up_at) = entry.give_up_at {
-                keep_minimum(&mut self.next_expiry, give_up_at);
+            if let Some(deadline) = entry.margin_deadline().or(entry.give_up_at) {
+                keep_minimum(&mut self.next_expiry, deadline);
             }
             if self.is_welcomed {
                 self.send_renewal(lock_id);
@@ -131,24 +142,59 @@ impl<C: LockObserver> SessionState<C> {
     /// Requests a heartbeat, and gives up locks and unlocks that the server did not confirm in time. The pause until
     /// the next heartbeat is multiplied by `jitter`.
     fn check_deadlines(&mut self, now: Duration, jitter: f64) {
-        let mut shortest_ttl = None;
+        self.check_margins(now);
+        self.check_leases(now);
+        self.report_late_unlocks(now);
+
+        // Frees the memory of a burst.
+        self.locks.shrink_to(4 * self.locks.len() + 64);
+        self.pending_calls.shrink_to(4 * self.pending_calls.len() + 64);
+
+        let pause = self.heartbeat_pause().max(CHECK_INTERVAL).mul_f64(jitter);
+        self.next_heartbeat = Some(now + pause);
+        self.is_heartbeat_due = self.is_welcomed;
+        let expects_answer = !self.forbids_heartbeats() || !self.locks_without_heartbeat().is_empty();
+        if expects_answer {
+            self.unanswered_since.get_or_insert(now);
+        }
+    }
+
+    /// Renews or gives up the locks whose margins are about to begin.
+    fn check_margins(&mut self, now: Duration) {
+        let mut to_renew = Vec::new();
+        let mut to_give_up = Vec::new();
+        for (id, entry) in &mut self.locks {
+            if entry.is_unanswered || entry.is_unlocking {
+                continue;
+            }
+            match entry.check_margin(now) {
+                MarginStep::Renew if entry.needs_renew_calls => to_renew.push(*id),
+                // Each check ends with a heartbeat.
+                MarginStep::Renew | MarginStep::Wait => {}
+                MarginStep::GiveUp => to_give_up.push(*id),
+            }
+        }
+
+        for id in to_renew {
+            self.schedule_renewal(id, now);
+        }
+        self.give_up(&to_give_up, now);
+    }
+
+    /// Ends the locks whose leases are over, and finds the next deadline of the others.
+    fn check_leases(&mut self, now: Duration) {
         let mut expired_ids = Vec::new();
         self.next_expiry = None;
         for (id, entry) in &mut self.locks {
-            let Phase::Held { ttl, .. } = entry.phase else {
-                continue;
-            };
-            if !entry.needs_renew_calls {
-                keep_minimum(&mut shortest_ttl, ttl);
-            }
-
             // A grant that is not reported yet cannot be lost. It is reported once it is confirmed.
             if entry.is_unanswered || entry.is_unlocking {
                 continue;
             }
-            let Some(give_up_at) = entry.give_up_at else { continue };
-            if give_up_at > now {
-                keep_minimum(&mut self.next_expiry, give_up_at);
+            let Some(deadline) = entry.margin_deadline().or(entry.give_up_at) else {
+                continue;
+            };
+            if deadline > now {
+                keep_minimum(&mut self.next_expiry, deadline);
                 continue;
             }
 
@@ -161,20 +207,18 @@ impl<C: LockObserver> SessionState<C> {
             self.abandon(id, now);
             self.report_loss(id, reason);
         }
-        self.report_late_unlocks(now);
+    }
 
-        // Frees the memory of a burst.
-        self.locks.shrink_to(4 * self.locks.len() + 64);
-        self.pending_calls.shrink_to(4 * self.pending_calls.len() + 64);
-
-        let pause = match shortest_ttl {
-            Some(ttl) => (ttl / 3).min(self.heartbeat_interval),
-            None => self.heartbeat_interval,
-        };
-        let pause = pause.max(CHECK_INTERVAL).mul_f64(jitter);
-        self.next_heartbeat = Some(now + pause);
-        self.is_heartbeat_due = self.is_welcomed;
-        self.unanswered_since.get_or_insert(now);
+    /// Returns the longest pause between two heartbeats that all locks allow.
+    fn heartbeat_pause(&self) -> Duration {
+        let mut pause = self.heartbeat_interval;
+        for entry in self.locks.values().filter(|entry| !entry.needs_renew_calls) {
+            if let Phase::Held { ttl, .. } = entry.phase {
+                let usual = (ttl / 3).min(self.heartbeat_interval);
+                pause = pause.min(entry.renewal_pause(ttl, usual));
+            }
+        }
+        pause
     }
 
     /// Returns true if the stream is silent, and all requests would survive its end. A proxy answers pings even if its

@@ -8,7 +8,7 @@ use ticketlock_proto::session_codec::reuse_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
+use super::state::{EarlyLoss, LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
 use crate::lock::options::OnQueued;
@@ -228,6 +228,9 @@ impl<C: LockObserver> SessionState<C> {
     fn on_granted(&mut self, id: u64, as_of: u64, is_final: bool, wire: v1::Granted, now: Duration) {
         let sent = self.sent_at(as_of);
         let ack_timeout = self.ack_timeout;
+        if wire.hold_count > 1 {
+            self.inherit_margin(id, wire.fencing_token);
+        }
         let Some(entry) = self.locks.get_mut(&id) else { return };
         let ttl = wire
             .ttl
@@ -245,6 +248,10 @@ impl<C: LockObserver> SessionState<C> {
             return;
         }
 
+        if entry.is_given_up() {
+            return;
+        }
+
         entry.granted_as_of = Some(as_of);
         entry.has_had_ticket = true;
         // A grant that is the first response to its request needs no acknowledgement. Others may need one: after a
@@ -254,7 +261,7 @@ impl<C: LockObserver> SessionState<C> {
         // from this message.
         let sent = if self.is_plain && !is_immediate { None } else { sent };
         // Work must not begin with the rest of a lease, so a final grant whose renewal is due counts for nothing.
-        let sent = sent.filter(|sent| !is_final || now < *sent + ttl / 3);
+        let sent = sent.filter(|sent| !is_final || now < *sent + entry.renewal_pause(ttl, ttl / 3));
         let has_whole_lease = if is_final { sent.is_some() } else { is_immediate };
         entry.phase = Phase::Held {
             token: wire.fencing_token,
@@ -270,7 +277,7 @@ impl<C: LockObserver> SessionState<C> {
         let max_hold_left = wire.max_hold_left.map(convert::duration);
         entry.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
         entry.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
-        Self::extend_lease(entry, sent, guaranteed);
+        entry.extend_lease(sent, guaranteed, now);
 
         if entry.is_unanswered {
             entry.grant = Some(Grant::new(wire, ttl));
@@ -285,24 +292,34 @@ impl<C: LockObserver> SessionState<C> {
             entry.report_grant_if_held(now, &mut self.answered_callers);
         }
 
-        let pause = match sent {
-            Some(sent) if has_whole_lease => (sent + ttl / 3).saturating_sub(now),
-            Some(_) => ttl / 3,
-            None => FIRST_RENEWAL_PAUSE,
-        };
-        self.schedule_lease_renewal(id, pause, now);
+        match sent {
+            Some(sent) if has_whole_lease => self.renew_lease_from(id, sent, ttl),
+            Some(_) => self.renew_lease_from(id, now, ttl),
+            None => self.schedule_lease_renewal(id, now + FIRST_RENEWAL_PAUSE),
+        }
         if !has_whole_lease && !self.is_plain {
             self.unacked_grants.push(id);
         }
     }
 
-    /// Schedules the next renewal of the lease after `pause`.
-    fn schedule_lease_renewal(&mut self, id: u64, pause: Duration, now: Duration) {
+    /// Schedules the renewal of a lease of this length that has begun at `start`.
+    fn renew_lease_from(&mut self, id: u64, start: Duration, length: Duration) {
+        let Some(entry) = self.locks.get(&id) else { return };
+        let Phase::Held { ttl, .. } = entry.phase else { return };
+        let mut usual = length / 3;
+        if !entry.needs_renew_calls {
+            usual = usual.min(self.heartbeat_interval);
+        }
+        self.schedule_lease_renewal(id, start + entry.renewal_pause(ttl, usual));
+    }
+
+    /// Makes sure that the lease is renewed by the time `at`, with a `renew` call or a heartbeat.
+    fn schedule_lease_renewal(&mut self, id: u64, at: Duration) {
         let Some(entry) = self.locks.get(&id) else { return };
         if entry.needs_renew_calls {
-            self.schedule_renewal(id, now + pause);
-        } else if self.next_heartbeat.is_none_or(|next| now + pause < next) {
-            self.next_heartbeat = Some(now + pause);
+            self.schedule_renewal(id, at);
+        } else if self.next_heartbeat.is_none_or(|next| at < next) {
+            self.next_heartbeat = Some(at);
             self.has_earlier_deadline = true;
         }
     }
@@ -322,10 +339,13 @@ impl<C: LockObserver> SessionState<C> {
                     entry.is_last_lease = left < *ttl;
                     *is_acked = true;
                 }
-                Self::extend_lease(entry, sent, left);
+                entry.extend_lease(sent, left, now);
                 entry.report_grant_if_held(now, &mut self.answered_callers);
-                if entry.needs_renew_calls {
-                    self.schedule_renewal(lock_id, now + left / 3);
+                if entry.early_loss != EarlyLoss::Never {
+                    // A late answer must not put off the next renewal into the margin.
+                    self.renew_lease_from(lock_id, sent.unwrap_or(now), left);
+                } else if entry.needs_renew_calls {
+                    self.renew_lease_from(lock_id, now, left);
                 }
             }
             // The reason is in an event of the lock. If there was no such event before this response, the lease has
@@ -356,7 +376,7 @@ impl<C: LockObserver> SessionState<C> {
             if was_included && !entry.needs_renew_calls && !not_renewed.contains(id) {
                 let left = shorter.get(id).map_or(ttl, |left| ttl.min(*left));
                 entry.is_last_lease = left < ttl;
-                Self::extend_lease(entry, sent, left);
+                entry.extend_lease(sent, left, now);
                 // The response to the acknowledgement may have arrived too late, so that the grant is not reported yet.
                 entry.report_grant_if_held(now, &mut self.answered_callers);
             }

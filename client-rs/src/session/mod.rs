@@ -1,14 +1,15 @@
 //! A session contains the locks of a client.
 //!
 //! [`state`] is the state machine. It uses no clock, tasks or sockets, and contains the operations of callers.
-//! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due, and
-//! [`outbox`] encodes the calls. A [`Session`] connects the state machine to the callers, and [`handle`] starts their
-//! requests. [`task`] connects it to the server, over one bidirectional stream, or over one stream for each lock
-//! ([`plain_streams`]).
+//! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due,
+//! [`margin`] gives work time to stop, and [`outbox`] encodes the calls. A [`Session`] connects the state machine to the
+//! callers, and [`handle`] starts their requests. [`task`] connects it to the server, over one bidirectional stream, or
+//! over one stream for each lock ([`plain_streams`]).
 
 mod deadlines;
 mod events;
 pub(crate) mod handle;
+mod margin;
 #[cfg(test)]
 mod model;
 mod outbox;

@@ -84,7 +84,7 @@ pub(super) struct SessionState<C: LockObserver> {
     renewals: BTreeSet<(Duration, u64)>,
     /// The time of the next heartbeat.
     pub next_heartbeat: Option<Duration>,
-    /// The earliest `give_up_at` of all locks at the last check. The client reports a loss at this time, and does not
+    /// The earliest end of a lease or start of a margin at the last check. The client acts at this time, and does not
     /// wait for the next heartbeat.
     pub next_expiry: Option<Duration>,
     /// The latest time at which this program is known to have run.
@@ -154,6 +154,9 @@ pub(super) struct LockEntry<C> {
     pub granted_as_of: Option<u64>,
     /// The client gives up the lock at this time if the server does not confirm it before.
     pub give_up_at: Option<Duration>,
+    /// The time by which the last confirmed lease has certainly ended on the server: its arrival plus its length.
+    pub lease_end: Duration,
+    pub early_loss: EarlyLoss,
     /// The server has shortened the lease, because it cannot be renewed beyond its end.
     pub is_last_lease: bool,
     /// The end of `max_hold` on the client's clock, counted from the arrival of the grant.
@@ -180,6 +183,25 @@ pub(super) enum Phase {
         ttl: Duration,
         /// The server knows that the client has received the grant.
         is_acked: bool,
+    },
+}
+
+/// Whether an unconfirmed lease is reported as lost before its end: see [`margin`](super::margin).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EarlyLoss {
+    /// The hold was not requested for work.
+    Never,
+    Possible,
+    /// The last renewal before the margin is being tried.
+    InDoubt {
+        since: Duration,
+        /// The program has stalled during the first attempt.
+        is_repeated: bool,
+    },
+    /// The lock is given up, but not unlocked while its work runs.
+    Reported {
+        /// The number of the stream whose heartbeats would renew it.
+        heartbeat_stream: Option<u64>,
     },
 }
 
@@ -228,14 +250,19 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Adds a request for a lock, and returns its id. If new locks are rejected, it drops `observer` and returns
-    /// `None`.
+    /// Adds a request for a lock, and returns its id. If it is rejected, this drops `observer` and returns `None`.
     pub(super) fn request(&mut self, options: Arc<LockOptions>, observer: C) -> Option<u64> {
         if self.rejects_locks {
             return None;
         }
+        let mut entry = LockEntry::new(options, observer, self.is_plain);
+        if self.reenters_given_up_lock(&entry) {
+            entry.report_error(Error::Lost(LostReason::Unconfirmed));
+            return None;
+        }
+
         let id = self.next_id();
-        self.locks.insert(id, LockEntry::new(options, observer, self.is_plain));
+        self.locks.insert(id, entry);
         self.send_lock_request(id);
         Some(id)
     }
@@ -246,6 +273,11 @@ impl<C: LockObserver> SessionState<C> {
             self.finish_with_cancellation(id, unfinished);
             return false;
         };
+        if entry.is_given_up() {
+            self.abandon(id, now);
+            self.finished_unlocks.push(unfinished);
+            return false;
+        }
         if entry.is_backing_off && !entry.was_sent {
             // The server does not know the request, and has enough to do.
             self.locks.remove(&id);
@@ -267,7 +299,7 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn unlock_all(&mut self, unfinished: impl Fn() -> C::Unlock, now: Duration) {
         self.rejects_locks = true;
         for id in ids_in_order(&self.locks, |entry| {
-            !entry.is_unlocking && !entry.options.is_released_by_work
+            !entry.is_unlocking && !entry.options.is_released_by_work && !entry.is_given_up()
         }) {
             if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
@@ -349,9 +381,10 @@ impl<C: LockObserver> SessionState<C> {
             // All requests are sent as soon as the server has sent `Welcome`.
             return;
         }
-        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_backing_off) else {
+        let Some(entry) = self.locks.get_mut(&id) else { return };
+        if entry.is_backing_off || entry.is_given_up() {
             return;
-        };
+        }
         entry.was_sent = true;
         let must_exist = entry.is_held() || (entry.has_had_ticket && entry.options.depends_on_arrival());
         let mode = if must_exist {
@@ -364,7 +397,9 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Sends a `renew` call for a lock, which also acknowledges its grant.
     pub(super) fn send_renewal(&mut self, lock_id: u64) {
-        let Some(entry) = self.locks.get(&lock_id) else { return };
+        let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_given_up()) else {
+            return;
+        };
         let Phase::Held { token, .. } = entry.phase else { return };
         self.last_id += 1;
         let id = self.last_id;
@@ -455,23 +490,6 @@ impl<C: LockObserver> SessionState<C> {
         !before.is_empty() && before != self.store_id
     }
 
-    /// Records that the server guarantees a lock for `ttl` after the message that was sent at `sent`. The client
-    /// subtracts 2 %, because two clocks may differ by 1 %. This never shortens an earlier guarantee.
-    pub(super) fn extend_lease(entry: &mut LockEntry<C>, sent: Option<Duration>, ttl: Duration) {
-        let Some(sent) = sent else { return };
-        let until = sent + ttl.saturating_sub(ttl / 50);
-        let is_acked = matches!(entry.phase, Phase::Held { is_acked: true, .. });
-        entry.update_status(|status| {
-            status.lacks_required_stream = false;
-            status.is_disconnected = false;
-            status.is_confirmed |= is_acked;
-            status.promised_until = status.promised_until.max(Some(until));
-        });
-        if is_acked {
-            entry.give_up_at = entry.status.promised_until;
-        }
-    }
-
     /// Reports the loss of a lock to its caller. Removes the lock, unless an unlock is in progress.
     pub(super) fn report_loss(&mut self, id: u64, reason: LostReason) {
         let Some(entry) = self.locks.get_mut(&id) else { return };
@@ -511,6 +529,12 @@ impl<C: LockObserver> LockEntry<C> {
         Self {
             needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
             give_up_at: None,
+            lease_end: Duration::ZERO,
+            early_loss: if options.is_released_by_work {
+                EarlyLoss::Possible
+            } else {
+                EarlyLoss::Never
+            },
             is_last_lease: false,
             max_hold_end: None,
             revoke_at: None,
@@ -539,6 +563,34 @@ impl<C: LockObserver> LockEntry<C> {
     /// Returns true if the server has granted the lock, even if the caller does not know this yet.
     pub(super) fn is_held(&self) -> bool {
         matches!(self.phase, Phase::Held { .. })
+    }
+
+    /// Records that the server guarantees the lock for `length` after the message that was sent at `sent`. The client
+    /// subtracts 2 %, because two clocks may differ by 1 %. This never shortens an earlier guarantee.
+    pub(super) fn extend_lease(&mut self, sent: Option<Duration>, length: Duration, now: Duration) {
+        let (Some(sent), Phase::Held { ttl, is_acked, .. }) = (sent, self.phase) else {
+            return;
+        };
+        if self.is_given_up() {
+            return;
+        }
+
+        let until = sent + length.saturating_sub(length / 50);
+        self.lease_end = self.lease_end.max(now + length);
+        if matches!(self.early_loss, EarlyLoss::InDoubt { .. }) && self.status.promised_until < Some(until) {
+            self.early_loss = EarlyLoss::Possible;
+        }
+
+        let is_confirmed = is_acked && !self.is_in_margin(ttl, until, now);
+        self.update_status(|status| {
+            status.lacks_required_stream = false;
+            status.is_disconnected = false;
+            status.is_confirmed |= is_confirmed;
+            status.promised_until = status.promised_until.max(Some(until));
+        });
+        if is_acked {
+            self.give_up_at = self.status.promised_until;
+        }
     }
 
     /// Changes the status that the guard reads.

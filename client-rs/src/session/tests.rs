@@ -1,5 +1,7 @@
 //! Goal: a session counts a lock as held only while the server guarantees its lease, after each kind of message.
 
+mod margin;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Goal: whatever happens to messages and clocks, a client counts a lock as held only while the server holds it for
-//! this client. Locks that a client gives up end on the server.
+//! this client. Locks that a client gives up end on the server. If work is told to stop before the end of its lease, the
+//! server keeps its lock until then, and the client does not renew it.
 //!
 //! The state machines of three clients communicate with a simple model of the server. The messages of one stream arrive
 //! in order, but they may be late or get lost, and may arrive after those of a later stream. Use `MODEL_CASES=100000`
@@ -17,13 +18,14 @@ use std::task::Waker;
 use std::time::Duration;
 
 use ticketlock_proto::v1;
+use ticketlock_proto::v1::session_call::Call;
 
 use super::state::{LockObserver, SessionState};
 use super::tests::{FixedRandom, lock_options};
 use crate::Error;
 use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus};
-use crate::types::{OnDisconnect, Outcome, Unlocked};
+use crate::types::{LostReason, OnDisconnect, Outcome, Unlocked};
 use server::SimulatedServer;
 
 /// The number of clients. Each has its own clock.
@@ -70,6 +72,28 @@ struct ObservedLock {
     token: Option<u64>,
     is_refused: bool,
     status: LockStatus,
+    is_for_work: bool,
+    request_id: [u8; 16],
+    /// The number of the stream whose heartbeats renew the lock.
+    heartbeat_stream: Option<u64>,
+}
+
+impl ObservedLock {
+    /// Decides whether the caller unlocks now. Work holds its lock longer, and needs some time to stop.
+    fn should_unlock(&self, random: &mut SeededRandom) -> bool {
+        let is_over = self.is_refused || self.status.lost_reason.is_some();
+        match (self.is_for_work, is_over) {
+            (false, false) => random.once_in(12),
+            (false, true) => true,
+            (true, false) => random.once_in(60),
+            (true, true) => random.once_in(8),
+        }
+    }
+
+    /// Returns true if the loss was reported, although the lease lasts beyond this time on the client's clock.
+    fn is_lost_early(&self, clock: Duration) -> bool {
+        self.status.lost_reason == Some(LostReason::Unconfirmed) && self.status.promised_until > Some(clock)
+    }
 }
 
 impl LockObserver for Rc<RefCell<ObservedLock>> {
@@ -84,7 +108,11 @@ impl LockObserver for Rc<RefCell<ObservedLock>> {
     }
 
     fn on_status_changed(&mut self, status: &LockStatus) {
-        self.borrow_mut().status = status.clone();
+        // A late answer can still extend the lease of a lock that is lost, which means nothing to its caller.
+        let mut observed = self.borrow_mut();
+        if observed.status.lost_reason.is_none() {
+            observed.status = status.clone();
+        }
     }
 
     fn on_unlocked(&mut self, _: Result<Unlocked, Error>) -> Option<Waker> {
@@ -126,14 +154,46 @@ impl SimulatedClient {
         Duration::from_secs(1_000) + now * (1_000 - self.clock_loss_per_mille) / 1_000
     }
 
-    /// Returns the fencing token of the lock that the client counts as held.
+    /// Returns the fencing token of the lock that the client counts as held, or under which its work is stopping.
     fn held_token(&self, now: Duration) -> Option<u64> {
         let (_, observed) = self.lock.as_ref()?;
         let observed = observed.borrow();
         let status = &observed.status;
         let is_held = !status.lacks_required_stream && !status.is_unlocked && status.lost_reason.is_none();
         let has_lease = status.promised_until > Some(self.clock(now));
-        if is_held && has_lease { observed.token } else { None }
+        let is_stopping = observed.is_lost_early(self.clock(now));
+        if is_held && has_lease || is_stopping {
+            observed.token
+        } else {
+            None
+        }
+    }
+
+    /// Checks that a message neither renews nor unlocks a lock whose work is stopping.
+    fn check_message(&self, message: &v1::SessionRequest, clock: Duration) {
+        let Some((_, observed)) = &self.lock else { return };
+        let mut observed = observed.borrow_mut();
+        let stream = Some(self.state.stream_number);
+        let mut is_touched = message.heartbeat && observed.heartbeat_stream == stream;
+        for call in &message.calls {
+            match &call.call {
+                Some(Call::Lock(request)) if request.request_id == observed.request_id => {
+                    is_touched = true;
+                    if request.on_disconnect() != v1::OnDisconnect::Lease {
+                        observed.heartbeat_stream = stream;
+                    }
+                }
+                Some(Call::Unlock(request)) => is_touched |= request.request_id == observed.request_id,
+                Some(Call::Renew(item)) => is_touched |= Some(item.fencing_token) == observed.token,
+                _ => {}
+            }
+        }
+        assert!(!is_touched || !observed.is_lost_early(clock), "{message:?}");
+    }
+
+    fn is_lost_early(&self, now: Duration) -> bool {
+        let lock = self.lock.as_ref();
+        lock.is_some_and(|(_, observed)| observed.borrow().is_lost_early(self.clock(now)))
     }
 
     /// Breaks the connection. The messages that are in transit may still arrive late, or get lost.
@@ -195,6 +255,8 @@ impl SimulatedClient {
             self.state.acknowledge();
         }
 
+        self.send_messages(now, random);
+
         if std::mem::take(&mut self.state.has_earlier_deadline) || self.next_tick <= clock {
             self.next_tick = self.state.tick(clock);
         }
@@ -202,10 +264,17 @@ impl SimulatedClient {
             return self.disconnect(now, random);
         }
 
+        self.send_messages(now, random);
+    }
+
+    fn send_messages(&mut self, now: Duration, random: &mut SeededRandom) {
+        let clock = self.clock(now);
         while let Some(message) = self.state.next_message(clock) {
+            let message = super::outbox::decode(&message);
+            self.check_message(&message, clock);
             self.send(
                 self.state.stream_number,
-                ClientMessage::Request(super::outbox::decode(&message)),
+                ClientMessage::Request(message),
                 now + random.latency(),
             );
         }
@@ -215,9 +284,17 @@ impl SimulatedClient {
         let mut request_id = [0; 16];
         request_id[..8].copy_from_slice(&number.to_le_bytes());
         let needs_renew_calls = random.once_in(3);
+        let is_for_work = random.once_in(3);
+        // Only leases of 3 s and more have a margin.
+        let ttl_ms = if is_for_work {
+            3_000 + random.below(500)
+        } else {
+            300 + random.below(3_000)
+        };
         let options = LockOptions {
             request_id,
-            ttl: Some(Duration::from_millis(300 + random.below(3_000))),
+            is_released_by_work: is_for_work,
+            ttl: Some(Duration::from_millis(ttl_ms)),
             on_disconnect: Some(if needs_renew_calls {
                 OnDisconnect::Lease
             } else {
@@ -225,7 +302,11 @@ impl SimulatedClient {
             }),
             ..lock_options()
         };
-        let observed = Rc::<RefCell<ObservedLock>>::default();
+        let observed = Rc::new(RefCell::new(ObservedLock {
+            is_for_work,
+            request_id,
+            ..ObservedLock::default()
+        }));
         let id = self.state.request(Arc::new(options), Rc::clone(&observed));
         self.lock = id.map(|id| (id, observed));
     }
@@ -244,6 +325,8 @@ struct Simulation {
     now: Duration,
     server: SimulatedServer,
     clients: Vec<SimulatedClient>,
+    /// Some work was told to stop before the end of its lease.
+    has_early_loss: bool,
 }
 
 impl Simulation {
@@ -269,6 +352,7 @@ impl Simulation {
             now: Duration::ZERO,
             server: SimulatedServer::default(),
             clients: (0..CLIENTS).map(client).collect(),
+            has_early_loss: false,
         }
     }
 
@@ -333,10 +417,10 @@ impl Simulation {
             let now = self.now;
             let random = &mut self.random;
             let client = &mut self.clients[index];
-            let is_over = |observed: &ObservedLock| observed.is_refused || observed.status.lost_reason.is_some();
+            self.has_early_loss |= client.is_lost_early(now);
             match &client.lock {
                 None if random.once_in(3) => client.request((self.seed << 16) + step as u64, random),
-                Some((_, observed)) if is_over(&observed.borrow()) || random.once_in(12) => client.unlock(now),
+                Some((_, observed)) if observed.borrow().should_unlock(random) => client.unlock(now),
                 _ if client.is_connected && random.once_in(20) => client.disconnect(now, random),
                 // Suspend the process of the client.
                 _ if random.once_in(30) => client.paused_until = now + random.millis(3_000),
@@ -375,9 +459,12 @@ fn a_client_counts_a_lock_as_held_only_while_the_server_does() {
         Err(_) => 200,
     };
     let first: u64 = std::env::var("SEED").map_or(0, |text| text.parse().expect("a number"));
+    let mut has_early_loss = false;
     for seed in first..first + cases {
         let mut simulation = Simulation::new(seed);
         simulation.run();
         simulation.settle();
+        has_early_loss |= simulation.has_early_loss;
     }
+    assert!(has_early_loss || cases < 200, "no case has reached the margin");
 }

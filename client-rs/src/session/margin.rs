@@ -1,0 +1,185 @@
+//! Gives work time to stop: its lock is reported as lost a *margin* before an unconfirmed lease ends.
+//!
+//! Such a lock is renewed that much earlier, so it survives the same outages as any other. Shortly before the margin,
+//! the client begins to *doubt* the lease, and tries one more renewal. If that is not confirmed either, it reports the
+//! loss. The lock is then *given up*: nothing renews it, and it is only unlocked when its work or its lease has ended.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::state::{EarlyLoss, LockEntry, LockObserver, Phase, SessionState, ids_in_order};
+use crate::Error;
+use crate::types::{LostReason, SameOwner};
+
+/// Shorter leases have no margin.
+const TTL_MIN: Duration = Duration::from_secs(3);
+const MARGIN_MAX: Duration = Duration::from_secs(5);
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
+/// If the end of a doubt is noticed later than this, the program has stalled.
+const LATENESS_MAX: Duration = Duration::from_millis(100);
+
+/// The time for which a renewal has to stay unanswered before the loss is reported.
+fn patience(margin: Duration) -> Duration {
+    PATIENCE_MAX.min(margin / 2)
+}
+
+/// What is due for a lock with a margin.
+pub(super) enum MarginStep {
+    Wait,
+    Renew,
+    GiveUp,
+}
+
+impl<C: LockObserver> LockEntry<C> {
+    /// Returns the margin for a hold with this `ttl`, or zero if it has none.
+    pub(super) fn margin(&self, ttl: Duration) -> Duration {
+        let is_watched = matches!(self.early_loss, EarlyLoss::Possible | EarlyLoss::InDoubt { .. });
+        if !is_watched || ttl < TTL_MIN || self.lease_reaches_deadline() {
+            return Duration::ZERO;
+        }
+        MARGIN_MAX.min(ttl / 6)
+    }
+
+    /// Returns true if no renewal could extend the lease, because of `max_hold` or a revoke.
+    fn lease_reaches_deadline(&self) -> bool {
+        let mut deadlines = [self.max_hold_end, self.revoke_at].into_iter().flatten();
+        deadlines.any(|deadline| self.is_last_lease || deadline <= self.lease_end)
+    }
+
+    /// Shortens the usual pause before a renewal by the margin.
+    pub(super) fn renewal_pause(&self, ttl: Duration, usual: Duration) -> Duration {
+        usual - self.margin(ttl).min(usual / 2)
+    }
+
+    /// Returns true if a lease that lasts `until` is too short for work to begin.
+    pub(super) fn is_in_margin(&self, ttl: Duration, until: Duration, now: Duration) -> bool {
+        let margin = self.margin(ttl);
+        !margin.is_zero() && until <= now + margin + patience(margin)
+    }
+
+    pub(super) fn is_given_up(&self) -> bool {
+        matches!(self.early_loss, EarlyLoss::Reported { .. })
+    }
+
+    /// Returns the time at which the doubt begins or ends, unless the lease has no margin or is not confirmed yet.
+    pub(super) fn margin_deadline(&self) -> Option<Duration> {
+        let Phase::Held { ttl, .. } = self.phase else {
+            return None;
+        };
+        let margin = self.margin(ttl);
+        if margin.is_zero() || !self.status.is_confirmed {
+            return None;
+        }
+
+        let until = self.status.promised_until?;
+        let margin_start = until.saturating_sub(margin);
+        Some(match self.early_loss {
+            EarlyLoss::InDoubt { since, .. } => (since + patience(margin)).clamp(margin_start, until),
+            _ => margin_start.saturating_sub(patience(margin)),
+        })
+    }
+
+    /// Begins or ends the doubt if that is due.
+    pub(super) fn check_margin(&mut self, now: Duration) -> MarginStep {
+        let Some(deadline) = self.margin_deadline().filter(|deadline| *deadline <= now) else {
+            return MarginStep::Wait;
+        };
+        if self.status.promised_until <= Some(now) {
+            return MarginStep::GiveUp;
+        }
+
+        let is_repeated = match self.early_loss {
+            // The answer may be in the socket. Work that stalls all the time only gets one more attempt.
+            EarlyLoss::InDoubt { is_repeated: false, .. } if now > deadline + LATENESS_MAX => true,
+            EarlyLoss::InDoubt { .. } => return MarginStep::GiveUp,
+            _ => false,
+        };
+        self.early_loss = EarlyLoss::InDoubt {
+            since: now,
+            is_repeated,
+        };
+        MarginStep::Renew
+    }
+
+    fn may_reenter(&self) -> bool {
+        self.options.same_owner == SameOwner::Reenter
+    }
+
+    /// Returns the key and the fencing token, which the re-entries of a hold share.
+    fn hold(&self) -> Option<(&str, u64)> {
+        match self.phase {
+            Phase::Held { token, .. } => Some((&self.options.key, token)),
+            Phase::Waiting { .. } => None,
+        }
+    }
+}
+
+impl<C: LockObserver> SessionState<C> {
+    /// Reports the loss of these locks, and of the other requests that share their holds.
+    pub(super) fn give_up(&mut self, ids: &[u64], now: Duration) {
+        if ids.is_empty() {
+            return;
+        }
+        let holds = BTreeSet::from_iter(ids.iter().filter_map(|id| self.locks.get(id)?.hold()));
+        let is_affected = |entry: &LockEntry<C>| match entry.hold() {
+            Some(hold) => holds.contains(&hold),
+            None => entry.may_reenter() && holds.iter().any(|(key, _)| *key == entry.options.key),
+        };
+
+        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking && is_affected(entry)) {
+            let Some(entry) = self.locks.get_mut(&id) else { continue };
+            if entry.is_unanswered {
+                self.abandon(id, now);
+                self.report_refusal(id, Error::Lost(LostReason::Unconfirmed));
+                continue;
+            }
+
+            let is_attached = self.is_welcomed && !entry.needs_renew_calls;
+            entry.early_loss = EarlyLoss::Reported {
+                heartbeat_stream: is_attached.then_some(self.stream_number),
+            };
+            entry.has_expired = true;
+            entry.give_up_at = Some(entry.lease_end);
+            entry.mark_lost(LostReason::Unconfirmed);
+        }
+    }
+
+    /// Returns true if this new request would join a hold that was given up, which would renew it.
+    pub(super) fn reenters_given_up_lock(&self, request: &LockEntry<C>) -> bool {
+        let key = &request.options.key;
+        let is_joined = |entry: &LockEntry<C>| entry.is_given_up() && !entry.is_unlocking && entry.options.key == *key;
+        request.may_reenter() && self.locks.values().any(is_joined)
+    }
+
+    /// Lets a request that has joined the hold with this token follow the rule of the first request.
+    pub(super) fn inherit_margin(&mut self, id: u64, token: u64) {
+        let Some(reentry) = self.locks.get(&id).filter(|entry| !entry.is_held()) else {
+            return;
+        };
+        let hold = Some((reentry.options.key.as_str(), token));
+        let first = self.locks.values().find(|entry| entry.hold() == hold);
+        let early_loss = match first.map(|entry| entry.early_loss) {
+            None | Some(EarlyLoss::Never) => EarlyLoss::Never,
+            Some(_) => EarlyLoss::Possible,
+        };
+        if let Some(reentry) = self.locks.get_mut(&id) {
+            reentry.early_loss = early_loss;
+        }
+    }
+
+    /// Returns true if a heartbeat would renew a lock that was given up.
+    pub(super) fn forbids_heartbeats(&self) -> bool {
+        let on_this_stream = EarlyLoss::Reported {
+            heartbeat_stream: Some(self.stream_number),
+        };
+        self.locks.values().any(|entry| entry.early_loss == on_this_stream)
+    }
+
+    /// Returns the locks that need a `renew` call in place of a heartbeat.
+    pub(super) fn locks_without_heartbeat(&self) -> Vec<u64> {
+        ids_in_order(&self.locks, |entry| {
+            let is_attached = entry.granted_as_of.is_some() && !entry.needs_renew_calls;
+            is_attached && !entry.is_unlocking && !entry.is_given_up()
+        })
+    }
+}
