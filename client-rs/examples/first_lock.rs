@@ -3,7 +3,7 @@
 #![expect(clippy::print_stdout, reason = "an example")]
 
 use std::error::Error;
-use ticketlock_client::Client;
+use ticketlock_client::{Client, SplitErrors as _};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -12,5 +12,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("token {}", lock.fencing_token()); // Your work, which may fail with `?`.
         std::io::Result::Ok(())
     });
-    Ok(run.await?) // Releases the lock after the work, and fails if it was lost before.
+    run.await.split_errors()??; // The first `?` is for the lock, and the second for the work.
+    Ok(())
 }

@@ -1,27 +1,25 @@
 //! The request handler of the README: each order is shipped by one replica at a time, even if callers hang up.
 
-#![expect(clippy::print_stdout, reason = "an example")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::{Router, http::StatusCode, routing::post};
 use ticketlock_client::{Client, RunError};
-use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
-    let key = format!("jobs/orders/{id}");
-    let limit = Duration::from_secs(5);
-    let request = client.lock(key).wait(limit).max_hold(Duration::from_secs(30));
+    let request = client.lock(format!("jobs/orders/{id}")).timeout(5 * SECOND);
+    let request = request.ttl(10 * SECOND).max_hold(30 * SECOND);
     let run = request.run(async move |lock, _stop| {
-        let step = tokio::task::spawn_blocking(move || {
-            println!("begin {}", lock.fencing_token());
-            std::thread::sleep(Duration::from_secs(1)); // Your work.
-            println!("end {}", lock.fencing_token());
-        });
-        step.await
+        println!("begin {}", lock.fencing_token());
+        tokio::time::sleep(SECOND).await; // Your work, which may fail with `?`.
+        println!("end {}", lock.fencing_token());
+        std::io::Result::Ok(())
     });
-    match run.until(sleep(limit)).await {
+    match run.await.inspect_err(|error| eprintln!("order {id}: {error:#}")) {
         Ok(()) => StatusCode::OK,
         Err(RunError::NotBegun(_)) => StatusCode::SERVICE_UNAVAILABLE, // Nothing has happened, so a retry is safe.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
@@ -37,5 +35,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = axum::serve(listener, routes.with_state(client.clone()));
     let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
     server.with_graceful_shutdown(ctrl_c).await?;
-    Ok(client.close(Duration::from_secs(30)).await?) // Awaits the work whose callers have hung up.
+    Ok(client.close(30 * SECOND).await?) // Awaits the work whose callers have hung up.
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ticketlock_client::{Client, Guard, RunError, Stop};
+use ticketlock_client::{Client, Guard, RunError, SplitErrors as _, Stop};
 use tokio::signal::unix::{SignalKind, signal};
 
 async fn work(lock: Arc<Guard>, stop: Stop) -> io::Result<()> {
@@ -22,10 +22,19 @@ async fn work(lock: Arc<Guard>, stop: Stop) -> io::Result<()> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder().use_environment().connect_lazy()?;
     let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let shutdown = async {
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+
     let request = client.lock("jobs/leader/mailer").ttl(Duration::from_secs(10));
-    match request.lead(work).until(terminate.recv()).await {
-        Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // SIGTERM has ended the wait.
-        result => result?,
+    match request.lead(work).until(shutdown).await {
+        Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // The signal has ended the wait.
+        result => result.split_errors()??,
     }
     Ok(client.close(Duration::from_secs(5)).await?)
 }

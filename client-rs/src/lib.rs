@@ -1,17 +1,23 @@
 //! Client of Ticketlock, a fair distributed lock service.
 //!
-//! A [`Client`] requests locks, and a [`Guard`] is a lock that is held. The server has a fair queue for each key. It
-//! pushes queue positions and grants to the client, so nobody has to poll. The client renews the leases of its locks in
-//! the background. Each grant has a fencing token.
+//! The server has a fair queue for each key, and pushes each grant to the [`Client`], so nobody has to poll. Pass your
+//! work to one of three calls. They wait for the lock, renew it in the background, and release it when the work has
+//! ended.
+//!
+//! | your work | call |
+//! |---|---|
+//! | needs one key, as in a request handler or a job | [`client.lock(key).run(work)`](LockBuilder::run) |
+//! | needs several keys | [`client.run_many(keys, options, work)`](Client::run_many) |
+//! | runs in one replica at a time, for as long as that lives | [`client.lock(key).lead(work)`](LockBuilder::lead) |
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use ticketlock_client::Client;
+//! use ticketlock_client::{Client, SplitErrors as _};
 //!
 //! # async fn write_page(_page: u32, _token: u64) -> std::io::Result<()> { Ok(()) }
 //! async fn report() -> Result<(), Box<dyn std::error::Error>> {
 //!     let client = Client::builder().use_environment().connect().await?;
-//!     let run = client.lock("jobs/daily").wait(Duration::from_secs(600)).run(async |lock, stop| {
+//!     let run = client.lock("jobs/daily").timeout(Duration::from_secs(600)).run(async |lock, stop| {
 //!         for page in 0..100 {
 //!             if stop.is_requested() {
 //!                 return Err(std::io::Error::other("the report is incomplete"));
@@ -20,14 +26,20 @@
 //!         }
 //!         Ok(())
 //!     });
-//!     Ok(run.await?) // Fails if the lock was lost before the end of the work.
+//!     run.await.split_errors()??; // The first `?` is for the lock, and the second for the work.
+//!     Ok(())
 //! }
 //! ```
 //!
+//! [`timeout`](LockBuilder::timeout) limits the whole call, and [`Stop`] tells the work when to end early. A [`RunError`]
+//! says whether the work never began, was interrupted, or has finished. [`SplitErrors`] keeps the work's own error
+//! whole, also for anyhow and thiserror. Without an async runtime, use [`blocking::Client::run`].
+//!
+//! If a lock has to outlive one block, await [`client.lock(key)`](Client::lock) instead. That returns a [`Guard`], and
+//! your code has to watch it for a loss.
+//!
 //! Guarantees:
-//! - [`LockBuilder::run`] keeps the lock until the work has ended, even if its caller is dropped. A [`RunError`] tells
-//!   whether the work never began, was interrupted, or has finished. The same holds for [`LockBuilder::lead`] and
-//!   [`Client::run_many`].
+//! - The three calls keep their locks until the work has ended, even if their caller is dropped.
 //! - [`Guard::is_held`] returns true only while the server guarantees the lock. The client measures this with a clock
 //!   that includes suspend.
 //! - The client renews on its own thread, so locks are kept while the application blocks its runtime.
@@ -77,6 +89,6 @@ pub use types::job_record::{Correction, Forget, Forgotten, JobRecord, JobState, 
 pub use types::refusal::{DeadlockStep, Obstacle, RefusedReason};
 pub use types::watch_events::*;
 pub use types::*;
-pub use work::error::{Interruption, RunError};
+pub use work::error::{Interruption, RunError, SplitErrors};
 pub use work::run::Run;
 pub use work::stop::Stop;

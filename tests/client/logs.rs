@@ -2,11 +2,47 @@
 
 use std::time::Duration;
 
+use tempfile::NamedTempFile;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve};
 use test_support::wait::wait_until_async;
 use ticketlock_client::Client;
 use tokio::runtime::Handle;
+use tracing::Dispatch;
+use tracing::subscriber::{DefaultGuard, NoSubscriber};
+
+/// Records what the client logs on the current thread.
+pub struct Log {
+    file: NamedTempFile,
+    _subscriber: DefaultGuard,
+    /// With a single subscriber, tracing lets the thread that first reaches a message decide whether all threads log it.
+    _second: Dispatch,
+}
+
+impl Log {
+    pub fn start() -> Self {
+        let file = NamedTempFile::new().expect("a file");
+        let subscriber = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_writer(file.reopen().expect("opened"));
+        Self {
+            file,
+            _second: Dispatch::new(NoSubscriber::new()),
+            _subscriber: tracing::subscriber::set_default(subscriber.finish()),
+        }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let text = std::fs::read_to_string(self.file.path()).expect("readable");
+        let of_client = text.lines().filter(|line| line.contains(" ticketlock_client::"));
+        of_client.map(str::to_owned).collect()
+    }
+
+    /// Returns the number of lines that contain `text`.
+    pub fn count(&self, text: &str) -> usize {
+        self.lines().iter().filter(|line| line.contains(text)).count()
+    }
+}
 
 #[tokio::test]
 async fn a_session_logs_its_faults() {
@@ -19,19 +55,7 @@ async fn a_plain_stream_logs_its_faults() {
 }
 
 async fn check_log(plain_streams: bool) {
-    let log = tempfile::NamedTempFile::new().expect("a file");
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(log.reopen().expect("opened"));
-    // With a single subscriber, tracing lets the thread that first reaches a message decide whether all threads log it.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
-    let _subscriber = tracing::subscriber::set_default(subscriber.finish());
-    let lines = || -> Vec<String> {
-        let text = std::fs::read_to_string(log.path()).expect("readable");
-        let of_client = text.lines().filter(|line| line.contains(" ticketlock_client::"));
-        of_client.map(str::to_owned).collect()
-    };
-
+    let log = Log::start();
     let address = serve().await;
     let (proxy, link) = start_proxy(address).await;
     // The subscriber only applies to this thread.
@@ -58,15 +82,15 @@ async fn check_log(plain_streams: bool) {
     client.flush().await;
 
     link.send_replace(Link::Reset);
-    wait_until_async("the lost connection is logged", async || !lines().is_empty()).await;
+    wait_until_async("the lost connection is logged", async || !log.lines().is_empty()).await;
     link.send_replace(Link::Open);
-    wait_until_async("the reconnect is logged", async || lines().len() > 1).await;
+    wait_until_async("the reconnect is logged", async || log.lines().len() > 1).await;
     let operator = connect(address, "operator").await;
     let revoking = operator.revoke("k", guard.fencing_token(), "maintenance", "ops", Duration::ZERO);
     revoking.await.expect("a response");
     guard.lost().await;
 
-    let lines = lines();
+    let lines = log.lines();
     let expected = [
         ["WARN", "connection lost", &proxy.to_string()],
         ["INFO", "reconnected", &proxy.to_string()],

@@ -3,13 +3,16 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+mod blocking;
 mod credentials;
 mod endpoints;
 mod failures;
 mod gateways;
 mod logs;
+mod nested_runs;
 mod released;
 mod runtimes;
 mod short_leases;
+mod time_limits;
 mod transports;
 mod work;

@@ -9,11 +9,11 @@ use test_support::blocked_runtime::runtime_with;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve, wait_for_lock};
 use test_support::wait::wait_until;
-use ticketlock_client::{Client, Error, Outcome, OutcomeStatus, RunError};
+use ticketlock_client::{Client, Error, Outcome, OutcomeStatus, RunError, SplitErrors as _};
 use tokio::sync::oneshot;
 
 /// The unlock of a client is sent before its later requests, so the first grant here comes after a wrong unlock.
-async fn expect_held(client: &Client, key: &str) {
+pub async fn expect_held(client: &Client, key: &str) {
     drop(client.lock("later").await.expect("free"));
     client.flush().await;
     assert_eq!(client.try_lock(key).await.expect_err("held").reason(), "WOULD_WAIT");
@@ -28,7 +28,8 @@ async fn a_dropped_caller_leaves_the_queue_but_not_its_work() {
         let (end, ended) = oneshot::channel::<()>();
         let run = client.lock("k").run(async |_, stop| {
             begin.send(stop).expect("the test waits");
-            ended.await
+            // Nothing could stop this step, even if the work were dropped.
+            tokio::task::spawn_blocking(|| ended.blocking_recv()).await
         });
         let working = tokio::spawn(run.into_future());
         let stop = begun.await.expect("the work begins");
@@ -112,6 +113,19 @@ fn a_loss_a_revoke_and_close_reach_work_that_blocks_its_runtime() {
     }
     terms.recv().expect("a last term");
     server.block_on(client.close(PATIENCE)).expect("the work ends");
+}
+
+#[tokio::test]
+async fn the_error_of_the_work_keeps_its_type_and_its_causes() {
+    async fn ship(client: Client) -> anyhow::Result<()> {
+        let cause = anyhow::Error::new(std::io::Error::other("disk is full"));
+        let run = client.lock("k").run(async |_, _| Err(cause.context("cannot ship")));
+        run.await.split_errors()?
+    }
+
+    let error = ship(connect(serve().await, "me").await).await.expect_err("passed on");
+    assert_eq!(format!("{error:#}"), "cannot ship: disk is full");
+    assert!(error.is::<std::io::Error>());
 }
 
 #[tokio::test]

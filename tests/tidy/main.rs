@@ -157,8 +157,7 @@ const ANYWHERE: &[BannedWords] = &[
     },
     BannedWords {
         within: "",
-        // In the handler, it stands for work that blocks.
-        except: &["tests/support/src/wait.rs", "client-rs/examples/handler.rs"],
+        except: &["tests/support/src/wait.rs"],
         words: &[concat!("thread::", "sleep")],
         why: "threads must not sleep, but wait for an event",
     },

@@ -420,7 +420,7 @@ impl ClientBuilder {
                 dial: self.dial,
                 call_timeout: self.call_timeout,
                 unfinished_unlocks: watch::Sender::new(0),
-                is_closing: watch::Sender::new(false),
+                closing: Arc::default(),
                 last_attach_number: AtomicU64::new(0),
             }),
         }

@@ -76,7 +76,9 @@ impl Client {
         self.inner.background.handle()
     }
 
-    /// Requests the lock of `key`, and waits in the queue until it is granted. Await the builder to get the guard.
+    /// Requests the lock of `key`, and waits in the queue until it is granted. Most programs pass their work to
+    /// [`run`](LockBuilder::run) or [`lead`](LockBuilder::lead). To keep the lock beyond one block, await the builder,
+    /// which returns a guard:
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
@@ -190,13 +192,18 @@ impl Client {
     /// # Errors
     /// The reason that the lock was not granted, or [`Error::Lost`] if the lock was lost before `work` ended, even if
     /// the client only learns this afterwards. [`Error::Argument`] for a lock with `once` or `sequence`, because this
-    /// method cannot know whether the work has succeeded.
+    /// method cannot know whether the work has succeeded, and for one with a `timeout`.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.options.depends_on_runs() {
             let problem = "once and sequence need the outcome of the work: \
                            use `run`, or await the lock and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }
+        if lock.options.timeout.is_some() {
+            let problem = "timeout: only `run` can tell its work to stop; use that, or limit the wait with `wait`";
+            return Err(Error::Argument(problem.to_owned()));
+        }
+
         let client = Arc::clone(&lock.inner);
         let guard = lock.await?;
         let mut enclosing = Enclosing::current();
@@ -230,7 +237,7 @@ impl Client {
     /// [`Error::Closed`] if the server did not respond in time, or such work still runs. If the program exits then, the
     /// remaining locks end with their grace period or lease.
     pub async fn close(&self, timeout: Duration) -> Result<(), Error> {
-        self.inner.is_closing.send_replace(true);
+        self.inner.closing.raise();
         self.inner.unlock_all();
         let client = Self {
             inner: Arc::clone(&self.inner),
@@ -238,7 +245,7 @@ impl Client {
         // The caller's runtime may not have timers.
         let flushing = async move {
             let ended = async {
-                client.inner.is_closing.closed().await;
+                client.inner.closing.followers_gone().await;
                 client.flush().await;
             };
             tokio::time::timeout(timeout, ended).await.map_err(|_| Error::Closed)

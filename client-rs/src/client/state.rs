@@ -16,6 +16,7 @@ use crate::net::connections::{Connections, CountedChannel};
 use crate::net::connector::TransportOptions;
 use crate::platform::{Clock, Dial, Random};
 use crate::session::Session;
+use crate::work::signal::Signal;
 
 /// The state that a client, its clones and its guards share.
 pub(crate) struct ClientState {
@@ -29,8 +30,8 @@ pub(crate) struct ClientState {
     pub call_timeout: Duration,
     /// The number of unlocks that are not finished yet. [`Client::flush`] waits until it is zero.
     pub unfinished_unlocks: watch::Sender<usize>,
-    /// Tells the runs to stop. Each has a receiver, and [`Client::close`] waits until none is left.
-    pub is_closing: watch::Sender<bool>,
+    /// Tells the runs to stop. Each follows this signal, and [`Client::close`] waits until none is left.
+    pub closing: Arc<Signal>,
     /// Random request ids that are not used yet.
     pub unused_request_ids: Mutex<Vec<[u8; 16]>>,
     /// Each lock has its own stream, instead of one session for all locks.
@@ -59,7 +60,7 @@ impl ClientState {
             dial: self.dial.clone(),
             call_timeout: self.call_timeout,
             unfinished_unlocks: watch::Sender::new(0),
-            is_closing: watch::Sender::new(false),
+            closing: Arc::default(),
             unused_request_ids: Mutex::new(Vec::new()),
             plain_streams,
             session: Session::new(Arc::clone(&self.clock), Arc::clone(&self.random), plain_streams),

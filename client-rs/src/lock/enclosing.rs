@@ -1,11 +1,13 @@
 //! The locks within which a task works. Its requests name them, so that the server can recognise a deadlock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::client::state::ClientState;
 use crate::lock::guard::Guard;
 use crate::lock::options::{ENCLOSING_KEYS_MAX, LockOptions};
 use crate::lock::status::StatusReader;
+use crate::types::{Mode, SameOwner};
 
 tokio::task_local! {
     static CURRENT: Enclosing;
@@ -42,6 +44,26 @@ impl Enclosing {
         CURRENT.scope(self, work)
     }
 
+    /// As [`around`](Self::around), for work that blocks its thread.
+    pub(crate) fn around_blocking<T>(self, work: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(self, work)
+    }
+
+    /// Warns if a request of `client` would wait for one of these locks.
+    pub(crate) fn warn_of_own_lock(&self, request: &LockOptions, client: &ClientState) {
+        let blocks_request = |lock: &EnclosingLock| {
+            let is_exclusive = lock.options.mode == Mode::Exclusive || request.mode == Mode::Exclusive;
+            let waits = request.same_owner == SameOwner::Wait || lock.client.owner != client.owner;
+            lock.options.key == request.key && is_exclusive && waits && lock.is_held_on_server_of(client)
+        };
+        if request.wait != Some(Duration::ZERO) && self.0.iter().any(blocks_request) {
+            tracing::warn!(
+                key = request.key,
+                "work requests a lock that it already holds, so it waits for itself"
+            );
+        }
+    }
+
     /// Names those that are still held in a request of `client`, unless the application has named others.
     pub(crate) fn name_in(&self, options: &mut Arc<LockOptions>, client: &ClientState) {
         if self.0.is_empty() || options.enclosing.is_some() {
@@ -50,10 +72,7 @@ impl Enclosing {
 
         let mut keys = Vec::new();
         for lock in self.0.iter().rev().take(ENCLOSING_KEYS_MAX).rev() {
-            let status = lock.status.read();
-            let has_ended = status.is_unlocked || status.lost_reason.is_some();
-            // Another client may use another server, on which the same key means something else.
-            if !has_ended && Arc::ptr_eq(&lock.client.connections, &client.connections) {
+            if lock.is_held_on_server_of(client) {
                 keys.push(lock.options.key.clone());
             }
         }
@@ -61,5 +80,14 @@ impl Enclosing {
         if !keys.is_empty() {
             Arc::make_mut(options).set_enclosing(keys);
         }
+    }
+}
+
+impl EnclosingLock {
+    fn is_held_on_server_of(&self, client: &ClientState) -> bool {
+        let status = self.status.read();
+        let has_ended = status.is_unlocked || status.lost_reason.is_some();
+        // Another client may use another server, on which the same key means something else.
+        !has_ended && Arc::ptr_eq(&self.client.connections, &client.connections)
     }
 }

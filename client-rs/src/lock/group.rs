@@ -1,6 +1,5 @@
 //! Locks that are acquired one after the other, and that are only of use together.
 
-use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
@@ -16,7 +15,8 @@ use crate::types::LostReason;
 /// Dropping the group releases its locks.
 pub(crate) struct LockGroup {
     pub guards: Vec<Guard>,
-    pub losses: Losses,
+    /// Watches the locks during the wait for a further one. A group with a single lock does not need it.
+    losses: Option<FuturesUnordered<BoxFuture<'static, LostReason>>>,
     /// The locks of the current task, followed by those of the group.
     pub enclosing: Enclosing,
 }
@@ -25,7 +25,7 @@ impl LockGroup {
     pub(crate) fn new() -> Self {
         Self {
             guards: Vec::new(),
-            losses: Losses::default(),
+            losses: None,
             enclosing: Enclosing::current(),
         }
     }
@@ -34,13 +34,19 @@ impl LockGroup {
     pub(crate) async fn add(&mut self, mut request: LockBuilder) -> Result<(), Error> {
         let client = Arc::clone(&request.inner);
         self.enclosing.name_in(&mut request.options, &client);
-        let guard = tokio::select! {
-            biased;
-            granted = request => granted?,
-            reason = self.losses.first() => return Err(error_of(reason)),
+        let guard = match self.guards.last() {
+            None => request.await?,
+            Some(previous) => {
+                let losses = self.losses.get_or_insert_default();
+                losses.push(Box::pin(previous.lost()));
+                tokio::select! {
+                    biased;
+                    granted = request => granted?,
+                    Some(reason) = losses.next() => return Err(error_of(reason)),
+                }
+            }
         };
 
-        self.losses.0.push(Box::pin(guard.lost()));
         self.enclosing.push(client, &guard);
         self.guards.push(guard);
         Ok(())
@@ -60,19 +66,5 @@ fn error_of(reason: LostReason) -> Error {
     match reason {
         LostReason::Closed => Error::Closed,
         _ => Error::Lost(reason),
-    }
-}
-
-/// Watches the locks of a group.
-#[derive(Default)]
-pub(crate) struct Losses(FuturesUnordered<BoxFuture<'static, LostReason>>);
-
-impl Losses {
-    /// Waits until one of them is lost. Cancel-safe.
-    pub(crate) async fn first(&mut self) -> LostReason {
-        match self.0.next().await {
-            Some(reason) => reason,
-            None => pending().await,
-        }
     }
 }

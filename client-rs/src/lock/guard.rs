@@ -251,20 +251,24 @@ impl Guard {
     /// An error if the server did not respond in time. The client then keeps trying in the background until it is
     /// dropped. At the latest, the lock ends with its lease. For the success of a job with `once` or `sequence`, also
     /// an error if the lock has ended, but the response that would confirm the success was lost.
-    pub async fn unlock(mut self, outcome: Outcome) -> Result<Unlocked, Error> {
-        self.handle.is_ended = true;
+    pub async fn unlock(self, outcome: Outcome) -> Result<Unlocked, Error> {
         self.unlock_shared(outcome).await
     }
 
     /// As [`unlock`](Self::unlock), for a guard that others may still read.
     pub(crate) async fn unlock_shared(&self, outcome: Outcome) -> Result<Unlocked, Error> {
-        if self.handle.unlock(outcome)
+        if self.start_unlock(outcome)
             && let Some(answer) = self.handle.status.unlock_result().await
         {
             return answer;
         }
         // The session ended the lock first, and has written the reason to the status.
         self.lost_reason().map(Unlocked::AlreadyLost).ok_or(Error::Closed)
+    }
+
+    /// Returns false if the lock has ended already, or is being unlocked.
+    pub(crate) fn start_unlock(&self, outcome: Outcome) -> bool {
+        self.handle.unlock(outcome)
     }
 
     /// Unlocks after the caller has ended its work because [`max_hold`](crate::LockBuilder::max_hold) is almost over.
@@ -296,6 +300,11 @@ impl Guard {
         self.handle.set_stopped_by_revoke(is_stopped);
     }
 
+    /// Returns true if an operator has asked for the lock.
+    pub(crate) fn is_release_requested(&self) -> bool {
+        self.handle.status.read().release_request.is_some()
+    }
+
     pub(crate) fn lost_reason(&self) -> Option<LostReason> {
         self.handle.status.read().lost_reason.clone()
     }
@@ -325,7 +334,7 @@ impl Guard {
             return Err(Error::Closed);
         }
         // Until this is set, dropping the handle unlocks.
-        self.handle.is_ended = true;
+        *self.handle.is_ended.get_mut() = true;
         Ok(self.grant.fencing_token)
     }
 }

@@ -30,6 +30,8 @@ use crate::types::{Mode, OnDisconnect, Queued, SameOwner};
 
 /// A working server responds to a request within this time after the wait timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same for a call with a `timeout`, whose caller does not expect a further delay.
+pub(crate) const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn new_options(inner: &ClientState, key: String) -> LockOptions {
     LockOptions {
@@ -53,7 +55,8 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
     options.check_size(&inner.owner)
 }
 
-/// A request for a lock that waits in the queue. Await it to get the guard. Dropping the future leaves the queue.
+/// A request for a lock that waits in the queue. Pass your work to [`run`](Self::run) or [`lead`](Self::lead), or await
+/// the request to get a [`Guard`]. Dropping the future leaves the queue.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct LockBuilder {
     pub(crate) inner: Arc<ClientState>,
@@ -189,8 +192,21 @@ impl LockBuilder {
         }
     }
 
-    /// Limits the whole call: the wait in the queue, and the wait for a server that does not respond or is overloaded.
-    /// Default: no limit.
+    /// Limits the whole call of [`run`](Self::run): the wait for the lock, and the work. Default: no limit.
+    ///
+    /// The request waits through a restart of the server. If there is no lock by the limit, the call fails up to 0.2 s
+    /// later with [`RunError::NotBegun`](crate::RunError::NotBegun). Its error has the reason `WAIT_TIMEOUT` if the key
+    /// was busy, and otherwise names the server that did not respond. Work that has begun is told to
+    /// [`Stop`](crate::Stop), and awaited; only [`max_hold`](Self::max_hold) takes the lock from work that hangs.
+    ///
+    /// For a guard, this only limits the wait.
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.options().timeout = Some(limit);
+        self
+    }
+
+    /// Limits only the time until the grant: the wait in the queue, and the wait for a server that does not respond or
+    /// is overloaded. The work may then take any time, unlike with [`timeout`](Self::timeout). Default: no limit.
     pub fn wait(mut self, longest: Duration) -> Self {
         self.options().wait = Some(longest);
         self
@@ -310,11 +326,14 @@ impl IntoFuture for LockBuilder {
     type IntoFuture = LockFuture;
 
     fn into_future(mut self) -> LockFuture {
-        Enclosing::current().name_in(&mut self.options, &self.inner);
+        let enclosing = Enclosing::current();
+        enclosing.warn_of_own_lock(&self.options, &self.inner);
+        enclosing.name_in(&mut self.options, &self.inner);
         start(self.inner, self.options, |inner, mut options| async move {
             check_options(&inner, &options)?;
-            if let Some(wait) = options.wait {
-                Arc::make_mut(&mut options).deadline = Some(inner.clock.now().saturating_add(wait));
+            if options.wait_limit().is_some() {
+                let now = inner.clock.now();
+                Arc::make_mut(&mut options).count_wait_from(now, now);
             }
 
             let mut handle = request_lock(inner, options);
@@ -409,8 +428,12 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
     } else {
         wait
     };
+    let (limit, answer_timeout) = match handle.options.timeout {
+        Some(timeout) => (limit.min(timeout), LAST_ANSWER_TIMEOUT),
+        None => (limit, ANSWER_TIMEOUT),
+    };
     // Boxed, because the future of each lock would otherwise have room for it.
-    let timeout = Box::pin(inner.background.timer(limit.saturating_add(ANSWER_TIMEOUT)));
+    let timeout = Box::pin(inner.background.timer(limit.saturating_add(answer_timeout)));
     tokio::select! {
         biased;
         answer = handle.status.grant() => answer,
@@ -421,11 +444,13 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
 /// Returns the error that best explains why a request got no response within `limit`.
 fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
     let connections = &handle.inner.connections;
+    // With a `timeout`, even a working server may be too slow to end the wait itself.
+    let was_busy = handle.options.timeout.is_some() && handle.has_had_ticket();
     match connections.last_error() {
         // The server has responded, for example with a limit.
         Some(error) if !error.is_unavailable() => error,
         Some(error) => Error::no_answer(error.to_string()),
-        None if handle.status.read().was_disconnected => Error::NotAcquired {
+        None if was_busy || handle.status.read().was_disconnected => Error::NotAcquired {
             reason: RefusedReason::WaitTimeout,
             obstacle: None,
         },

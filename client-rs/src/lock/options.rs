@@ -38,6 +38,8 @@ pub(crate) struct LockOptions {
     pub mode: Mode,
     pub ttl: Option<Duration>,
     pub wait: Option<Duration>,
+    /// The limit for the whole call, including the work of a run.
+    pub timeout: Option<Duration>,
     /// The end of `wait` on the client's clock, counted from the first attempt.
     pub deadline: Option<Duration>,
     /// `None` keeps a waiting ticket for the default grace period of the server, and a lock until its lease ends.
@@ -72,6 +74,7 @@ impl LockOptions {
             mode: _,
             ttl: _,
             wait: _,
+            timeout: _,
             deadline: _,
             on_disconnect: _,
             same_owner: _,
@@ -140,9 +143,15 @@ impl LockOptions {
         Ok(())
     }
 
+    /// Returns the time for which the request may wait, if it has a limit.
+    pub(crate) fn wait_limit(&self) -> Option<Duration> {
+        [self.wait, self.timeout].into_iter().flatten().min()
+    }
+
     /// Shortens a limited wait by the time since `began`, which earlier requests of the same call have used.
     pub(crate) fn count_wait_from(&mut self, began: Duration, now: Duration) {
-        if let Some(wait) = self.wait {
+        if let Some(wait) = self.wait_limit() {
+            self.wait = Some(wait);
             self.deadline = Some(began.saturating_add(wait));
             self.set_wait_from(now);
         }

@@ -4,6 +4,7 @@
 //! All of them share one allocation. An answer wakes only the task that waits for it, and a change of the status wakes
 //! nobody unless somebody has asked for changes.
 
+use std::fmt;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -98,6 +99,15 @@ struct StatusSlots {
     unlock_result: Option<Result<Unlocked, Error>>,
     /// Wakes the task that waits for one of these two answers.
     caller: Option<Waker>,
+    on_loss: Option<OnLoss>,
+}
+
+struct OnLoss(Box<dyn FnOnce() + Send>);
+
+impl fmt::Debug for OnLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OnLoss")
+    }
 }
 
 impl SharedStatus {
@@ -150,7 +160,11 @@ impl StatusWriter {
         slots.status.clone_from(status);
         slots.version += 1;
         let is_watched = slots.is_watched;
+        let on_loss = slots.on_loss.take_if(|_| status.lost_reason.is_some());
         drop(slots);
+        if let Some(OnLoss(callback)) = on_loss {
+            callback();
+        }
         if is_watched {
             self.0.changed.notify_waiters();
         }
@@ -190,6 +204,18 @@ impl Drop for StatusWriter {
 impl StatusReader {
     pub(crate) fn read(&self) -> impl Deref<Target = LockStatus> {
         LockedStatus(self.shared.slots())
+    }
+
+    /// Calls `callback` as soon as the lock is lost, in place of an earlier one. The state of the session may be locked
+    /// then, so the callback must neither use nor own a client.
+    pub(crate) fn on_loss(&self, callback: impl FnOnce() + Send + 'static) {
+        let mut slots = self.shared.slots();
+        if slots.status.lost_reason.is_none() {
+            slots.on_loss = Some(OnLoss(Box::new(callback)));
+            return;
+        }
+        drop(slots);
+        callback();
     }
 
     /// Waits for the grant, or for the reason why there is none.

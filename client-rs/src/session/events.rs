@@ -169,7 +169,7 @@ impl<C: LockObserver> SessionState<C> {
         self.report_refusal(id, convert::refused(wire));
     }
 
-    fn has_had_ticket(&self, id: u64) -> bool {
+    pub(super) fn has_had_ticket(&self, id: u64) -> bool {
         self.locks.get(&id).is_some_and(|entry| entry.has_had_ticket)
     }
 

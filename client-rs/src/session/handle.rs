@@ -1,6 +1,7 @@
 //! Starts a lock request in a session, and ends it when the caller drops it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::deadlines::reason_at_lease_end;
 use super::{Session, UnfinishedUnlock, task};
@@ -19,7 +20,7 @@ pub(crate) struct LockHandle {
     /// The id of the request within the session.
     pub id: u64,
     /// The lock was unlocked, or left to its lease, so dropping this does not unlock.
-    pub is_ended: bool,
+    pub is_ended: AtomicBool,
 }
 
 impl LockHandle {
@@ -31,6 +32,11 @@ impl LockHandle {
             .update(|state| state.locks.get(&self.id).map(reason_at_lease_end));
         let reported = self.status.read().lost_reason.clone();
         reported.or(expected).unwrap_or(LostReason::Unconfirmed)
+    }
+
+    /// Returns true if a server has put the request into its queue.
+    pub(crate) fn has_had_ticket(&self) -> bool {
+        self.session.update(|state| state.has_had_ticket(self.id))
     }
 
     /// Lets the next unlock report that `max_hold` has ended the work.
@@ -62,6 +68,7 @@ impl LockHandle {
 
     /// Starts the unlock. Returns false if the lock has ended already, or is being unlocked.
     pub(crate) fn unlock(&self, outcome: Outcome) -> bool {
+        self.is_ended.store(true, Ordering::Relaxed);
         let unfinished = UnfinishedUnlock::new(&self.inner);
         self.session.unlock(self.id, outcome, unfinished)
     }
@@ -69,7 +76,7 @@ impl LockHandle {
 
 impl Drop for LockHandle {
     fn drop(&mut self) {
-        if !self.is_ended {
+        if !*self.is_ended.get_mut() {
             self.unlock(Outcome::default());
         }
     }
@@ -115,6 +122,6 @@ pub(crate) fn request_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -
         session,
         // Ids start at 1, so 0 does not belong to any lock.
         id: id.unwrap_or_default(),
-        is_ended: false,
+        is_ended: AtomicBool::new(false),
     }
 }

@@ -45,7 +45,8 @@ pub enum SameOwner {
     /// The request waits in the queue, like a request of another owner.
     #[default]
     Wait,
-    /// The request joins the existing hold, and gets the same fencing token.
+    /// The request joins the existing hold, and gets the same fencing token. All tasks of a client share its owner, so
+    /// with this option they do not exclude each other.
     Reenter,
     /// The request is refused with `LOCK_BY_SELF`.
     Refuse,

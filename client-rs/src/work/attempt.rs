@@ -1,178 +1,160 @@
-//! Acquires locks, awaits the work under them, releases them, and decides how the run has ended.
+//! Acquires locks, runs the work under them, and releases them.
 
-use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use tokio::runtime::Runtime;
 
+use super::ending::{AtEnd, Ending, Release, judge_release};
 use super::error::{Interruption, RunError};
-use super::stop::{Caller, Stop};
+use super::loss;
+use super::stop::{Caller, LinkedStop, Stop};
+use super::time_limit::TimeLimit;
 use crate::Error;
+use crate::client::state::ClientState;
 use crate::lock::LockBuilder;
+use crate::lock::enclosing::Enclosing;
 use crate::lock::group::LockGroup;
 use crate::lock::guard::Guard;
-use crate::types::{LostReason, Outcome, Unlocked};
+use crate::types::Outcome;
 
 /// A caller that has cancelled only waits this long for the unlock, which then continues in the background.
 const UNLOCK_PATIENCE: Duration = Duration::from_millis(250);
-
-/// As [`attempt`], with a single lock.
-pub(super) async fn attempt_one<T, E, F: Future<Output = Result<T, E>>>(
-    caller: &Caller,
-    request: LockBuilder,
-    work: impl FnOnce(Arc<Guard>, Stop) -> F,
-) -> Result<T, RunError<E, T>> {
-    attempt(caller, vec![request], |mut guards, stop| work(guards.remove(0), stop)).await
-}
 
 /// Acquires the locks in this order, and runs `work` with one guard for each request.
 pub(super) async fn attempt<T, E, F: Future<Output = Result<T, E>>>(
     caller: &Caller,
     requests: Vec<LockBuilder>,
     work: impl FnOnce(Vec<Arc<Guard>>, Stop) -> F,
-) -> Result<T, RunError<E, T>> {
-    let LockGroup {
-        guards,
-        mut losses,
-        enclosing,
-    } = tokio::select! {
-        biased;
-        cause = caller.gives_up() => return Err(cause.before_work()),
-        acquired = acquire(caller, requests) => acquired.map_err(RunError::NotBegun)?,
+) -> Ending<T, E> {
+    let (locks, enclosing) = match WorkLocks::acquire(caller, requests).await {
+        Ok(acquired) => acquired,
+        Err(refusal) => return Ending::refused(refusal, caller.interruption()),
     };
-    let guards = Vec::from_iter(guards.into_iter().map(Arc::new));
 
-    let stop = caller.new_stop();
-    let gives_up = caller.gives_up();
-    stop.request_after(caller, async move {
+    let working = async { work(locks.guards.clone(), locks.stop()).await };
+    let working = AssertUnwindSafe(working).catch_unwind();
+    let ended = enclosing.around(locks.stop().around(working)).await;
+
+    locks.release(ended).await
+}
+
+/// As [`attempt`], with a single lock.
+pub(super) fn attempt_one<T, E, F: Future<Output = Result<T, E>>>(
+    caller: &Caller,
+    request: LockBuilder,
+    work: impl FnOnce(Arc<Guard>, Stop) -> F,
+) -> impl Future<Output = Ending<T, E>> {
+    attempt(caller, vec![request], |mut guards, stop| work(guards.remove(0), stop))
+}
+
+/// As [`attempt_one`], for work that blocks the current thread. It runs outside of `runtime`, so it may use that, too.
+pub(crate) fn run_blocking<T, E>(
+    runtime: &Runtime,
+    request: LockBuilder,
+    work: impl FnOnce(&Guard, &Stop) -> Result<T, E>,
+) -> Result<T, RunError<E, T>> {
+    let caller = Caller::current(Arc::clone(&request.inner));
+    let acquiring = WorkLocks::acquire(&caller, vec![request]);
+    let (locks, enclosing) = runtime.block_on(acquiring).map_err(RunError::NotBegun)?;
+
+    let guard = locks.guards.clone().remove(0);
+    let working = AssertUnwindSafe(|| work(&guard, &locks.stop()));
+    let ended = enclosing.around_blocking(|| locks.stop().around_blocking(|| catch_unwind(working)));
+
+    runtime.block_on(locks.release(ended)).conclude()
+}
+
+/// The locks of work that has begun, and the causes that can stop it.
+struct WorkLocks<'a> {
+    caller: &'a Caller,
+    /// Empty after the end of the work.
+    guards: Vec<Arc<Guard>>,
+    linked_stop: LinkedStop,
+    limit: TimeLimit,
+}
+
+impl<'a> WorkLocks<'a> {
+    /// Waits for the locks until the caller gives up. Also returns all locks within which the work runs.
+    async fn acquire(caller: &'a Caller, requests: Vec<LockBuilder>) -> Result<(Self, Enclosing), Error> {
+        let client = &*caller.client;
+        let linked_stop = caller.new_stop();
+        let timeouts = requests.iter().filter_map(|request| request.options.timeout);
+        let mut limit = TimeLimit::start(client, timeouts.min());
+
+        let group = tokio::select! {
+            biased;
+            () = linked_stop.stop.requested() => return Err(caller.refusal()),
+            acquired = lock_all(client, requests) => acquired?,
+            error = limit.end_wait(client) => return Err(error),
+        };
+        limit.raise_at_end(&caller.cancellation)?;
+
+        let guards = Vec::from_iter(group.guards.into_iter().map(Arc::new));
+        loss::watch(&guards, &linked_stop.stop);
+        let locks = Self {
+            caller,
+            guards,
+            linked_stop,
+            limit,
+        };
+        Ok((locks, group.enclosing))
+    }
+
+    fn stop(&self) -> Stop {
+        self.linked_stop.stop.clone()
+    }
+
+    /// Releases the locks after the work has ended in this way. Then it passes on a panic of the work.
+    async fn release<T, E>(mut self, ended: thread::Result<Result<T, E>>) -> Ending<T, E> {
+        let stop = match self.caller.interruption() {
+            Some(Interruption::Cancelled) if self.limit.has_passed() => Some(Interruption::TimedOut),
+            interruption => interruption,
+        };
+        let is_revoked = self.guards.iter().any(|guard| guard.is_release_requested());
+        self.end_nested_runs().await;
+
+        let guards = std::mem::take(&mut self.guards);
+        let outcome = match ended {
+            Ok(Ok(_)) if guards.iter().all(|guard| guard.lost_reason().is_none()) => Outcome::success(),
+            _ => Outcome::failure(""),
+        };
+        let releases = join_all(guards.iter().map(|guard| release(self.caller, guard, outcome.clone()))).await;
+
+        Ending {
+            work: Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),
+            stop,
+            is_revoked,
+            releases,
+        }
+    }
+
+    /// Tells the runs that the work has dropped to stop, and waits for them for at most one lease.
+    async fn end_nested_runs(&self) {
+        let stop = &self.linked_stop.stop;
+        stop.request();
+        let Some(guard) = self.guards.iter().min_by_key(|guard| guard.ttl()) else {
+            return;
+        };
+
+        let lease = async { self.caller.client.background.timer(guard.ttl()).await };
         tokio::select! {
             biased;
-            _ = losses.first() => {}
-            _ = gives_up => {}
-        }
-    });
-
-    let unfinished = UnfinishedWork {
-        caller,
-        guards: guards.clone(),
-    };
-    let working = AssertUnwindSafe(async { work(guards.clone(), stop.clone()).await }).catch_unwind();
-    let ended = enclosing.around(stop.apply_to(working)).await;
-    // This also ends the tasks that watch for the causes.
-    stop.request();
-    unfinished.finish();
-
-    let interruption = caller.interruption();
-    let outcome = match ended {
-        Ok(Ok(_)) if guards.iter().all(|guard| guard.lost_reason().is_none()) => Outcome::success(),
-        _ => Outcome::failure(""),
-    };
-    let releases = join_all(guards.iter().map(|guard| release(caller, guard, outcome.clone()))).await;
-    let result = ended.unwrap_or_else(|panic| resume_unwind(panic));
-    conclude(result, interruption, releases)
-}
-
-/// The time limit of each request counts from the start of the first one.
-async fn acquire(caller: &Caller, requests: Vec<LockBuilder>) -> Result<LockGroup, Error> {
-    let clock = &caller.client.clock;
-    let began = clock.now();
-    let mut group = LockGroup::new();
-    for mut request in requests {
-        let options = request.options();
-        options.is_released_by_work = true;
-        options.count_wait_from(began, clock.now());
-        group.add(request).await?;
-    }
-    group.confirm().await?;
-    Ok(group)
-}
-
-/// How a lock has ended after its work.
-enum Release {
-    /// The lock was held throughout the work.
-    Held,
-    /// The same for the lock of a job whose outcome no server has confirmed.
-    Unconfirmed,
-    Lost(Interruption),
-}
-
-async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {
-    let was_held = guard.is_held();
-    let patience = async {
-        caller.cancellation.cancelled().await;
-        caller.client.background.timer(UNLOCK_PATIENCE).await;
-    };
-    let answer = tokio::select! {
-        biased;
-        answer = guard.unlock_shared(outcome) => answer.ok(),
-        () = patience => None,
-    };
-    let reason = match answer {
-        Some(Unlocked::Unlocked) => return Release::Held,
-        Some(Unlocked::AlreadyLost(reason)) => reason,
-        None => LostReason::Unconfirmed,
-    };
-
-    // Time cannot end a lock within its lease, so that has happened after the work. An operator may have been earlier.
-    let is_timeout = match reason {
-        LostReason::Expired | LostReason::MaxHold | LostReason::Unconfirmed => true,
-        LostReason::Disconnected => guard.options().on_disconnect.is_none(),
-        _ => false,
-    };
-    if !was_held || !is_timeout {
-        return Release::Lost(Interruption::Lost {
-            key: guard.key().to_owned(),
-            reason,
-            stalled_for: guard.stalled_for(),
-        });
-    }
-    if guard.options().is_job() {
-        Release::Unconfirmed
-    } else {
-        Release::Held
-    }
-}
-
-/// `interruption` is set if the caller had given up when the work ended.
-fn conclude<T, E>(
-    result: Result<T, E>,
-    interruption: Option<Interruption>,
-    releases: Vec<Release>,
-) -> Result<T, RunError<E, T>> {
-    let mut is_confirmed = true;
-    for release in releases {
-        match release {
-            Release::Held => {}
-            Release::Unconfirmed => is_confirmed = false,
-            Release::Lost(cause) => return Err(RunError::Interrupted { cause, result }),
+            () = stop.nested_runs_ended() => {}
+            () = lease => tracing::warn!(key = guard.key(), "lock released before a nested run has ended"),
         }
     }
-
-    match (result, interruption) {
-        (Ok(value), _) if is_confirmed => Ok(value),
-        (Ok(value), _) => Err(RunError::Unconfirmed(value)),
-        (Err(error), None) => Err(RunError::Failed(error)),
-        (result, Some(cause)) => Err(RunError::Interrupted { cause, result }),
-    }
 }
 
-/// Keeps the locks for one more lease if the application's runtime is shut down during the work. That drops the work,
-/// but not a step that it has passed to `spawn_blocking`.
-struct UnfinishedWork<'a> {
-    caller: &'a Caller,
-    guards: Vec<Arc<Guard>>,
-}
-
-impl UnfinishedWork<'_> {
-    fn finish(mut self) {
-        self.guards.clear();
-    }
-}
-
-impl Drop for UnfinishedWork<'_> {
+impl Drop for WorkLocks<'_> {
+    /// Keeps the locks for one more lease if the application's runtime is shut down during the work. That drops the
+    /// work, but not a step that it has passed to `spawn_blocking`.
     fn drop(&mut self) {
+        self.linked_stop.stop.request();
         for guard in self.guards.drain(..) {
             self.caller.client.background.spawn(async move {
                 tokio::time::sleep(guard.ttl()).await;
@@ -180,4 +162,38 @@ impl Drop for UnfinishedWork<'_> {
             });
         }
     }
+}
+
+/// The time limit of each request counts from the start of the first one.
+async fn lock_all(client: &ClientState, requests: Vec<LockBuilder>) -> Result<LockGroup, Error> {
+    let began = client.clock.now();
+    let mut group = LockGroup::new();
+    for mut request in requests {
+        let options = request.options();
+        options.is_released_by_work = true;
+        options.count_wait_from(began, client.clock.now());
+        group.add(request).await?;
+    }
+    group.confirm().await?;
+    Ok(group)
+}
+
+async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {
+    let at_end = if guard.is_held() {
+        AtEnd::Held
+    } else {
+        AtEnd::NotHeld {
+            stalled_for: guard.stalled_for(),
+        }
+    };
+    let patience = async {
+        caller.cancellation.raised().await;
+        caller.client.background.timer(UNLOCK_PATIENCE).await;
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = guard.unlock_shared(outcome) => answer.ok(),
+        () = patience => None,
+    };
+    judge_release(guard.options(), at_end, answer)
 }

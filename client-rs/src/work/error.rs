@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::types::LostReason;
-use crate::types::refusal::RefusedReason;
 
 /// The reason that a [`Run`](crate::Run) has not succeeded. `E` and `T` are the error and the value of its work.
+///
+/// This type has no [`source`](std::error::Error::source), so `?` would hide the causes of the work's own error. Call
+/// [`split_errors`](SplitErrors::split_errors) before you pass it on.
 #[non_exhaustive]
 pub enum RunError<E, T = ()> {
     /// The work never began, so it is safe to repeat the call.
@@ -24,6 +26,57 @@ pub enum RunError<E, T = ()> {
     Failed(E),
     /// The work of a job has succeeded under its lock, but no server has confirmed that. So the job may run again.
     Unconfirmed(T),
+}
+
+/// Separates the result of the work from the errors of its lock, so that `?` passes the work's error on whole, with its
+/// type and its causes.
+///
+/// ```no_run
+/// use ticketlock_client::{Client, RunError, SplitErrors as _};
+///
+/// #[derive(Debug, thiserror::Error)]
+/// enum ShipError {
+///     #[error("cannot lock the order")]
+///     Lock(#[from] RunError<std::io::Error>),
+///     #[error("cannot save the order")]
+///     Save(#[from] std::io::Error),
+/// }
+///
+/// # async fn save(_token: u64) -> std::io::Result<()> { Ok(()) }
+/// async fn ship(client: &Client) -> Result<(), ShipError> {
+///     let run = client.lock("orders/7").run(async |lock, _stop| save(lock.fencing_token()).await);
+///     run.await.split_errors()??; // The first `?` is for the lock, and the second for the work.
+///     Ok(())
+/// }
+/// ```
+///
+/// The same line works with `anyhow::Result` and `Box<dyn Error>`. If the work returns `ShipError` itself, the variant
+/// is `Lock(#[from] Box<RunError<ShipError>>)`, and the line ends with `.split_errors().map_err(Box::new)??`. For work
+/// with a value, name its type, too, as in `RunError<std::io::Error, Receipt>`.
+pub trait SplitErrors<T, E>: sealed::Sealed {
+    /// Returns what the work has returned, if it has finished under its lock.
+    ///
+    /// # Errors
+    /// Each [`RunError`] except [`Failed`](RunError::Failed). It is always about this run: if a run within the work
+    /// never began, that is an error of the work. So look for [`NotBegun`](RunError::NotBegun) here, and not by a
+    /// downcast after `??`.
+    fn split_errors(self) -> Result<Result<T, E>, RunError<E, T>>;
+}
+
+impl<T, E> SplitErrors<T, E> for Result<T, RunError<E, T>> {
+    fn split_errors(self) -> Result<Result<T, E>, RunError<E, T>> {
+        match self {
+            Ok(value) => Ok(Ok(value)),
+            Err(RunError::Failed(error)) => Ok(Err(error)),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+mod sealed {
+    pub trait Sealed {}
+
+    impl<T, E> Sealed for Result<T, super::RunError<E, T>> {}
 }
 
 /// The reason that work was told to stop.
@@ -44,6 +97,8 @@ pub enum Interruption {
     Cancelled,
     /// The client was closed.
     Closed,
+    /// The [`timeout`](crate::LockBuilder::timeout) of the call has passed. Its reason is `CANCELLED`, as in all clients.
+    TimedOut,
 }
 
 impl Interruption {
@@ -52,21 +107,9 @@ impl Interruption {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Lost { reason, .. } => reason.as_str(),
-            Self::Cancelled => "CANCELLED",
+            Self::Cancelled | Self::TimedOut => "CANCELLED",
             Self::Closed => "CLOSED",
         }
-    }
-
-    /// Returns the error of a run that this has ended before its work.
-    pub(super) fn before_work<E, T>(self) -> RunError<E, T> {
-        RunError::NotBegun(match self {
-            Self::Lost { reason, .. } => Error::Lost(reason),
-            Self::Cancelled => Error::NotAcquired {
-                reason: RefusedReason::Cancelled,
-                obstacle: None,
-            },
-            Self::Closed => Error::Closed,
-        })
     }
 }
 
@@ -86,6 +129,7 @@ impl fmt::Display for Interruption {
             }
             Self::Cancelled => f.write_str("its caller has cancelled it"),
             Self::Closed => f.write_str("the client was closed"),
+            Self::TimedOut => f.write_str("its time limit has passed"),
         }
     }
 }
@@ -98,7 +142,8 @@ impl<E: fmt::Display, T> fmt::Display for RunError<E, T> {
                 write!(f, "the work was interrupted, because {cause}")?;
                 match result {
                     Ok(_) => Ok(()),
-                    Err(error) => write!(f, "; it has failed with: {error}"),
+                    // In this form, anyhow includes the causes.
+                    Err(error) => write!(f, "; it has failed with: {error:#}"),
                 }
             }
             Self::Failed(error) => error.fmt(f),

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::attempt::attempt_one;
-use super::error::{Interruption, RunError};
+use super::error::RunError;
 use super::run::Run;
 use super::stop::{Caller, Stop};
 use crate::Error;
 use crate::lock::LockBuilder;
 use crate::lock::guard::{Guard, GuardEvent};
-use crate::platform::random_fraction;
-use crate::types::refusal::RefusedReason;
+use crate::platform::{Clock, random_fraction};
 
 /// The pause before the next request doubles from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -26,9 +25,12 @@ impl LockBuilder {
     ///
     /// After a loss or `ticketlock revoke`, it tells the work to stop, awaits it, logs its error, and queues again. The
     /// call ends if the work ends for another reason, or with an error that a retry cannot cure, such as an invalid key.
-    /// It refuses the options `wait` and `request_id`.
+    /// It refuses the options `timeout`, `wait` and `request_id`. Work that takes further locks has to handle their errors
+    /// if [`is_unavailable`](Error::is_unavailable) is true, or an outage ends the leader.
     ///
     /// ```no_run
+    /// use ticketlock_client::{RunError, SplitErrors as _};
+    ///
     /// # async fn send_mail(_token: u64) -> std::io::Result<()> { Ok(()) }
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let leader = client.lock("leader/mailer").lead(|lock, stop| async move {
@@ -37,7 +39,10 @@ impl LockBuilder {
     ///     }
     ///     std::io::Result::Ok(())
     /// });
-    /// leader.until(tokio::signal::ctrl_c()).await?;
+    /// match leader.until(tokio::signal::ctrl_c()).await {
+    ///     Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // Ctrl-C has ended the wait.
+    ///     result => result.split_errors()??,
+    /// }
     /// # Ok(()) }
     /// ```
     pub fn lead<T, E, F>(self, work: impl FnMut(Arc<Guard>, Stop) -> F + Send + 'static) -> Run<T, E>
@@ -59,12 +64,19 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
     let mut pause = PAUSE_MIN;
     let mut is_failing = false;
     loop {
-        let mut term = Term::default();
+        let mut term = Duration::ZERO;
         let attempt = attempt_one(&caller, request.with_new_id(), |guard, stop| {
-            term.serve(&caller, Arc::clone(&guard), stop.clone(), work(guard, stop))
+            caller
+                .client
+                .background
+                .spawn(stop_if_revoked(Arc::clone(&guard), stop.clone()));
+            measure(&*caller.client.clock, &mut term, work(guard, stop))
         });
-        let result = attempt.await;
-        if caller.interruption().is_some() || !(term.is_revoked || is_temporary(&result)) {
+        let ending = attempt.await;
+        // The caller may also give up during the unlock.
+        let queues_again = ending.queues_again() && caller.interruption().is_none();
+        let result = ending.conclude();
+        if !queues_again {
             return result;
         }
 
@@ -76,7 +88,7 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
             tracing::warn!(key = request.options.key, %error, "leader queues again");
         }
 
-        if term.length >= STABLE_TERM {
+        if term >= STABLE_TERM {
             pause = PAUSE_MIN;
         }
         // Candidates must not all come back at the same moment.
@@ -84,9 +96,10 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         if let Err(RunError::NotBegun(error)) = result {
             delay = delay.max(error.retry_after().unwrap_or_default());
         }
+        let gives_up = caller.new_stop();
         tokio::select! {
             biased;
-            cause = caller.gives_up() => return Err(cause.before_work()),
+            () = gives_up.stop.requested() => return Err(RunError::NotBegun(caller.refusal())),
             () = caller.client.background.timer(delay) => pause = PAUSE_MAX.min(pause * 2),
         }
     }
@@ -95,6 +108,8 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
 fn check_options(request: &LockBuilder) -> Result<(), Error> {
     let problem = if request.options.wait.is_some() {
         "wait: a leader waits without a limit; remove this option, and end the call with `until`"
+    } else if request.options.timeout.is_some() {
+        "timeout: a leader has no time limit; remove this option, and end the call with `until`"
     } else if request.options.has_chosen_id {
         "request_id: a leader needs a new id for each of its requests; remove this option"
     } else {
@@ -103,41 +118,24 @@ fn check_options(request: &LockBuilder) -> Result<(), Error> {
     Err(Error::Argument(problem.to_owned()))
 }
 
-/// Returns true if a candidate queues again after this result.
-fn is_temporary<T, E>(result: &Result<T, RunError<E, T>>) -> bool {
-    match result {
-        Err(RunError::NotBegun(Error::NotAcquired { reason, .. })) => {
-            !matches!(reason, RefusedReason::AlreadyDone | RefusedReason::Replaced)
-        }
-        Err(RunError::NotBegun(Error::Lost(_))) => true,
-        Err(RunError::NotBegun(error)) => error.is_retryable(),
-        Err(RunError::Interrupted { cause, .. }) => matches!(cause, Interruption::Lost { .. }),
-        Ok(_) | Err(RunError::Failed(_) | RunError::Unconfirmed(_)) => false,
-    }
+/// Awaits the work, and stores how long that has taken.
+async fn measure<T>(clock: &dyn Clock, length: &mut Duration, work: impl Future<Output = T>) -> T {
+    let began = clock.now();
+    let result = work.await;
+    *length = clock.now().saturating_sub(began);
+    result
 }
 
-/// One run of a leader's work.
-#[derive(Default)]
-struct Term {
-    length: Duration,
-    /// An operator has asked for the lock before the work ended.
-    is_revoked: bool,
-}
-
-impl Term {
-    /// Awaits the work, and tells it to stop if an operator asks for the lock.
-    async fn serve<T>(&mut self, caller: &Caller, guard: Arc<Guard>, stop: Stop, work: impl Future<Output = T>) -> T {
-        let began = caller.client.clock.now();
-        stop.request_after(caller, until_revoked(Arc::clone(&guard)));
-        let result = work.await;
-        self.is_revoked = guard.status().read().release_request.is_some();
-        self.length = caller.client.clock.now().saturating_sub(began);
-        result
+async fn stop_if_revoked(guard: Arc<Guard>, stop: Stop) {
+    tokio::select! {
+        biased;
+        () = stop.requested() => {}
+        () = until_revoked(&guard) => stop.request(),
     }
 }
 
 /// Waits until an operator asks for the lock, or the lock has ended.
-async fn until_revoked(guard: Arc<Guard>) {
+async fn until_revoked(guard: &Guard) {
     let mut events = guard.events();
     while let Some(event) = events.next().await {
         if let GuardEvent::ReleaseRequested(request) = event {

@@ -11,13 +11,15 @@ use tokio::runtime::Handle;
 use tracing::Instrument as _;
 
 use super::attempt::attempt_one;
-use super::error::{Interruption, RunError};
+use super::error::RunError;
+use super::signal::RaiseOnDrop;
 use super::stop::{Caller, Stop};
 use crate::Error;
 use crate::client::state::ClientState;
 use crate::lock::LockBuilder;
 use crate::lock::enclosing::Enclosing;
 use crate::lock::guard::Guard;
+use crate::types::refusal::RefusedReason;
 
 type RunFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, RunError<E, T>>> + Send>>;
 
@@ -25,6 +27,9 @@ type RunFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, RunError<E, T>>> + 
 ///
 /// The work runs as a task of the caller's tokio runtime, in the caller's tracing span. If the caller is dropped, the
 /// request leaves the queue. Work that has already begun is told to [`Stop`], and keeps its locks until it ends.
+///
+/// If work starts another run and drops it, as `select!` or `try_join!` may do, its own locks last until that run has
+/// ended, for at most one more lease. A task that the work has spawned is independent of it.
 #[must_use = "nothing is asked for until it is awaited"]
 pub struct Run<T, E> {
     client: Arc<ClientState>,
@@ -35,13 +40,19 @@ impl LockBuilder {
     /// Waits for the lock, runs `work`, and releases the lock when the work has ended, also after a panic. `Ok` is
     /// reported as a success and `Err` as a failure, so this also serves jobs.
     ///
-    /// The work is never dropped. It learns of a loss or a cancellation from its [`Stop`].
+    /// The work is never dropped. It learns of a loss, a cancellation or its [`timeout`](Self::timeout) from its
+    /// [`Stop`]. If no server confirms its lease, it is told a sixth of the lease before its end, at most 5 s. The work
+    /// is a task of its own, so it cannot borrow: write `async move`, and give it clones of your state.
     ///
     /// ```no_run
+    /// use std::time::Duration;
+    /// use ticketlock_client::SplitErrors as _;
+    ///
     /// # async fn ship(_token: u64) -> std::io::Result<()> { Ok(()) }
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let run = client.lock("orders/7").run(async |lock, _stop| ship(lock.fencing_token()).await);
-    /// run.until(tokio::time::sleep(std::time::Duration::from_secs(5))).await?;
+    /// let request = client.lock("orders/7").timeout(Duration::from_secs(5));
+    /// let run = request.run(async move |lock, _stop| ship(lock.fencing_token()).await);
+    /// run.await.split_errors()??; // The first `?` is for the lock, and the second for the work.
     /// # Ok(()) }
     /// ```
     pub fn run<T, E, F>(self, work: impl FnOnce(Arc<Guard>, Stop) -> F + Send + 'static) -> Run<T, E>
@@ -51,7 +62,9 @@ impl LockBuilder {
         E: Send + 'static,
     {
         let client = Arc::clone(&self.inner);
-        Run::new(client, |caller| async move { attempt_one(&caller, self, work).await })
+        Run::new(client, |caller| async move {
+            attempt_one(&caller, self, work).await.conclude()
+        })
     }
 }
 
@@ -66,9 +79,10 @@ impl<T: Send + 'static, E: Send + 'static> Run<T, E> {
         }
     }
 
-    /// Awaits the run, and cancels it when `end` completes, such as a timer or a signal for a shutdown. That ends a
-    /// wait at once, also during an outage. Work that has begun is told to stop, and awaited. So unlike
-    /// `tokio::time::timeout`, this tells how far the work has got.
+    /// Awaits the run, and cancels it when `end` completes, such as a signal for a shutdown. That ends a wait at once
+    /// with the reason `CANCELLED`, also during an outage. Work that has begun is told to stop, and awaited.
+    ///
+    /// For a time limit, use [`LockBuilder::timeout`], whose error also tells why there was no lock.
     ///
     /// # Errors
     /// A [`RunError`], unless the work has returned `Ok` under its lock.
@@ -82,11 +96,14 @@ impl<T: Send + 'static, E: Send + 'static> Run<T, E> {
         };
         let mut end = pin!(end.into_future().map(drop));
         if end.as_mut().now_or_never().is_some() {
-            return Err(Interruption::Cancelled.before_work());
+            return Err(RunError::NotBegun(Error::NotAcquired {
+                reason: RefusedReason::Cancelled,
+                obstacle: None,
+            }));
         }
 
         let caller = Caller::current(self.client);
-        let cancels_on_drop = caller.cancellation.clone().drop_guard();
+        let cancels_on_drop = RaiseOnDrop(Arc::clone(&caller.cancellation));
         let task = Enclosing::current().around((self.task)(caller));
         let mut task = runtime.spawn(task.in_current_span());
 

@@ -16,16 +16,19 @@ impl Client {
     /// As [`LockBuilder::run`], with the locks of several keys. It acquires them in the order of their bytes, as the
     /// clients of all languages do, so their callers cannot deadlock each other. A repeated key is locked once.
     ///
-    /// `options` configures each request, and [`wait`](LockBuilder::wait) is one limit for all of them. The loss of any
-    /// lock ends the wait, or tells the work to stop. An empty list of keys is an error.
+    /// `options` configures each request, and [`timeout`](LockBuilder::timeout) or [`wait`](LockBuilder::wait) is one
+    /// limit for all of them. The loss of any lock ends the wait, or tells the work to stop. An empty list of keys is
+    /// an error.
     ///
     /// ```no_run
+    /// use ticketlock_client::SplitErrors as _;
+    ///
     /// # async fn transfer(_from: u64, _to: u64) -> std::io::Result<()> { Ok(()) }
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let run = client.run_many(["accounts/7", "accounts/3"], |lock| lock, async |locks, _stop| {
     ///     transfer(locks["accounts/7"].fencing_token(), locks["accounts/3"].fencing_token()).await
     /// });
-    /// run.await?;
+    /// run.await.split_errors()??;
     /// # Ok(()) }
     /// ```
     pub fn run_many<T, E, F>(
@@ -46,10 +49,8 @@ impl Client {
                 let problem = "keys: the list is empty, so no lock would protect the work; name at least one key";
                 return Err(RunError::NotBegun(Error::Argument(problem.to_owned())));
             }
-            attempt(&caller, requests, |guards, stop| {
-                work(keys.into_iter().zip(guards).collect(), stop)
-            })
-            .await
+            let work = |guards, stop| work(keys.into_iter().zip(guards).collect(), stop);
+            attempt(&caller, requests, work).await.conclude()
         })
     }
 }

@@ -1,96 +1,119 @@
 //! The signal that tells work to stop, and the causes that come from its caller.
 
+use std::fmt;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-
 use super::error::Interruption;
+use super::signal::{Link, Signal};
+use crate::Error;
 use crate::client::state::ClientState;
+use crate::types::refusal::RefusedReason;
 
 tokio::task_local! {
     /// The signal of the work that the current task runs.
     static CURRENT: Stop;
 }
 
-/// Tells work to stop, because its lock is lost, its caller has given up, or the client is being closed. Work that stops
-/// early has to return an error, because `Ok` counts as a success.
-#[derive(Clone, Debug)]
-pub struct Stop(CancellationToken);
+/// Tells work to stop, because its lock is lost, its caller has given up, its time limit has passed, or the client is
+/// being closed. Work that stops early has to return an error, because `Ok` counts as a success.
+///
+/// After this signal, each `run` within the work is refused, so a clean-up that needs a lock awaits a
+/// [`Guard`](crate::Guard) instead.
+#[derive(Clone)]
+pub struct Stop(pub(super) Arc<Signal>);
 
 impl Stop {
     /// Returns true if the work should stop. Check this between steps.
     #[must_use]
     pub fn is_requested(&self) -> bool {
-        self.0.is_cancelled()
+        self.0.is_raised()
     }
 
     /// Waits until the work should stop. Cancel-safe.
     pub async fn requested(&self) {
-        self.0.cancelled().await;
+        self.0.raised().await;
     }
 
     pub(super) fn request(&self) {
-        self.0.cancel();
+        self.0.raise();
     }
 
-    /// Requests the stop when `cause` completes. That happens on the client's thread, so it also reaches work that never
-    /// awaits anything.
-    pub(super) fn request_after(&self, caller: &Caller, cause: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.clone();
-        // The task is dropped if the client's runtime ends, and the locks are lost then.
-        let requests_on_drop = self.0.clone().drop_guard();
-        caller.client.background.spawn(async move {
-            stop.0.run_until_cancelled(cause).await;
-            drop(requests_on_drop);
-        });
+    /// Waits until the runs within the work have ended, after the stop was requested.
+    pub(super) async fn nested_runs_ended(&self) {
+        self.0.followers_gone().await;
     }
 
     /// Runs `work` so that this signal also reaches the runs that it starts.
-    pub(super) async fn apply_to<T>(&self, work: impl Future<Output = T>) -> T {
-        CURRENT.scope(self.clone(), work).await
+    pub(super) fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
+    }
+
+    /// As [`around`](Self::around), for work that blocks its thread.
+    pub(super) fn around_blocking<T>(self, work: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(self, work)
     }
 }
 
-/// Connects a run to the code that has started it. [`Client::close`](crate::Client::close) waits until it is dropped.
+impl fmt::Debug for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Stop").field(&self.is_requested()).finish()
+    }
+}
+
+/// Connects a run to the code that has started it.
 pub(super) struct Caller {
     pub client: Arc<ClientState>,
-    pub cancellation: CancellationToken,
-    is_closing: watch::Receiver<bool>,
+    /// Raised by the caller, by its time limit, or by the stop of the enclosing work.
+    pub cancellation: Arc<Signal>,
+    /// The enclosing work keeps its locks until this is dropped.
+    _enclosing_work: Option<Link>,
+}
+
+/// A [`Stop`] that is requested when the caller gives up. [`Client::close`](crate::Client::close) waits until this is
+/// dropped.
+pub(super) struct LinkedStop {
+    pub stop: Stop,
+    _links: [Link; 2],
 }
 
 impl Caller {
     /// Stands for the current task. If that runs work itself, it counts as cancelled when its work is told to stop.
     pub(super) fn current(client: Arc<ClientState>) -> Self {
+        let cancellation = Arc::<Signal>::default();
+        let enclosing_work = CURRENT.try_with(|Stop(outer)| cancellation.follow(Arc::clone(outer)));
         Self {
-            cancellation: CURRENT.try_with(|Stop(outer)| outer.child_token()).unwrap_or_default(),
-            is_closing: client.is_closing.subscribe(),
             client,
+            _enclosing_work: enclosing_work.ok(),
+            cancellation,
         }
     }
 
-    pub(super) fn new_stop(&self) -> Stop {
-        Stop(self.cancellation.child_token())
+    pub(super) fn new_stop(&self) -> LinkedStop {
+        let signal = Arc::<Signal>::default();
+        let sources = [&self.cancellation, &self.client.closing];
+        LinkedStop {
+            _links: sources.map(|source| signal.follow(Arc::clone(source))),
+            stop: Stop(signal),
+        }
     }
 
     /// Returns why the caller has given up, if it has.
     pub(super) fn interruption(&self) -> Option<Interruption> {
-        if *self.is_closing.borrow() {
+        if self.client.closing.is_raised() {
             return Some(Interruption::Closed);
         }
-        self.cancellation.is_cancelled().then_some(Interruption::Cancelled)
+        self.cancellation.is_raised().then_some(Interruption::Cancelled)
     }
 
-    /// Waits until the caller gives up.
-    pub(super) fn gives_up(&self) -> impl Future<Output = Interruption> + use<> {
-        let mut is_closing = self.is_closing.clone();
-        let cancellation = self.cancellation.clone();
-        async move {
-            tokio::select! {
-                biased;
-                _ = is_closing.wait_for(|is_closing| *is_closing) => Interruption::Closed,
-                () = cancellation.cancelled() => Interruption::Cancelled,
-            }
+    /// Returns the error for a run whose caller has given up before the work.
+    pub(super) fn refusal(&self) -> Error {
+        if self.client.closing.is_raised() {
+            return Error::Closed;
+        }
+
+        Error::NotAcquired {
+            reason: RefusedReason::Cancelled,
+            obstacle: None,
         }
     }
 }

@@ -1,11 +1,18 @@
-//! The results of the example programs: scheduling, a shared resource, and data synchronisation.
+//! The results of the example programs: scheduling, a shared resource, data synchronisation, and a leader.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use ticketlock_client::Outcome;
+use tokio::process::Command;
 
-use test_support::examples::ExampleServer;
+use test_support::built::example_path;
+use test_support::examples::{ExampleServer, complete_in_time};
+use test_support::programs::isolated;
+
+const LEADER_KEY: &str = "jobs/leader/mailer";
 
 /// If two nodes have the same schedule, only one of them does each run.
 #[tokio::test(flavor = "multi_thread")]
@@ -111,4 +118,29 @@ async fn data_is_synchronised_once() {
         "{failed:?}"
     );
     assert_eq!(fs::read_to_string(&copy).expect("the copy still exists"), "newer");
+}
+
+/// A signal for a shutdown is no error, neither for the leader nor for a candidate that waits.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_and_a_waiting_candidate_exit_with_success() {
+    let server = ExampleServer::new().await;
+    let start = || {
+        let mut command = Command::from(isolated(example_path("leader")));
+        command
+            .env("TICKETLOCK_ENDPOINT", &server.endpoint)
+            .stdout(Stdio::null());
+        command.kill_on_drop(true).spawn().expect("the example starts")
+    };
+    for signal in [Signal::INT, Signal::TERM] {
+        let leader = start();
+        server.wait_for_lock(LEADER_KEY, |lock| lock.holders.len() == 1).await;
+        let candidate = start();
+        server.wait_for_lock(LEADER_KEY, |lock| lock.waiters.len() == 1).await;
+        for mut process in [candidate, leader] {
+            let pid = process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+            kill_process(pid.expect("it runs"), signal).expect("sent");
+            let status = complete_in_time("the exit", process.wait()).await.expect("a status");
+            assert!(status.success(), "{signal:?}: {status}");
+        }
+    }
 }

@@ -34,6 +34,10 @@ struct Call {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(std::io::stderr)
+        .init();
     let client = Client::builder().use_environment().connect_lazy()?;
     let mut calls: HashMap<String, Arc<Call>> = HashMap::new();
     let mut commands = BufReader::new(stdin()).lines();
@@ -86,6 +90,7 @@ impl Call {
             request = match option.as_str() {
                 "ttl" => request.ttl(milliseconds(value)),
                 "wait" => request.wait(milliseconds(value)),
+                "deadline" => request.timeout(milliseconds(value)),
                 "max_hold" => request.max_hold(milliseconds(value)),
                 "once" => request.once(value),
                 "shared" => request.shared(),
@@ -112,13 +117,7 @@ impl Call {
         };
 
         Box::pin(async move {
-            let deadline = self
-                .options
-                .get("deadline")
-                .map_or(Duration::MAX, |time| milliseconds(time));
-            let result = run
-                .until(tokio::time::timeout(deadline, self.cancellation.notified()))
-                .await;
+            let result = run.until(self.cancellation.notified()).await;
             let event = match &result {
                 Ok(()) => "finished ok".to_owned(),
                 Err(RunError::NotBegun(error)) => format!("not_begun {} {error}", error.reason()),

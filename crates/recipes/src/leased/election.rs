@@ -18,6 +18,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An election for a key. On a Ticketlock server and in etcd, candidates are elected in the order of their requests.
 ///
+/// With a Ticketlock server, use `client.lock(key).lead(work)` of `ticketlock-client` instead. It tells the work to stop, awaits
+/// it, and queues again. The `select!` below drops the work after a loss, wherever that has got to.
+///
 /// ```no_run
 /// # async fn f(store: std::sync::Arc<dyn ticketlock_recipes::LockStore>) -> Result<(), ticketlock_recipes::StoreError> {
 /// use ticketlock_recipes::leased::Election;
