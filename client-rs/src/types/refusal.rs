@@ -82,7 +82,8 @@ pub enum Obstacle {
     Waiter(Box<Waiter>),
     /// The key is closed for this time, by the lock delay or the minimum hold of an earlier holder.
     LockDelay(Duration),
-    /// An operator removed the ticket or has frozen the key, or a newer request replaced the ticket.
+    /// An operator removed the ticket or has frozen the key, or a newer request replaced the ticket. A run that is
+    /// refused because its enclosing work was told to stop has this obstacle, too, without a name.
     Operator {
         /// The name of the operator, or the owner of the newer request.
         by: String,
@@ -116,6 +117,7 @@ impl fmt::Display for Obstacle {
                 )
             }
             Self::Operator { by, message } if message.is_empty() => f.write_str(by),
+            Self::Operator { by, message } if by.is_empty() => f.write_str(message),
             Self::Operator { by, message } => write!(f, "{by}: {message}"),
             Self::Deadlock(steps) => write_deadlock(f, steps),
         }

@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::ending::{AtEnd, Ending, Release, judge_release};
 use super::error::{Interruption, RunError};
-use super::loss;
+use super::loss::LossWatch;
 use super::stop::{Caller, LinkedStop, Stop};
 use super::time_limit::TimeLimit;
 use crate::Error;
@@ -76,6 +76,7 @@ struct WorkLocks<'a> {
     guards: Vec<Arc<Guard>>,
     linked_stop: LinkedStop,
     limit: TimeLimit,
+    loss_watch: Option<LossWatch>,
 }
 
 impl<'a> WorkLocks<'a> {
@@ -95,9 +96,9 @@ impl<'a> WorkLocks<'a> {
         limit.raise_at_end(&caller.cancellation)?;
 
         let guards = Vec::from_iter(group.guards.into_iter().map(Arc::new));
-        loss::watch(&guards, &linked_stop.stop);
         let locks = Self {
             caller,
+            loss_watch: Some(LossWatch::start(client, &guards, &linked_stop.stop)),
             guards,
             linked_stop,
             limit,
@@ -118,6 +119,7 @@ impl<'a> WorkLocks<'a> {
         let is_revoked = self.guards.iter().any(|guard| guard.is_release_requested());
         self.end_nested_runs().await;
 
+        self.loss_watch = None;
         let guards = std::mem::take(&mut self.guards);
         let outcome = match ended {
             Ok(Ok(_)) if guards.iter().all(|guard| guard.lost_reason().is_none()) => Outcome::success(),

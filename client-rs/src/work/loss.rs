@@ -1,15 +1,53 @@
-//! Tells work to stop if one of its locks is lost.
+//! Tells work to stop if one of its locks is lost, and warns if it goes on.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::stop::Stop;
+use crate::client::state::ClientState;
 use crate::lock::guard::Guard;
 
-pub(super) fn watch(guards: &[Arc<Guard>], stop: &Stop) {
-    for guard in guards {
-        let stop = stop.clone();
-        guard.status().on_loss(move || {
-            stop.request();
-        });
+/// Work that still runs this long after a loss has probably missed its signal.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// Watches the locks of one run. Drop it when the work has ended.
+pub(super) struct LossWatch {
+    /// The work runs, and there was no warning yet.
+    may_warn: Arc<AtomicBool>,
+}
+
+impl LossWatch {
+    pub(super) fn start(client: &ClientState, guards: &[Arc<Guard>], stop: &Stop) -> Self {
+        let watch = Self {
+            may_warn: Arc::new(AtomicBool::new(true)),
+        };
+        for guard in guards {
+            let stop = stop.clone();
+            let options = Arc::clone(guard.options());
+            let may_warn = Arc::clone(&watch.may_warn);
+            let runtime = client.background.handle().clone();
+            guard.status().on_loss(move || {
+                stop.request();
+                runtime.spawn(warn_later(options.key.clone(), may_warn));
+            });
+        }
+        watch
+    }
+}
+
+impl Drop for LossWatch {
+    fn drop(&mut self) {
+        self.may_warn.store(false, Ordering::Relaxed);
+    }
+}
+
+async fn warn_later(key: String, may_warn: Arc<AtomicBool>) {
+    tokio::time::sleep(WARNING_DELAY).await;
+    if may_warn.swap(false, Ordering::Relaxed) {
+        tracing::warn!(
+            key,
+            "work still runs 5 s after its lock was lost; it has to check its `Stop`"
+        );
     }
 }

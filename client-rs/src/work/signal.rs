@@ -26,7 +26,7 @@ struct Followers {
 
 /// One signal follows another until this is dropped.
 pub(super) struct Link {
-    source: Arc<Signal>,
+    pub source: Arc<Signal>,
     id: u64,
 }
 

@@ -7,7 +7,7 @@ use super::error::Interruption;
 use super::signal::{Link, Signal};
 use crate::Error;
 use crate::client::state::ClientState;
-use crate::types::refusal::RefusedReason;
+use crate::types::refusal::{Obstacle, RefusedReason};
 
 tokio::task_local! {
     /// The signal of the work that the current task runs.
@@ -66,7 +66,7 @@ pub(super) struct Caller {
     /// Raised by the caller, by its time limit, or by the stop of the enclosing work.
     pub cancellation: Arc<Signal>,
     /// The enclosing work keeps its locks until this is dropped.
-    _enclosing_work: Option<Link>,
+    enclosing_work: Option<Link>,
 }
 
 /// A [`Stop`] that is requested when the caller gives up. [`Client::close`](crate::Client::close) waits until this is
@@ -83,7 +83,7 @@ impl Caller {
         let enclosing_work = CURRENT.try_with(|Stop(outer)| cancellation.follow(Arc::clone(outer)));
         Self {
             client,
-            _enclosing_work: enclosing_work.ok(),
+            enclosing_work: enclosing_work.ok(),
             cancellation,
         }
     }
@@ -111,9 +111,14 @@ impl Caller {
             return Error::Closed;
         }
 
+        let is_told = self.enclosing_work.as_ref().is_some_and(|link| link.source.is_raised());
+        let obstacle = is_told.then(|| Obstacle::Operator {
+            by: String::new(),
+            message: "the enclosing work was told to stop".to_owned(),
+        });
         Error::NotAcquired {
             reason: RefusedReason::Cancelled,
-            obstacle: None,
+            obstacle,
         }
     }
 }
