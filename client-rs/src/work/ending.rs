@@ -1,5 +1,8 @@
 //! The record of how a run has ended, and what follows from it. Nothing here uses a clock, a task or the log.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use super::error::{Interruption, RunError};
