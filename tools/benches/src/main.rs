@@ -4,7 +4,6 @@
 //! All of them are measured alternately in the same run. Only the ratios within one run are meaningful, because the machine
 //! may be slow or busy. Each server runs in its own process, which this program starts and stops.
 
-mod controls;
 mod durability;
 mod echo;
 mod etcd;
@@ -17,7 +16,6 @@ mod process;
 mod redis;
 mod report;
 mod scaling;
-mod shards;
 mod ticketlock;
 
 use std::io::Write as _;
@@ -46,7 +44,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "echo,ticketlock,file,durability,redis,valkey,mariadb,postgres,etcd,shards,clients,keys,cores,controls"
+        default_value = "echo,ticketlock,file,durability,redis,valkey,mariadb,postgres,etcd,clients,keys,cores"
     )]
     only: Vec<String>,
     /// Number of times that each benchmark is repeated.
@@ -89,8 +87,6 @@ async fn main() -> anyhow::Result<()> {
                 "clients" => scaling::measure_clients(&args.ticketlock, &mut results).await?,
                 "keys" => scaling::measure_keys(&args.ticketlock, duration, &mut results).await?,
                 "cores" => scaling::measure_cores(&args.ticketlock, duration, &mut results).await?,
-                "controls" => controls::measure(&args.ticketlock, &mut results).await?,
-                "shards" => shards::measure(&args.ticketlock, duration, &mut results).await?,
                 rival @ ("redis" | "valkey") => {
                     let folders = (args.newest_servers.as_deref(), args.servers.as_deref());
                     redis::measure(rival, folders, duration, &mut results).await?;
@@ -101,7 +97,7 @@ async fn main() -> anyhow::Result<()> {
                 "etcd" => etcd::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?,
                 "mariadb" => mariadb::measure(args.servers.as_deref(), duration, &mut results).await?,
                 other => anyhow::bail!(
-                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, durability, redis, valkey, mariadb, postgres, etcd, shards, clients, keys, cores or controls"
+                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, durability, redis, valkey, mariadb, postgres, etcd, clients, keys or cores"
                 ),
             }
         }

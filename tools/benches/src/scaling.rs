@@ -18,7 +18,7 @@ use crate::ticketlock::{measure_pairs, operations_per_second, run_bench, start, 
 /// The time for which the server is observed while its clients only keep their locks.
 const IDLE: Duration = Duration::from_secs(10);
 /// The number of locks that a client can have.
-pub const LOCKS_PER_CLIENT: usize = 10_000;
+const LOCKS_PER_CLIENT: usize = 10_000;
 /// The clients of one address can have 100,000 locks, and half of all connections.
 const LOCKS_PER_ADDRESS: usize = 100_000;
 const CLIENTS_PER_ADDRESS: usize = 5_000;
@@ -126,7 +126,7 @@ async fn lock_all(locks: impl Iterator<Item = (&Client, usize)>, guards: &mut Ve
 }
 
 /// Connects from one of the addresses of this machine, because there are limits for the clients of each address.
-pub async fn connect(endpoint: &str, address: usize) -> anyhow::Result<Client> {
+async fn connect(endpoint: &str, address: usize) -> anyhow::Result<Client> {
     // 127.0.0.1 is the address of the other clients.
     let address = Ipv4Addr::new(127, 0, 0, u8::try_from(address + 2)?);
     let dial: Dial = Arc::new(move |host, port| {
