@@ -4,6 +4,7 @@
 //! All of them are measured alternately in the same run. Only the ratios within one run are meaningful, because the machine
 //! may be slow or busy. Each server runs in its own process, which this program starts and stops.
 
+mod calls;
 mod durability;
 mod echo;
 mod etcd;
@@ -44,7 +45,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "echo,ticketlock,file,durability,redis,valkey,mariadb,postgres,etcd,clients,keys,cores"
+        default_value = "echo,ticketlock,file,durability,redis,valkey,mariadb,postgres,etcd,calls,clients,keys,cores"
     )]
     only: Vec<String>,
     /// Number of times that each benchmark is repeated.
@@ -75,6 +76,10 @@ async fn main() -> anyhow::Result<()> {
         return echo::serve().await;
     }
     let duration = Duration::from_secs(args.seconds.max(1));
+    let folders = redis::Folders {
+        newest: args.newest_servers.as_deref(),
+        packages: args.servers.as_deref(),
+    };
     let mut results = Results::default();
     for round in 1..=args.rounds {
         writeln!(std::io::stderr(), "round {round} of {}", args.rounds)?;
@@ -87,17 +92,15 @@ async fn main() -> anyhow::Result<()> {
                 "clients" => scaling::measure_clients(&args.ticketlock, &mut results).await?,
                 "keys" => scaling::measure_keys(&args.ticketlock, duration, &mut results).await?,
                 "cores" => scaling::measure_cores(&args.ticketlock, duration, &mut results).await?,
-                rival @ ("redis" | "valkey") => {
-                    let folders = (args.newest_servers.as_deref(), args.servers.as_deref());
-                    redis::measure(rival, folders, duration, &mut results).await?;
-                }
+                "calls" => calls::measure(&args.ticketlock, folders, duration, &mut results).await?,
+                rival @ ("redis" | "valkey") => redis::measure(rival, folders, duration, &mut results).await?,
                 "postgres" => {
                     postgres::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?;
                 }
                 "etcd" => etcd::measure(&args.ticketlock, args.servers.as_deref(), duration, &mut results).await?,
                 "mariadb" => mariadb::measure(args.servers.as_deref(), duration, &mut results).await?,
                 other => anyhow::bail!(
-                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, durability, redis, valkey, mariadb, postgres, etcd, clients, keys or cores"
+                    "--only: unknown benchmark {other:?}: expected echo, ticketlock, file, durability, redis, valkey, mariadb, postgres, etcd, calls, clients, keys or cores"
                 ),
             }
         }

@@ -37,15 +37,7 @@ impl Server {
     /// The CPU time that the process has used so far.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
         let pid = self.0.id().context("the server has exited")?;
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The name of the process may contain spaces, so fields are counted from its end. The state is field 3; the user and
-        // the system time are fields 14 and 15, in 1/100 s.
-        let (_, rest) = stat
-            .rsplit_once(')')
-            .context("/proc/PID/stat has an unexpected format")?;
-        let ticks = rest.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
-        let ticks: u64 = ticks.sum::<Result<u64, _>>()?;
-        Ok(Duration::from_millis(ticks * 10))
+        cpu_time_of(pid)
     }
 
     /// The resident memory in KiB. `field` is `VmRSS` for the current value, or `VmHWM` for the peak.
@@ -72,6 +64,19 @@ impl Server {
         self.0.kill().await?;
         Ok(())
     }
+}
+
+/// The CPU time that the process with this id has used so far.
+pub fn cpu_time_of(pid: u32) -> anyhow::Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    // The name of the process may contain spaces, so fields are counted from its end. The state is field 3; the user and
+    // the system time are fields 14 and 15, in 1/100 s.
+    let (_, rest) = stat
+        .rsplit_once(')')
+        .context("/proc/PID/stat has an unexpected format")?;
+    let ticks = rest.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+    let ticks: u64 = ticks.sum::<Result<u64, _>>()?;
+    Ok(Duration::from_millis(ticks * 10))
 }
 
 /// Returns a free port that it has not returned before. It is below those of outgoing connections, which could take it at any time.

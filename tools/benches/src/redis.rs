@@ -1,6 +1,6 @@
 //! Measures Redis and Valkey as lock services: `SET NX PX` with a token, and their fastest way to delete the key if the token matches.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use redis::aio::MultiplexedConnection;
 use redis::{Client, Cmd};
+use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
@@ -53,35 +54,57 @@ impl Unlock {
     }
 }
 
-/// Measures `rival`, which is `redis` or `valkey`: without persistence, with a sync of each change, and with a sync each second.
-///
-/// The program is the one in `newest` if it is there. Otherwise, it is Debian's Redis, and Valkey is left out.
-pub async fn measure(
-    rival: &str,
-    (newest, servers): (Option<&Path>, Option<&Path>),
-    duration: Duration,
-    results: &mut Results,
-) -> anyhow::Result<()> {
-    let name = format!("{rival}-server");
-    let program = newest.map(|it| it.join(&name).join("bin").join(&name));
-    let program = program.filter(|it| it.exists());
-    if program.is_none() && rival == "valkey" {
-        results.add_remark("valkey: not measured, because `make bench` needs micromamba to install it".to_owned());
-        return Ok(());
+/// The folders in which the programs of the servers may be.
+#[derive(Clone, Copy)]
+pub struct Folders<'a> {
+    /// The newest Redis and Valkey.
+    pub newest: Option<&'a Path>,
+    /// Debian's unpacked packages.
+    pub packages: Option<&'a Path>,
+}
+
+impl Folders<'_> {
+    fn newest_program(self, rival: &str) -> Option<PathBuf> {
+        let name = format!("{rival}-server");
+        let program = self.newest?.join(&name).join("bin").join(&name);
+        program.exists().then_some(program)
     }
-    for (suffix, appends, syncs) in [
-        ("", "no", "no"),
-        (", every change synced", "yes", "always"),
-        (", synced each second", "yes", "everysec"),
-    ] {
+}
+
+/// A running server of Redis or Valkey.
+pub struct Rival {
+    server: Server,
+    client: Client,
+    unlock: Unlock,
+    _folder: TempDir,
+}
+
+impl Rival {
+    /// Starts the newest `redis` or `valkey`, or else that of Debian. `syncs` is its `appendfsync`, or `None` for no persistence.
+    pub async fn start(
+        rival: &str,
+        folders: Folders<'_>,
+        syncs: Option<&str>,
+        results: &mut Results,
+    ) -> anyhow::Result<Self> {
+        let name = format!("{rival}-server");
         let (folder, port) = (tempfile::tempdir()?, free_port()?);
-        let mut command = program
-            .as_ref()
-            .map_or_else(|| server_command(servers, &name), Command::new);
+        let mut command = match folders.newest_program(rival) {
+            Some(program) => Command::new(program),
+            None => server_command(folders.packages, &name),
+        };
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-        command.args(["--appendonly", appends, "--appendfsync", syncs, "--dir"]);
-        let server = Server::start(command.arg(folder.path()).stdout(std::process::Stdio::null()))?;
+        if let Some(syncs) = syncs {
+            command.args(["--appendonly", "yes", "--appendfsync", syncs]);
+        }
+        let server = Server::start(
+            command
+                .arg("--dir")
+                .arg(folder.path())
+                .stdout(std::process::Stdio::null()),
+        )?;
         wait_until_listening(port).await?;
+
         let client = Client::open(format!("redis://127.0.0.1:{port}/"))?;
         let mut connection = client.get_multiplexed_async_connection().await?;
         let (unlock, way) = Unlock::fastest(&mut connection).await?;
@@ -90,32 +113,62 @@ pub async fn measure(
         let version = about.lines().find_map(|line| line.strip_prefix(&field));
         let version = version.with_context(|| format!("{name} does not report its version"))?;
         results.add_remark(format!("{rival}: version {version}, unlocks with {way}"));
+        Ok(Self {
+            server,
+            client,
+            unlock,
+            _folder: folder,
+        })
+    }
+
+    /// Returns the lock+unlock pairs per second of workers that share this number of connections.
+    pub async fn measure_pairs(&self, workers: usize, connections: usize, duration: Duration) -> anyhow::Result<f64> {
+        let mut shared = Vec::new();
+        for _ in 0..connections {
+            shared.push(self.client.get_multiplexed_async_connection().await?);
+        }
+        let count = Arc::new(AtomicU64::new(0));
+        let started = Instant::now();
+        let mut tasks = JoinSet::new();
+        for (worker, connection) in (0..workers).zip(shared.iter().cycle()) {
+            let (connection, unlock, count) = (connection.clone(), self.unlock.clone(), Arc::clone(&count));
+            tasks.spawn(async move { run_worker(connection, &unlock, worker, started, duration, &count).await });
+        }
+        while let Some(done) = tasks.join_next().await {
+            done??;
+        }
+        Ok(count.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
+    }
+
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.server.stop().await
+    }
+}
+
+/// Measures `rival`, which is `redis` or `valkey`: without persistence, with a sync of each change, and with a sync each second.
+pub async fn measure(
+    rival: &str,
+    folders: Folders<'_>,
+    duration: Duration,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    if rival == "valkey" && folders.newest_program(rival).is_none() {
+        results.add_remark("valkey: not measured, because `make bench` needs micromamba to install it".to_owned());
+        return Ok(());
+    }
+    for (suffix, syncs) in [
+        ("", None),
+        (", every change synced", Some("always")),
+        (", synced each second", Some("everysec")),
+    ] {
+        let server = Rival::start(rival, folders, syncs, results).await?;
         for (workers, label) in [(1, ", 1"), (64, ""), (512, ", 512")] {
-            let pairs = measure_pairs(&client, &unlock, workers, duration).await?;
+            let pairs = server.measure_pairs(workers, CONNECTIONS, duration).await?;
             results.add(&format!("{rival} pairs/s{suffix}{label}"), pairs);
         }
         server.stop().await?;
     }
     Ok(())
-}
-
-/// Returns the lock+unlock pairs per second.
-async fn measure_pairs(client: &Client, unlock: &Unlock, workers: usize, duration: Duration) -> anyhow::Result<f64> {
-    let mut connections = Vec::new();
-    for _ in 0..CONNECTIONS {
-        connections.push(client.get_multiplexed_async_connection().await?);
-    }
-    let count = Arc::new(AtomicU64::new(0));
-    let started = Instant::now();
-    let mut tasks = JoinSet::new();
-    for (worker, connection) in (0..workers).zip(connections.iter().cycle()) {
-        let (connection, unlock, count) = (connection.clone(), unlock.clone(), Arc::clone(&count));
-        tasks.spawn(async move { run_worker(connection, &unlock, worker, started, duration, &count).await });
-    }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(count.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
 }
 
 async fn run_worker(

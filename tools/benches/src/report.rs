@@ -33,6 +33,11 @@ pairs, 512 workers / Redis | ticketlock pairs/s, 512 workers | redis pairs/s, 51
 pairs, plain streams / Redis | ticketlock pairs/s, plain | redis pairs/s | none
 pairs, 64 workers / MariaDB GET_LOCK | ticketlock pairs/s, 64 workers | mariadb pairs/s | >= 1.0
 pairs, 64 workers / PostgreSQL locks | ticketlock pairs/s, 64 workers | postgres advisory locks, pairs/s | >= 1.0
+Rust's run / guard | calls: run pairs/s | calls: guard pairs/s | >= 0.85
+Rust's handler / guard | calls: handler pairs/s | calls: guard pairs/s | >= 0.85
+Rust's guard / Redis | calls: guard pairs/s | calls: redis pairs/s | none
+Rust's run / Redis | calls: run pairs/s | calls: redis pairs/s | none
+Rust's handler / Redis | calls: handler pairs/s | calls: redis pairs/s | none
 etcd x1: 64 workers / its lock service | etcd x1 ticketlock pairs/s, 64 workers | etcd x1 lock service pairs/s, 64 workers | >= 4.0
 etcd x1: 512 workers / its lock service | etcd x1 ticketlock pairs/s, 512 workers | etcd x1 lock service pairs/s, 512 workers | >= 8.0
 etcd x3: 64 workers / its lock service | etcd x3 ticketlock pairs/s, 64 workers | etcd x3 lock service pairs/s, 64 workers | >= 4.0
