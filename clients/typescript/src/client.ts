@@ -4,7 +4,6 @@ import { hostname } from "node:os";
 import { inspect } from "node:util";
 
 import { GET_LOCK, isJob, RENEW, UNLOCK, type Method } from "./api.js";
-import { Cancellation } from "./cancellation.js";
 import { clock, sleep } from "./clock.js";
 import { dependsOnArrival, type Request } from "./ticket.js";
 import {
@@ -24,11 +23,15 @@ import {
   type Hooks,
 } from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
-import { toSortedKeys, type Keys } from "./keys.js";
-import { lead } from "./leader.js";
 import { certainUntil } from "./leases.js";
-import { endsWithin, keepAlive } from "./liveness.js";
-import { keptOptions, LEAVE_MS, Lock, newRequestId } from "./lock.js";
+import { beginWork, endsWithin, endWork, keepAlive } from "./liveness.js";
+import {
+  ignoreUnavailable,
+  keptOptions,
+  LEAVE_MS,
+  Lock,
+  newRequestId,
+} from "./lock.js";
 import { Metadata } from "./metadata.js";
 import {
   checkCallback,
@@ -51,7 +54,6 @@ import type {
   WithLockOptions,
 } from "./options.js";
 import { Partitions, type Partition } from "./partitions.js";
-import { Run, type Plan } from "./run.js";
 import { RETRY_MS } from "./servers.js";
 import {
   checkCredentials,
@@ -68,6 +70,12 @@ import {
   inScope,
   Scope,
 } from "./tasks.js";
+import { attempt } from "./work/attempt.js";
+import { Cancellation } from "./work/cancellation.js";
+import { conclude } from "./work/ending.js";
+import { toSortedKeys, type Keys } from "./work/keys.js";
+import { lead } from "./work/leader.js";
+import type { Plan, Wait } from "./work/plan.js";
 
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
 const HOPS_MAX = 8;
@@ -102,8 +110,8 @@ export class Client {
   readonly locks = new Set<Lock>();
   private readonly partitions: Partitions;
   private readonly followsPartitions: boolean;
-  /** The calls of the safe form that have not ended, and their results. */
-  private readonly running = new Map<Cancellation, Promise<unknown>>();
+  /** The calls of the safe form that have not ended. */
+  private readonly running = new Set<Cancellation>();
   private closing: Promise<void> | undefined;
 
   constructor(endpoints?: string | string[] | null, options?: ClientOptions) {
@@ -154,16 +162,20 @@ export class Client {
     options: WithLockOptions | undefined,
     work: StoppableWork<Lock, T>,
   ): Promise<T>;
-  async run<T>(
+  run<T>(
     key: string,
     second: WithLockOptions | StoppableWork<Lock, T> | undefined,
     third?: StoppableWork<Lock, T>,
   ): Promise<T> {
-    const { options, work } = toRunArguments(second, third);
-    const plan = this.plan([toKey(key)], options, ([lock], signal) =>
-      work(lock!, signal),
-    );
-    return this.track(plan, new Run(plan).execute());
+    try {
+      const { options, work } = toRunArguments(second, third);
+      const plan = this.plan([toKey(key)], options, ([lock], signal) =>
+        work(lock!, signal),
+      );
+      return this.execute(plan);
+    } catch (error) {
+      return Promise.reject(error);
+    }
   }
 
   /**
@@ -186,7 +198,7 @@ export class Client {
       const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
       return work(locksByKey, signal);
     });
-    return this.track(plan, new Run(plan).execute());
+    return this.execute(plan);
   }
 
   /**
@@ -215,11 +227,10 @@ export class Client {
         "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`",
       );
     }
-    key = toKey(key);
-    const plan = this.plan([key], options, ([lock], signal) =>
+    const plan = this.plan([toKey(key)], options, ([lock], signal) =>
       work(lock!, signal),
     );
-    return this.track(plan, lead(key, plan));
+    return this.execute({ ...plan, isLeader: true });
   }
 
   /** Waits for a lock. It is renewed until it is released or lost. */
@@ -288,7 +299,11 @@ export class Client {
         .catch(() => undefined);
       throw error;
     }
-    await hold.leaveWithSuccess(isJob(request.message));
+    let release = hold.leaveWithSuccess(isJob(request.message));
+    if (hold.users === 0 && !isJob(request.message)) {
+      release = release.catch(ignoreUnavailable);
+    }
+    await release;
     lock.checkNotClosed();
     return result;
   }
@@ -347,15 +362,13 @@ export class Client {
         (partition) => partition.connections,
       );
       const emptied = connections.map((connection) => connection.emptied());
-      await endsWithin(
-        Promise.allSettled([...emptied, ...this.running.values()]),
-        LEAVE_MS,
-      );
+      const ended = [...this.running].map((call) => call.disposed());
+      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
       this.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
     // Order: a nested call learns of the closing before its enclosing work cancels it.
-    for (const cancellation of [...this.running.keys()].reverse()) {
+    for (const cancellation of [...this.running].reverse()) {
       cancellation.onClientClosed();
     }
     this.locks.forEach((lock) => lock.onClientClosed());
@@ -394,7 +407,7 @@ export class Client {
     return toRequest(toKey(key), options, clock(), waitMode);
   }
 
-  /** Checks and copies the options of the safe form. The plan listens to signals, so the caller must pass it to `track`. */
+  /** Checks and copies the options of the safe form. */
   private plan<T>(
     keys: string[],
     options: WithLockOptions,
@@ -411,36 +424,38 @@ export class Client {
     }
     return {
       client: this,
-      acquire: this.acquire.bind(this),
       requests,
-      callbacks: keptOptions(options),
+      signal: options.signal,
+      callbacks: { ...keptOptions(options), signal: undefined },
       isReentrant,
-      cancellation: new Cancellation(options.signal),
+      isLeader: false,
       work,
     };
   }
 
-  /** Lets `close` find a call of the safe form, and keeps the process alive, until the call has its result. */
-  private async track<T>(
-    { cancellation }: Plan<T>,
-    result: Promise<T>,
-  ): Promise<T> {
-    this.running.set(cancellation, result);
+  /** Makes a call of the safe form. Until it has its result, `close` can find it, and the process stays alive. */
+  private async execute<T>(plan: Plan<T>): Promise<T> {
+    const cancellation = new Cancellation(plan.signal);
+    this.running.add(cancellation);
+    beginWork();
     try {
-      return await keepAlive(result);
+      const run = plan.isLeader ? lead : attempt;
+      return conclude(await run(plan, cancellation));
     } finally {
+      endWork();
       this.running.delete(cancellation);
       cancellation.dispose();
     }
   }
 
-  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  private async acquire(
+  /** @internal Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
+  async acquire(
     request: Request,
     options: LockOptions,
-    scope = currentScope(),
+    wait?: Wait,
   ): Promise<Lock> {
     const { key } = request;
+    const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request);
     let hops = 0;
     for (;;) {
@@ -448,6 +463,7 @@ export class Client {
         throw closed();
       }
       options.signal?.throwIfAborted();
+      wait?.throwIfTold();
       if (scope && request.waitEnd > -Infinity) {
         const keys = enclosingKeys(this, scope);
         // An empty list would promise that the task holds nothing, but the locks of `lock` and `tryLock` are in no scope.
@@ -461,6 +477,9 @@ export class Client {
           request,
           options,
         );
+        if (wait) {
+          wait.requested = requested;
+        }
         const lock = await requested.granted;
         if (lock) {
           return lock;
@@ -472,7 +491,8 @@ export class Client {
         if (wasTooBusy && !dependsOnArrival(request)) {
           continue;
         }
-        await this.follow(key, partition, error, hops, options.signal);
+        const signal = wait?.signal ?? options.signal;
+        await this.follow(key, partition, error, hops, signal);
         hops += 1;
       }
     }

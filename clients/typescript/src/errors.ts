@@ -32,6 +32,12 @@ const TRANSIENT_CODES = [
   "CANCELLED",
 ];
 
+/** A message shortens a key to this length, because an invalid one can have any. */
+const KEY_LENGTH_MAX = 200;
+
+/** The errors of limits that can have room later. A field for this would appear in the logs and the JSON of applications. */
+const fullLimits = new WeakSet<TicketlockError>();
+
 /** The values that the server has sent with an error. */
 export interface ErrorDetails {
   metadata?: Record<string, string>;
@@ -140,6 +146,10 @@ export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : inspect(error, { depth: -1 });
 }
 
+export function messageWithKey(error: TicketlockError, key: string): string {
+  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+}
+
 export function closed(): TicketlockError {
   return new TicketlockError("CLOSED", "the client is closed");
 }
@@ -157,15 +167,36 @@ export function fromStatus({
   const kind =
     !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
   const remedy = tokenRemedy(reason, message);
-  return new kind(reason || name, remedy ? `${message}; ${remedy}` : message, {
-    metadata: toRecord(metadata),
-    retryAfterMs: retryAfter,
-  });
+  const error = new kind(
+    reason || name,
+    remedy ? `${message}; ${remedy}` : message,
+    {
+      metadata: toRecord(metadata),
+      retryAfterMs: retryAfter,
+    },
+  );
+  if (name === "RESOURCE_EXHAUSTED" && reason !== "MESSAGE_TOO_LARGE") {
+    fullLimits.add(error);
+  }
+  return error;
 }
 
 /** Returns true if the same call can succeed later. */
 export function isTemporary(error: TicketlockError): boolean {
   return error instanceof Unavailable || error.retryAfterMs !== undefined;
+}
+
+/** Returns true if a new request for the lock can succeed, after this error has ended the previous one. */
+export function isRetryable(error: unknown): boolean {
+  if (error instanceof NotAcquired) {
+    return !isSkip(error);
+  }
+  if (error instanceof TicketlockError) {
+    return (
+      error instanceof LockLost || isTemporary(error) || fullLimits.has(error)
+    );
+  }
+  return false;
 }
 
 /** Returns true if another run of the job has made this one unnecessary. */

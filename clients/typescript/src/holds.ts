@@ -1,6 +1,6 @@
 // A lock under which callbacks run: who may enter it again, and what the end of each callback does to it.
 
-import { ignoreUnavailable, type Lock } from "./lock.js";
+import type { Lock } from "./lock.js";
 import type { Request } from "./ticket.js";
 
 export class Hold {
@@ -46,23 +46,23 @@ export class Hold {
   }
 
   /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
-  async leaveWithSuccess(isJob: boolean): Promise<void> {
+  leaveWithSuccess(isJob: boolean): Promise<void> {
     const { lock } = this;
     this.leave();
-    if (this.users === 0 && isJob) {
-      await lock.unlock({ success: true });
-    } else if (this.users === 0) {
+    if (this.users === 0) {
       // A re-entry that outlasts a job cannot report a success for it.
-      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
-    } else if (!lock.isHeld) {
-      // Other callbacks still run, but the lock has ended. If it was lost, this throws the reason.
-      await lock.unlock(isJob ? { success: true } : undefined);
-    } else if (isJob) {
-      lock.failJob();
-      throw new TypeError(
-        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`,
-      );
+      return lock.unlock({ success: isJob || !lock.isJob });
     }
+    if (!lock.isHeld) {
+      // Other callbacks still run, but the lock has ended. If it was lost, this throws the reason.
+      return lock.unlock(isJob ? { success: true } : undefined);
+    }
+    if (isJob) {
+      lock.failJob();
+      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
+      return Promise.reject(new TypeError(problem));
+    }
+    return Promise.resolve();
   }
 
   async leaveWithFailure(isJob: boolean): Promise<void> {

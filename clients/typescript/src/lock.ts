@@ -44,7 +44,7 @@ interface Owner {
 /** A call of the safe form that uses a lock. `close` does not release a lock that has a guard. */
 export interface Guard {
   onLost(loss: LockLost, key: string): void;
-  onReleaseRequested?(request: ReleaseRequest): void;
+  onReleaseRequested(request: ReleaseRequest): void;
 }
 
 /** What the previous holder has reported about its work. */
@@ -311,6 +311,17 @@ export class Lock {
     }
   }
 
+  /** @internal Fails a waiting request with this error, and leaves the queue in the background. */
+  giveUp(error: unknown): void {
+    this.endWait(() => {
+      this.grant.reject(error);
+      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
+        this.connection.session.cancel(this.ticket);
+        this.leaveInBackground();
+      }
+    });
+  }
+
   /** @internal */
   addGuard(guard: Guard): void {
     this.guards ??= new Set();
@@ -484,7 +495,7 @@ export class Lock {
   }
 
   private onReleaseRequested(request: ReleaseRequest): void {
-    this.guards?.forEach((guard) => guard.onReleaseRequested?.(request));
+    this.guards?.forEach((guard) => guard.onReleaseRequested(request));
     this.options.onReleaseRequested?.(request);
   }
 
@@ -561,17 +572,6 @@ export class Lock {
       () => setImmediate(callIfHeld),
       () => undefined,
     );
-  }
-
-  /** Fails a waiting request with this error, and leaves the queue in the background. */
-  private giveUp(error: unknown): void {
-    this.endWait(() => {
-      this.grant.reject(error);
-      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
-        this.connection.session.cancel(this.ticket);
-        this.leaveInBackground();
-      }
-    });
   }
 
   /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */

@@ -60,16 +60,13 @@ test("a revoke reaches the work and the caller's own callback, and a cancellatio
   assert.equal(onReleaseRequested.mock.callCount(), 1);
 });
 
-test("a leader does not repeat a re-entry, or a request that cannot succeed", async (t) => {
+test("a leader refuses a limit for its wait, and does not repeat a re-entry", async (t) => {
   const client = connect(t, (await serve(t)).url);
   const never = () => assert.fail();
   await assert.rejects(
     client.lead("k", { waitTimeoutMs: 0 } as never, never),
     /waitTimeoutMs: .*signal/,
   );
-  await assert.rejects(client.lead("k".repeat(100_000), never), {
-    reason: "MESSAGE_TOO_LARGE",
-  });
   const outer = client.withLock("k", () =>
     client.lead("k", { reentrant: true }, (lock, signal) =>
       Promise.all([

@@ -6,12 +6,7 @@ import { execFileSync } from "node:child_process";
 import { getEventListeners, once } from "node:events";
 import { test } from "node:test";
 
-import {
-  LockLost,
-  NotAcquired,
-  type Lock,
-  type WorkInterrupted,
-} from "../dist/index.js";
+import { LockLost, type Lock, type WorkInterrupted } from "../dist/index.js";
 import { clock } from "../dist/clock.js";
 import { Stalls } from "../dist/stalls.js";
 import { BINARY, connect, lossOf, run, script, serve } from "./servers.js";
@@ -31,20 +26,18 @@ async function runWithGc(url: string, body: string): Promise<string> {
   return stdout.trim();
 }
 
-test("run passes on the value and the errors of the application, and wraps those of nested calls", async (t) => {
+test("work may throw undefined or release its lock, and never begins within the call", async (t) => {
   const client = connect(t, (await serve(t)).url);
-  assert.equal(await client.run("k", (lock) => lock.key), "k");
-  for (const thrown of [new RangeError(), undefined]) {
-    await assert.rejects(
-      client.run("k", () => Promise.reject(thrown)),
-      (error) => error === thrown,
-    );
-  }
   await assert.rejects(
-    client.run("k", () => client.lock("k", { waitTimeoutMs: 0 })),
-    ({ name, cause }: WorkInterrupted) =>
-      name === "WorkInterrupted" && cause instanceof NotAcquired,
+    client.run("k", () => Promise.reject(undefined)),
+    (error) => error === undefined,
   );
+  await client.run("k", async () => {
+    const work = t.mock.fn();
+    const reentry = client.run("k", { reentrant: true }, work);
+    assert.equal(work.mock.callCount(), 0);
+    await reentry;
+  });
   await client.run("k", (lock) => lock.unlock({ note: "early" }));
   await assert.rejects(client.run("k", {} as never), /work: expected/);
 });

@@ -510,370 +510,6 @@ function toRecord(map = []) {
   );
 }
 
-// ../../clients/typescript/src/errors.ts
-import { inspect } from "node:util";
-
-// ../../clients/typescript/src/remedies.ts
-var USE_HTTPS = "if the server uses TLS, use https in the endpoint";
-var ANONYMOUS = "clients without a token are anonymous";
-function handshakeRemedy({
-  code
-}) {
-  switch (code) {
-    case "ERR_SSL_WRONG_VERSION_NUMBER":
-    case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
-      return "if the server has no TLS, use http in the endpoint";
-    case "CERT_NOT_YET_VALID":
-      return "check the clocks of this machine and of the server";
-    case "CERT_HAS_EXPIRED":
-      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
-    // The signature is wrong if a trusted authority has the same name as that of the server.
-    case "CERT_SIGNATURE_FAILURE":
-    case "DEPTH_ZERO_SELF_SIGNED_CERT":
-    case "SELF_SIGNED_CERT_IN_CHAIN":
-    case "UNABLE_TO_GET_ISSUER_CERT":
-    case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
-    case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
-    default:
-      return void 0;
-  }
-}
-function tokenRemedy(reason, message2) {
-  if (reason === "UNAUTHENTICATED") {
-    return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
-  }
-  if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
-    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
-  }
-  return void 0;
-}
-
-// ../../clients/typescript/src/errors.ts
-var CODES = [
-  "OK",
-  "CANCELLED",
-  "UNKNOWN",
-  "INVALID_ARGUMENT",
-  "DEADLINE_EXCEEDED",
-  "NOT_FOUND",
-  "ALREADY_EXISTS",
-  "PERMISSION_DENIED",
-  "RESOURCE_EXHAUSTED",
-  "FAILED_PRECONDITION",
-  "ABORTED",
-  "OUT_OF_RANGE",
-  "UNIMPLEMENTED",
-  "INTERNAL",
-  "UNAVAILABLE",
-  "DATA_LOSS",
-  "UNAUTHENTICATED"
-];
-var TRANSIENT_CODES = [
-  "UNAVAILABLE",
-  "DEADLINE_EXCEEDED",
-  "INTERNAL",
-  "CANCELLED"
-];
-var TicketlockError = class extends Error {
-  constructor(reason, message2, { metadata = {}, retryAfterMs } = {}) {
-    super(message2 ? `${reason}: ${message2}` : reason);
-    this.reason = reason;
-    this.name = new.target.name;
-    this.metadata = metadata;
-    this.retryAfterMs = retryAfterMs;
-  }
-  reason;
-  /**
-   * Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. For `REPLACED` and `ALREADY_DONE`,
-   * `winner` is the owner of the job that has caused the skip, if this client may see it.
-   */
-  metadata;
-  /** The pause before a retry, if the server requests one. */
-  retryAfterMs;
-};
-var Unavailable = class extends TicketlockError {
-};
-var NotAcquired = class extends TicketlockError {
-};
-var AlreadyDone = class extends NotAcquired {
-};
-var LockLost = class extends TicketlockError {
-};
-var WorkInterrupted = class extends TicketlockError {
-  cause;
-  constructor(reason, message2, details = {}) {
-    super(reason, message2, details);
-    this.cause = details.cause;
-  }
-};
-var WorkUnconfirmed = class extends TicketlockError {
-  cause;
-  /** What the work has returned. */
-  value;
-  constructor(reason, message2, details = {}) {
-    super(reason, message2, details);
-    this.cause = details.cause;
-    this.value = details.value;
-  }
-};
-identify(TicketlockError, "TicketlockError");
-identify(Unavailable, "Unavailable");
-identify(NotAcquired, "NotAcquired");
-identify(AlreadyDone, "AlreadyDone");
-identify(LockLost, "LockLost");
-identify(WorkInterrupted, "WorkInterrupted");
-identify(WorkUnconfirmed, "WorkUnconfirmed");
-function identify(kind, name) {
-  const mark = /* @__PURE__ */ Symbol.for(`ticketlock.${name}`);
-  function hasInstance(value) {
-    if (this !== kind) {
-      return Function.prototype[Symbol.hasInstance].call(this, value);
-    }
-    return typeof value === "object" && value !== null && mark in value;
-  }
-  Object.defineProperty(kind, "name", { value: name });
-  Object.defineProperty(kind, Symbol.hasInstance, { value: hasInstance });
-  Object.defineProperty(kind.prototype, mark, { value: true });
-}
-function messageOf(error) {
-  if (error instanceof TicketlockError) {
-    return error.message.replace(`${error.reason}: `, "");
-  }
-  return error instanceof Error ? error.message : inspect(error, { depth: -1 });
-}
-function closed() {
-  return new TicketlockError("CLOSED", "the client is closed");
-}
-function fromStatus({
-  code = 2,
-  reason,
-  message: message2 = "",
-  metadata,
-  retryAfter
-}) {
-  const name = CODES[code] ?? "UNKNOWN";
-  const kind = !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
-  const remedy = tokenRemedy(reason, message2);
-  return new kind(reason || name, remedy ? `${message2}; ${remedy}` : message2, {
-    metadata: toRecord(metadata),
-    retryAfterMs: retryAfter
-  });
-}
-function isTemporary(error) {
-  return error instanceof Unavailable || error.retryAfterMs !== void 0;
-}
-function isSkip({ reason }) {
-  return reason === "ALREADY_DONE" || reason === "REPLACED";
-}
-function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
-  const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
-  const owner = winner?.owner ?? newer;
-  const details = owner ? { metadata: { winner: owner } } : {};
-  if (reason === "ALREADY_DONE") {
-    return new AlreadyDone(
-      reason,
-      `this job of ${key} has already succeeded`,
-      details
-    );
-  }
-  let text2 = `the lock ${key} was not acquired`;
-  if (reason === "NOT_HELD") {
-    return new NotAcquired(
-      "DISCONNECTED",
-      `${text2}, because the request has lost its place while the connection was lost`
-    );
-  }
-  if (freeze2) {
-    const until = new Date(freeze2.until ?? 0).toISOString().replace(".000Z", "Z");
-    text2 += `, because ${freeze2.by} has frozen it until ${until}: ${freeze2.reason ?? ""}`;
-  } else if (obstacle?.holder) {
-    text2 += `, because ${obstacle.holder.owner} holds it`;
-  } else if (obstacle?.operator) {
-    text2 += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
-  }
-  return new NotAcquired(reason, text2, details);
-}
-function invalidTtl(ttlMs) {
-  return new TicketlockError(
-    "INVALID_TTL",
-    `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`
-  );
-}
-function noResponse(details = "") {
-  const text2 = "the server does not respond";
-  return new Unavailable(
-    "DEADLINE_EXCEEDED",
-    details ? `${text2} (${details})` : text2
-  );
-}
-
-// ../../clients/typescript/src/tasks.ts
-import { AsyncLocalStorage } from "node:async_hooks";
-var ENCLOSING_KEYS_MAX = 100;
-var ENCLOSING_BYTES_MAX = 6 * 1024;
-var Scope = class {
-  constructor(client) {
-    this.client = client;
-    dropEndedScopes(this);
-  }
-  client;
-  /** In the order in which they were acquired. */
-  holds = [];
-  holdsByKey = /* @__PURE__ */ new Map();
-  /** The stop signal, while the work of the safe form runs. */
-  signal;
-  outer = currentScope();
-  get hasEnded() {
-    return !this.signal && this.holds.every(({ users }) => users === 0);
-  }
-  add(hold) {
-    this.holds.push(hold);
-    this.holdsByKey.set(hold.lock.key, hold);
-  }
-};
-var scopes = new AsyncLocalStorage();
-function currentScope() {
-  return scopes.getStore();
-}
-function findHold(client, key) {
-  for (let scope = currentScope(); scope; scope = scope.outer) {
-    const hold = scope.holdsByKey.get(key);
-    if (scope.client === client && hold && hold.users > 0) {
-      return hold;
-    }
-  }
-  return void 0;
-}
-function enclosingKeys(client, scope) {
-  const keys = [];
-  let bytes2 = 0;
-  for (const key of heldKeysOutwards(client, scope)) {
-    bytes2 += Buffer.byteLength(key);
-    if (keys.length === ENCLOSING_KEYS_MAX || bytes2 > ENCLOSING_BYTES_MAX) {
-      break;
-    }
-    keys.push(key);
-  }
-  return keys.reverse();
-}
-function* heldKeysOutwards(client, innermost) {
-  for (let scope = innermost; scope; scope = scope.outer) {
-    if (scope.client !== client) {
-      continue;
-    }
-    for (let index = scope.holds.length - 1; index >= 0; index--) {
-      const { lock } = scope.holds[index];
-      if (lock.isHeld) {
-        yield lock.key;
-      }
-    }
-  }
-}
-function enclosingSignals() {
-  const signals = [];
-  for (let scope = currentScope(); scope; scope = scope.outer) {
-    if (scope.signal) {
-      signals.push(scope.signal);
-    }
-  }
-  return signals;
-}
-function inScope(scope, work) {
-  return scope === currentScope() ? work() : scopes.run(scope, work);
-}
-function outsideOfScopes(work) {
-  return inScope(void 0, work);
-}
-function dropEndedScopes(scope) {
-  while (scope.outer) {
-    if (scope.outer.hasEnded) {
-      scope.outer.holds.length = 0;
-      scope.outer.holdsByKey.clear();
-      scope.outer = scope.outer.outer;
-    } else {
-      scope = scope.outer;
-    }
-  }
-}
-
-// ../../clients/typescript/src/cancellation.ts
-var Cancellation = class {
-  /** The first of the causes. */
-  stop;
-  /** A signal has fired, so the caller wants its result soon. */
-  isUrgent = false;
-  /** Called with `stop` after each cause. The current step of the call sets it. */
-  onStop;
-  unsubscribes = [];
-  constructor(signal2) {
-    if (signal2) {
-      this.follow(signal2, () => signal2.reason);
-    }
-    for (const enclosing of enclosingSignals()) {
-      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
-    }
-  }
-  onClientClosed() {
-    this.stop ??= { reason: "CLOSED", error: closed() };
-    this.onStop?.(this.stop);
-  }
-  throwIfStopped() {
-    if (this.stop) {
-      throw this.stop.error;
-    }
-  }
-  /** Removes all that the signals know of this call. */
-  dispose() {
-    for (const unsubscribe of this.unsubscribes) {
-      unsubscribe();
-    }
-  }
-  follow(signal2, toError) {
-    const cancel = () => {
-      this.isUrgent = true;
-      this.stop ??= { reason: "CANCELLED", error: toError() };
-      this.onStop?.(this.stop);
-    };
-    if (signal2.aborted) {
-      cancel();
-    } else {
-      this.unsubscribes.push(subscribe(signal2, cancel));
-    }
-  }
-};
-function stoppedByEnclosingWork(cause) {
-  const error = new DOMException(
-    "the enclosing work was told to stop",
-    "AbortError"
-  );
-  return Object.assign(error, { cause });
-}
-var Subscribers = class {
-  callbacks = /* @__PURE__ */ new Set();
-  listener = () => {
-    for (const callback of this.callbacks) {
-      callback();
-    }
-  };
-};
-var subscribersBySignal = /* @__PURE__ */ new WeakMap();
-function subscribe(signal2, callback) {
-  const subscribers = subscribersBySignal.get(signal2) ?? new Subscribers();
-  const { callbacks, listener } = subscribers;
-  if (callbacks.size === 0) {
-    subscribersBySignal.set(signal2, subscribers);
-    signal2.addEventListener("abort", listener);
-  }
-  callbacks.add(callback);
-  return () => {
-    callbacks.delete(callback);
-    if (callbacks.size === 0) {
-      signal2.removeEventListener("abort", listener);
-    }
-  };
-}
-
 // ../../clients/typescript/src/clock.ts
 import { uptime } from "node:os";
 import { performance as performance2 } from "node:perf_hooks";
@@ -959,12 +595,12 @@ var Margin = class {
     }
   }
   /** Shortens the pause before a renewal, so that the margin costs no outage that the lock would survive without it. */
-  shorten(pauseMs2, heartbeatMs) {
+  shorten(pauseMs3, heartbeatMs) {
     const { marginMs } = this;
     if (marginMs === 0) {
-      return pauseMs2;
+      return pauseMs3;
     }
-    const usualMs = Math.min(pauseMs2, heartbeatMs);
+    const usualMs = Math.min(pauseMs3, heartbeatMs);
     return usualMs - Math.min(marginMs, usualMs / 2);
   }
   /** Returns the time of the next check. If that has come, the lock is lost. Otherwise, the caller must start a renewal that is due. */
@@ -1064,970 +700,224 @@ var Ticket = class {
   margin;
 };
 
-// ../../clients/typescript/src/lock.ts
-import { AsyncResource } from "node:async_hooks";
-import { randomBytes } from "node:crypto";
-import { setImmediate } from "node:timers";
-import { inspect as inspect3, isDeepStrictEqual } from "node:util";
+// ../../clients/typescript/src/errors.ts
+import { inspect } from "node:util";
 
-// ../../clients/typescript/src/info.ts
-function toWaitDetails({
-  freeze: freeze2,
-  promotion: promotion2
-} = {}) {
-  return {
-    freeze: freeze2 && {
-      prefix: "",
-      isExact: false,
-      by: "",
-      reason: "",
-      ...freeze2,
-      until: new Date(freeze2.until ?? 0)
-    },
-    promotion: promotion2 && {
-      ticket: 0,
-      owner: "",
-      by: "",
-      reason: "",
-      ...promotion2
-    }
-  };
-}
-function toLockInfo({
-  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
+// ../../clients/typescript/src/remedies.ts
+var USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+var ANONYMOUS = "clients without a token are anonymous";
+function handshakeRemedy({
+  code
 }) {
-  const toTicket = ({
-    owner = "",
-    mode: mode2,
-    metadata
-  }) => ({
-    owner,
-    mode: mode2,
-    metadata: toRecord(metadata)
-  });
-  return {
-    holders: holders.map((holder2) => ({
-      ...toTicket(holder2),
-      fencingToken: holder2.fencingToken ?? 0,
-      leaseLeftMs: holder2.leaseLeft ?? 0
-    })),
-    waiters: waiters.map((waiter2) => ({
-      ...toTicket(waiter2),
-      waitedMs: waiter2.waited ?? 0
-    })),
-    waitersTotal
-  };
+  switch (code) {
+    case "ERR_SSL_WRONG_VERSION_NUMBER":
+    case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
+      return "if the server has no TLS, use http in the endpoint";
+    case "CERT_NOT_YET_VALID":
+      return "check the clocks of this machine and of the server";
+    case "CERT_HAS_EXPIRED":
+      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+    // The signature is wrong if a trusted authority has the same name as that of the server.
+    case "CERT_SIGNATURE_FAILURE":
+    case "DEPTH_ZERO_SELF_SIGNED_CERT":
+    case "SELF_SIGNED_CERT_IN_CHAIN":
+    case "UNABLE_TO_GET_ISSUER_CERT":
+    case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
+    case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
+      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
+    default:
+      return void 0;
+  }
+}
+function tokenRemedy(reason, message2) {
+  if (reason === "UNAUTHENTICATED") {
+    return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
+  }
+  if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
+    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
+  }
+  return void 0;
 }
 
-// ../../clients/typescript/src/liveness.ts
-import { getEventListeners } from "node:events";
-import { clearTimeout as clearTimeout2, setInterval as setInterval2, setTimeout as setTimeout2 } from "node:timers";
-var CHECK_MS = 250;
-var anchor;
-var unfinished = 0;
-function beginWork() {
-  unfinished += 1;
-  if (unfinished === 1) {
-    anchor ??= setInterval2(() => void 0, 36e5);
-    anchor.ref();
+// ../../clients/typescript/src/errors.ts
+var CODES = [
+  "OK",
+  "CANCELLED",
+  "UNKNOWN",
+  "INVALID_ARGUMENT",
+  "DEADLINE_EXCEEDED",
+  "NOT_FOUND",
+  "ALREADY_EXISTS",
+  "PERMISSION_DENIED",
+  "RESOURCE_EXHAUSTED",
+  "FAILED_PRECONDITION",
+  "ABORTED",
+  "OUT_OF_RANGE",
+  "UNIMPLEMENTED",
+  "INTERNAL",
+  "UNAVAILABLE",
+  "DATA_LOSS",
+  "UNAUTHENTICATED"
+];
+var TRANSIENT_CODES = [
+  "UNAVAILABLE",
+  "DEADLINE_EXCEEDED",
+  "INTERNAL",
+  "CANCELLED"
+];
+var KEY_LENGTH_MAX = 200;
+var fullLimits = /* @__PURE__ */ new WeakSet();
+var TicketlockError = class extends Error {
+  constructor(reason, message2, { metadata = {}, retryAfterMs } = {}) {
+    super(message2 ? `${reason}: ${message2}` : reason);
+    this.reason = reason;
+    this.name = new.target.name;
+    this.metadata = metadata;
+    this.retryAfterMs = retryAfterMs;
   }
-}
-function endWork() {
-  unfinished -= 1;
-  if (unfinished === 0) {
-    anchor?.unref();
+  reason;
+  /**
+   * Additional values, such as `partition` and `endpoints` for `WRONG_PARTITION`. For `REPLACED` and `ALREADY_DONE`,
+   * `winner` is the owner of the job that has caused the skip, if this client may see it.
+   */
+  metadata;
+  /** The pause before a retry, if the server requests one. */
+  retryAfterMs;
+};
+var Unavailable = class extends TicketlockError {
+};
+var NotAcquired = class extends TicketlockError {
+};
+var AlreadyDone = class extends NotAcquired {
+};
+var LockLost = class extends TicketlockError {
+};
+var WorkInterrupted = class extends TicketlockError {
+  cause;
+  constructor(reason, message2, details = {}) {
+    super(reason, message2, details);
+    this.cause = details.cause;
   }
-}
-function keepAlive(work) {
-  beginWork();
-  return work.finally(endWork);
-}
-function endsWithin(work, milliseconds) {
-  const ended = new Promise((resolve2, reject) => {
-    const cancelTimeout = afterRunning(milliseconds, () => resolve2(false));
-    work.finally(cancelTimeout).then(() => resolve2(true), reject);
-  });
-  return keepAlive(ended);
-}
-function keepAliveForListeners(signal2) {
-  let timer;
-  let isOver = false;
-  const check = () => {
-    clearTimeout2(timer);
-    if (!isOver && getEventListeners(signal2, "abort").length > 0) {
-      timer = setTimeout2(check, CHECK_MS);
+};
+var WorkUnconfirmed = class extends TicketlockError {
+  cause;
+  /** What the work has returned. */
+  value;
+  constructor(reason, message2, details = {}) {
+    super(reason, message2, details);
+    this.cause = details.cause;
+    this.value = details.value;
+  }
+};
+identify(TicketlockError, "TicketlockError");
+identify(Unavailable, "Unavailable");
+identify(NotAcquired, "NotAcquired");
+identify(AlreadyDone, "AlreadyDone");
+identify(LockLost, "LockLost");
+identify(WorkInterrupted, "WorkInterrupted");
+identify(WorkUnconfirmed, "WorkUnconfirmed");
+function identify(kind, name) {
+  const mark = /* @__PURE__ */ Symbol.for(`ticketlock.${name}`);
+  function hasInstance(value) {
+    if (this !== kind) {
+      return Function.prototype[Symbol.hasInstance].call(this, value);
     }
-  };
-  const add = signal2.addEventListener.bind(signal2);
-  signal2.addEventListener = (...parameters) => {
-    add(...parameters);
-    check();
-  };
-  return () => {
-    isOver = true;
-    check();
-  };
+    return typeof value === "object" && value !== null && mark in value;
+  }
+  Object.defineProperty(kind, "name", { value: name });
+  Object.defineProperty(kind, Symbol.hasInstance, { value: hasInstance });
+  Object.defineProperty(kind.prototype, mark, { value: true });
 }
-
-// ../../clients/typescript/src/options.ts
-import { inspect as inspect2 } from "node:util";
-var DURATION_MAX_MS = 315576e9;
-var CALL_BYTES = 128;
-var JOB_BYTES = 20;
-var ENTRY_BYTES = 12;
-var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
-var MISTAKES = /* @__PURE__ */ new Map([
-  ["ttl", "ttlMs"],
-  ["waitTimeout", "waitTimeoutMs"],
-  ["minHold", "minHoldMs"],
-  ["maxHold", "maxHoldMs"],
-  ["lockDelay", "lockDelayMs"],
-  ["timeout", "waitTimeoutMs"],
-  ["timeoutMs", "waitTimeoutMs"],
-  ["wait", "waitTimeoutMs"],
-  ["record_run", "recordRun"]
-]);
-var warnedKeyTypes = /* @__PURE__ */ new Set();
-function toRequest(key, options, now, waitMode) {
-  checkNames(options);
-  const permits = toCount("permits", options.permits);
-  const capacity = toCount("capacity", options.capacity);
-  const isShared = toFlag("shared", options.shared);
-  const hasPermits = permits !== void 0 || capacity !== void 0;
-  if (isShared && hasPermits) {
-    throw new TypeError(
-      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
-    );
+function messageOf(error) {
+  if (error instanceof TicketlockError) {
+    return error.message.replace(`${error.reason}: `, "");
   }
-  const once3 = toOnce(options.once);
-  const sequence = toSequence(options.sequence);
-  const recordRun = toFlag("recordRun", options.recordRun);
-  let condition;
-  if (once3 !== void 0) {
-    condition = "once";
-  } else if (sequence !== void 0) {
-    condition = "sequence";
-  }
-  if (condition && (isShared || hasPermits)) {
-    throw new TypeError(
-      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
-    );
-  }
-  if ((condition || recordRun) && options.reentrant) {
-    throw new TypeError(
-      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``
-    );
-  }
-  const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
-  if (signal2 && typeof signal2.addEventListener !== "function") {
-    throw wrongType(
-      "signal",
-      signal2,
-      "an AbortSignal, such as `controller.signal`"
-    );
-  }
-  checkCallback("onQueued", onQueued);
-  checkCallback("onWaitDetails", onWaitDetails);
-  checkCallback("onContended", onContended);
-  checkCallback("onReleaseRequested", options.onReleaseRequested);
-  const waitMs = toWaitMs(options.waitTimeoutMs);
-  const metadata = toEntries(options.metadata);
-  const queueUpdates = Boolean(onQueued || onWaitDetails);
-  let mode2;
-  if (condition) {
-    mode2 = "EXCLUSIVE_JOB";
-  } else if (hasPermits) {
-    mode2 = "PERMITS";
-  } else if (isShared) {
-    mode2 = "SHARED";
-  }
-  const message2 = {
-    key,
-    requestId: void 0,
-    attach: void 0,
-    mode: mode2,
-    permits: hasPermits ? permits ?? 1 : void 0,
-    capacity,
-    ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 3e4,
-    waitTimeout: void 0,
-    onDisconnect: "GRACE",
-    lockDelay: toDuration(
-      "lockDelayMs",
-      withoutNaN(options.lockDelayMs),
-      "INVALID_LOCK_DELAY"
-    ),
-    maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
-    metadata,
-    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : void 0,
-    minHold: toDuration(
-      "minHoldMs",
-      withoutNaN(options.minHoldMs),
-      "INVALID_MIN_HOLD"
-    ),
-    newest: toFlag("newest", options.newest) || sequence !== void 0 || void 0,
-    clientRenews: true,
-    reportsDetach: true,
-    once: once3,
-    sequence,
-    recordRun,
-    enclosing: void 0
-  };
-  let bytes2 = CALL_BYTES + Buffer.byteLength(key);
-  if (condition || recordRun) {
-    bytes2 += JOB_BYTES + Buffer.byteLength(once3 ?? "");
-  }
-  if (metadata) {
-    for (const entry of metadata) {
-      bytes2 += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
+  return error instanceof Error ? error.message : inspect(error, { depth: -1 });
+}
+function messageWithKey(error, key) {
+  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+}
+function closed() {
+  return new TicketlockError("CLOSED", "the client is closed");
+}
+function fromStatus({
+  code = 2,
+  reason,
+  message: message2 = "",
+  metadata,
+  retryAfter
+}) {
+  const name = CODES[code] ?? "UNKNOWN";
+  const kind = !reason || TRANSIENT_CODES.includes(name) ? Unavailable : TicketlockError;
+  const remedy = tokenRemedy(reason, message2);
+  const error = new kind(
+    reason || name,
+    remedy ? `${message2}; ${remedy}` : message2,
+    {
+      metadata: toRecord(metadata),
+      retryAfterMs: retryAfter
     }
-  }
-  return {
-    key,
-    message: message2,
-    bytes: bytes2,
-    waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
-    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
-    isForWork: false
-  };
-}
-function toOutcome(options, isJob2 = false) {
-  const isDefault = !isJob2 && Boolean(options) && typeof options !== "object";
-  const { success, note } = toObject(
-    "options",
-    isDefault ? void 0 : options
   );
-  const isSuccess = toSuccess(success, isJob2);
-  let status;
-  if (isSuccess !== void 0) {
-    status = isSuccess ? "SUCCESS" : "FAILURE";
-  } else if (!isJob2) {
-    status = "SUCCESS";
+  if (name === "RESOURCE_EXHAUSTED" && reason !== "MESSAGE_TOO_LARGE") {
+    fullLimits.add(error);
   }
-  return { status, note: note ? String(note) : void 0 };
+  return error;
 }
-function toSuccess(value, isJob2) {
-  if (value === void 0) {
-    return void 0;
-  }
-  if (typeof value === "object" && !(value instanceof Promise) && !isJob2) {
-    return value !== null;
-  }
-  return toFlag("success", value) ?? false;
+function isTemporary(error) {
+  return error instanceof Unavailable || error.retryAfterMs !== void 0;
 }
-function toObject(name, value) {
-  if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
-    throw wrongType(name, value, "an object");
+function isRetryable(error) {
+  if (error instanceof NotAcquired) {
+    return !isSkip(error);
   }
-  return value ?? {};
+  if (error instanceof TicketlockError) {
+    return error instanceof LockLost || isTemporary(error) || fullLimits.has(error);
+  }
+  return false;
 }
-function toText(name, value) {
-  if (typeof value === "string") {
-    return value;
-  }
-  if (value === void 0 || value === null || typeof value === "function") {
-    throw wrongType(name, value, "a string");
-  }
-  const text2 = String(value);
-  if (text2.startsWith("[object ")) {
-    throw wrongType(name, value, "a string");
-  }
-  return text2;
+function isSkip({ reason }) {
+  return reason === "ALREADY_DONE" || reason === "REPLACED";
 }
-function toKey(value) {
-  const key = toText("key", value);
-  const type = Array.isArray(value) ? "array" : typeof value;
-  if (type !== "string" && !warnedKeyTypes.has(type)) {
-    warnedKeyTypes.add(type);
-    process.emitWarning(
-      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
-      { code: "TICKETLOCK_KEY_TYPE" }
-    );
-  }
-  return key;
-}
-function toFlag(name, value) {
-  if (value === void 0 || value === null || value === "") {
-    return void 0;
-  }
-  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
-  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
-    throw wrongType(name, value, "true or false");
-  }
-  return Boolean(value);
-}
-function toFencingToken(value) {
-  return toInteger(
-    "fencingToken",
-    value ?? NaN,
-    Number.MAX_SAFE_INTEGER,
-    "INVALID_TOKEN"
-  );
-}
-function toDuration(name, value, reason) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const milliseconds = toNumber(name, value, "a number of milliseconds");
-  if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
-    throw outOfRange(
-      name,
-      value,
+function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
+  const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
+  const owner = winner?.owner ?? newer;
+  const details = owner ? { metadata: { winner: owner } } : {};
+  if (reason === "ALREADY_DONE") {
+    return new AlreadyDone(
       reason,
-      "a finite number of milliseconds that is not negative"
+      `this job of ${key} has already succeeded`,
+      details
     );
   }
-  return milliseconds;
-}
-function toLimit(name, value, reason) {
-  return typeof value === "number" && value > DURATION_MAX_MS ? void 0 : toDuration(name, value, reason);
-}
-function checkCallback(name, value) {
-  if (value && typeof value !== "function") {
-    throw wrongType(name, value, "a function");
-  }
-}
-function toWaitMs(value) {
-  if (value === null) {
-    return 0;
-  }
-  return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
-}
-function checkNames(options) {
-  for (const name in options) {
-    const meant = MISTAKES.get(name);
-    if (meant && !(meant in options)) {
-      MISTAKES.delete(name);
-      const alternative = name.startsWith("timeout") ? ", or `signal: AbortSignal.timeout(ms)` for the whole call" : "";
-      process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
-        { code: "TICKETLOCK_UNKNOWN_OPTION" }
-      );
-    }
-  }
-}
-function toOnce(value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  } else if (typeof value !== "string" || value === "") {
-    throw wrongType(
-      "once",
-      value,
-      'the id of the job as a string that is not empty, such as "2026-12-24"'
+  let text2 = `the lock ${key} was not acquired`;
+  if (reason === "NOT_HELD") {
+    return new NotAcquired(
+      "DISCONNECTED",
+      `${text2}, because the request has lost its place while the connection was lost`
     );
   }
-  if (value.includes("$(") || value.includes("%F")) {
-    process.emitWarning(
-      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
-      { code: "TICKETLOCK_UNEXPANDED_ID" }
-    );
+  if (freeze2) {
+    const until = new Date(freeze2.until ?? 0).toISOString().replace(".000Z", "Z");
+    text2 += `, because ${freeze2.by} has frozen it until ${until}: ${freeze2.reason ?? ""}`;
+  } else if (obstacle?.holder) {
+    text2 += `, because ${obstacle.holder.owner} holds it`;
+  } else if (obstacle?.operator) {
+    text2 += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
-  return value;
+  return new NotAcquired(reason, text2, details);
 }
-function toSequence(value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const number = toNumber(
-    "sequence",
-    value,
-    "a whole number, such as the number of the build"
-  );
-  if (!Number.isSafeInteger(number) || number < 0) {
-    throw outOfRange(
-      "sequence",
-      value,
-      "INVALID_JOB",
-      "a whole number from 0 to 2^53 - 1"
-    );
-  }
-  return number;
-}
-function toCount(name, value) {
-  if (value === void 0 || value === null) {
-    return void 0;
-  }
-  const count = Math.floor(toNumber(name, value, "a whole number"));
-  return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
-}
-function withoutNaN(value) {
-  return Number.isNaN(value) ? void 0 : value;
-}
-function toInteger(name, value, max, reason) {
-  const number = toNumber(name, value, "a whole number");
-  if (!Number.isInteger(number) || number < 1 || number > max) {
-    throw outOfRange(name, value, reason, "a positive whole number");
-  }
-  return number;
-}
-function toNumber(name, value, expected) {
-  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
-  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
-    throw wrongType(name, value, expected);
-  }
-  return Number(value);
-}
-function toEntries(metadata) {
-  if (!metadata) {
-    return void 0;
-  } else if (Symbol.iterator in toObject("metadata", metadata)) {
-    throw wrongType(
-      "metadata",
-      metadata,
-      "a plain object, such as the result of Object.fromEntries"
-    );
-  }
-  return Object.entries(metadata).map(([key, value]) => ({
-    key,
-    value: toText(`metadata.${key}`, value ?? "")
-  }));
-}
-function wrongType(name, value, expected) {
-  return new TypeError(
-    `${name}: expected ${expected}, but got ${inspect2(value, { depth: -1, maxStringLength: 40 })}`
-  );
-}
-function outOfRange(name, value, reason, expected) {
+function invalidTtl(ttlMs) {
   return new TicketlockError(
-    reason,
-    `${name}: ${value} is out of range; expected ${expected}`,
-    { metadata: { field: name } }
+    "INVALID_TTL",
+    `ttlMs: ${ttlMs} is out of range; by default, the server allows 100 ms to 24 h`
   );
 }
-
-// ../../clients/typescript/src/lock.ts
-var LEAVE_MS = 5e3;
-var REQUEST_ID_BYTES = 16;
-var Pending = class {
-  resolve;
-  reject;
-  promise = new Promise((resolve2, reject) => {
-    this.resolve = resolve2;
-    this.reject = reject;
-  });
-};
-var Lock = class {
-  /** Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest one that they have seen. */
-  fencingToken = 0;
-  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
-  slot;
-  /** With permits of a pool: the first of `members`. */
-  member;
-  /** With permits of a pool: the names of the members that no other holder has, one for each permit. Otherwise, it is empty. */
-  members = [];
-  owner;
-  connection;
-  ticket;
-  options;
-  grant = new Pending();
-  state = "waiting";
-  loss;
-  /** What `onWaitDetails` was last told. The server repeats it with each position. */
-  waitDetails;
-  /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
-  isClosed = false;
-  guards;
-  /** Set if `close` has left the lock to its guards. Only the signal reports it. */
-  closeNotice;
-  /** The release has reported neither a success nor a failure. */
-  lacksOutcome = false;
-  /** The job's own callback has ended before a re-entry, so the release reports a failure. */
-  hasJobFailed = false;
-  /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
-  controller;
-  /** Ends the time for which the listeners of the signal keep the process alive. */
-  letProcessEnd;
-  /** The listener of `options.signal`, which cancels the wait. */
-  cancel;
-  /** The result of the release or hand-over that a caller waits for. */
-  releasing;
-  /** The results of the calls of `extend` that are in progress. */
-  extensions;
-  /** Ends the time for which a release in the background keeps the process alive. */
-  onLeft;
-  /** @internal Sends the request. */
-  constructor(owner, connection, request2, options) {
-    this.owner = owner;
-    this.connection = connection;
-    this.options = keptOptions(options);
-    this.ticket = new Ticket(request2, newRequestId(), this);
-    const { signal: signal2 } = options;
-    if (signal2 !== void 0 && signal2 !== null) {
-      this.cancel = () => this.giveUp(signal2.reason);
-      signal2.addEventListener("abort", this.cancel);
-    }
-    owner.locks.add(this);
-    beginWork();
-    connection.session.lock(this.ticket);
-    connection.wake();
-  }
-  /** @internal Has no value if the session had no room for the request. */
-  get granted() {
-    return this.grant.promise;
-  }
-  /** @internal */
-  get isJob() {
-    return isJob(this.ticket.request.message);
-  }
-  get key() {
-    return this.ticket.request.key;
-  }
-  /** The smallest token that was valid for the key at the grant. For an exclusive lock, it is `fencingToken`. */
-  get lowestValid() {
-    return this.ticket.lowestValid;
-  }
-  /** How the previous holder has ended. The status is `UNSPECIFIED` unless this request was already waiting at that time. */
-  get previousOutcome() {
-    return { status: "UNSPECIFIED", note: "", ...this.ticket.previousOutcome };
-  }
-  /** True if the lock is certainly held at this moment. */
-  get isHeld() {
-    return this.validForMs > 0;
-  }
-  /** The time for which the lock is certainly held without another renewal. */
-  get validForMs() {
-    if (this.state !== "held" || this.ticket.phase !== "held") {
-      return 0;
-    }
-    return Math.max(0, this.ticket.heldUntil - clock());
-  }
-  /**
-   * Aborted with a `LockLost` error if the lock is lost, or its client is closed. Pass it to everything that must end then, such as `fetch`.
-   * Its listeners keep the process alive.
-   */
-  get signal() {
-    if (!this.controller) {
-      this.controller = new AbortController();
-      const reason = this.closeNotice ?? this.loss;
-      if (reason) {
-        this.controller.abort(reason);
-      } else if (this.state === "held") {
-        this.letProcessEnd = keepAliveForListeners(this.controller.signal);
-      }
-    }
-    return this.controller.signal;
-  }
-  /**
-   * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
-   * `Unavailable`, the release continues in the background. A job only counts as done after `unlock({ success: true })`.
-   */
-  unlock(options) {
-    try {
-      return this.finish(toOutcome(options, this.isJob));
-    } catch (error) {
-      return this.finish(void 0).then(() => Promise.reject(error));
-    }
-  }
-  /**
-   * Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. For a job,
-   * `success: true` throws `LockLost` as `unlock` does.
-   */
-  async release(options) {
-    const isFirst = this.state === "held";
-    try {
-      await this.unlock(options);
-    } catch (error) {
-      if (error instanceof LockLost && !(this.isJob && options?.success)) {
-        return false;
-      }
-      throw error;
-    }
-    return isFirst;
-  }
-  /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
-  async extend(ttlMs) {
-    this.checkHeld();
-    const ttl = toDuration("ttlMs", ttlMs, "INVALID_TTL");
-    const renewal = this.connection.session.extend(this.ticket, ttl);
-    const result = new Pending();
-    this.extensions ??= /* @__PURE__ */ new Map();
-    this.extensions.set(renewal, result);
-    this.connection.wake();
-    let isAnswered;
-    try {
-      isAnswered = await endsWithin(result.promise, this.owner.timeoutMs);
-    } finally {
-      this.extensions.delete(renewal);
-    }
-    if (!isAnswered) {
-      throw noResponse();
-    }
-    this.checkHeld();
-  }
-  /** The same as `extend` without a new length. */
-  renew() {
-    return this.extend();
-  }
-  /**
-   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
-   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
-   */
-  async handOver() {
-    this.startDetach();
-    this.releasing = new Pending();
-    beginWork();
-    await this.releasing.promise;
-    return this.fencingToken;
-  }
-  /**
-   * Like `handOver`, but only blocks until the message is sent. The end of the process waits for the response. Each takes at most 5 s.
-   *
-   * The message is sent in the background if no server is connected, if threads are forbidden, or if the client's certificate is in your
-   * own `secureContext`. If the process ends without a response, the lock may not count as detached.
-   */
-  detach() {
-    this.startDetach();
-    const { key, fencingToken } = this;
-    this.connection.sendNow(RENEW, {
-      items: [{ key, fencingToken, detach: true }]
-    });
-    return fencingToken;
-  }
-  startDetach() {
-    this.checkHeld();
-    this.connection.session.detach(this.ticket);
-    this.end();
-    this.leaveInBackground();
-  }
-  /**
-   * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
-   * so end the block of a job with `await lock.unlock({ success: true })`.
-   */
-  [Symbol.asyncDispose]() {
-    return this.finish(void 0).catch(ignoreUnavailable);
-  }
-  /** @internal The other fields lead to the token and to request ids. */
-  toJSON() {
-    return {
-      key: this.key,
-      fencingToken: this.fencingToken,
-      isHeld: this.isHeld
-    };
-  }
-  /** @internal */
-  [inspect3.custom]() {
-    return this.toJSON();
-  }
-  /** Releases the lock or leaves the queue in the background, as `close` does. A holder is told first. */
-  leave() {
-    if (this.state === "waiting") {
-      this.giveUp(closed());
-    } else if (this.state === "held") {
-      this.isClosed = true;
-      this.end(
-        new LockLost(
-          "CLOSED",
-          `the client was closed, so the lock ${this.key} is released`
-        )
-      );
-      this.connection.session.unlock(this.ticket, void 0, clock());
-      this.leaveInBackground();
-    }
-  }
-  /** @internal */
-  addGuard(guard) {
-    this.guards ??= /* @__PURE__ */ new Set();
-    this.guards.add(guard);
-    if (this.loss) {
-      guard.onLost(this.loss, this.key);
-    }
-  }
-  /** @internal */
-  removeGuard(guard) {
-    this.guards?.delete(guard);
-    if (this.closeNotice) {
-      this.onClientClosed();
-    }
-  }
-  /** @internal Call this when the last callback under the lock has ended. */
-  onUnused() {
-    if (this.loss) {
-      this.connection.session.onWorkEnded(this.ticket);
-      this.connection.wake();
-    }
-  }
-  /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
-  onClientClosed() {
-    if (this.state === "held" && this.guards?.size) {
-      this.closeNotice ??= new LockLost(
-        "CLOSED",
-        `the client was closed, so the work under the lock ${this.key} has to end`
-      );
-      outsideOfScopes(() => this.controller?.abort(this.closeNotice));
-    } else {
-      this.leave();
-    }
-  }
-  /** @internal Stops renewing a lock whose work has outlasted `close`. */
-  leaveToLease() {
-    if (this.state === "held") {
-      this.connection.session.forget(this.ticket);
-      const text2 = `the client was closed, so the lock ${this.key} ends with its lease`;
-      this.end(new LockLost("CLOSED", text2));
-    }
-  }
-  /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
-  stopAwaitingRelease() {
-    if (this.state === "releasing" && this.releasing) {
-      const text2 = `no server has confirmed the release of ${this.key} yet`;
-      this.settleRelease(new Unavailable("UNAVAILABLE", text2));
-      this.leaveInBackground();
-    }
-  }
-  /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
-  checkLease() {
-    if (this.ticket.phase === "held" && !this.isHeld) {
-      this.onEnded(this.connection.session.expire(this.ticket, clock()));
-      this.connection.wake();
-    }
-  }
-  /** @internal */
-  checkHeld() {
-    if (this.isHeld) {
-      return;
-    }
-    const text2 = `the lock ${this.key} has ended`;
-    if (this.state === "held") {
-      throw this.withStall(new LockLost(this.ticket.expiryReason, text2));
-    }
-    throw this.loss ?? new LockLost("EXPIRED", text2);
-  }
-  /** @internal Throws the loss that `unlock` does not report. */
-  checkNotClosed() {
-    if (this.isClosed) {
-      throw this.loss;
-    }
-  }
-  /** @internal Makes the release report a failure, whatever outcome a re-entry passes. */
-  failJob() {
-    this.hasJobFailed = true;
-  }
-  /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
-  finish(outcome2) {
-    if (this.hasJobFailed) {
-      outcome2 = { status: "FAILURE", note: outcome2?.note };
-    }
-    const isJobSuccess = this.isJob && outcome2?.status === "SUCCESS";
-    if (isJobSuccess && this.lacksOutcome) {
-      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
-      return Promise.reject(new TypeError(problem));
-    }
-    if (this.state === "ended") {
-      if (this.loss && (!this.isClosed || isJobSuccess)) {
-        return Promise.reject(this.loss);
-      }
-      return Promise.resolve();
-    }
-    if (!this.releasing) {
-      if (this.state === "held" && !outcome2?.status) {
-        this.lacksOutcome = true;
-      }
-      this.releasing = new Pending();
-      this.state = "releasing";
-      this.letProcessEnd?.();
-      beginWork();
-      this.connection.session.unlock(this.ticket, outcome2, clock());
-      this.connection.wake();
-    }
-    return this.releasing.promise;
-  }
-  /** @internal */
-  onNotification(notification) {
-    switch (notification.kind) {
-      case "granted":
-        return this.onGranted();
-      case "unlocked":
-      case "lost":
-        return this.onEnded(notification.error);
-      case "queued":
-        return this.onQueued(notification.ahead, notification.details);
-      case "full":
-        return this.endWait(() => this.grant.resolve(void 0));
-      case "failed":
-        return this.endWait(() => this.grant.reject(notification.error));
-      case "overdue":
-        return this.settleRelease(notification.error);
-      case "contended":
-        return this.callLater(
-          () => this.options.onContended?.(notification.waiters)
-        );
-      case "releaseRequested":
-        return this.callLater(
-          () => this.onReleaseRequested(notification.request)
-        );
-      case "extended": {
-        const result = this.extensions?.get(notification.renewal);
-        if (notification.error) {
-          result?.reject(notification.error);
-        } else {
-          result?.resolve();
-        }
-      }
-    }
-  }
-  /** Tells the application about its wait. A callback can end the wait, and one that throws fails the request with its error. */
-  onQueued(ahead, details) {
-    try {
-      if (this.state === "waiting") {
-        this.options.onQueued?.(ahead);
-      }
-      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
-        this.waitDetails = details;
-        this.options.onWaitDetails?.(toWaitDetails(details));
-      }
-    } catch (error) {
-      this.giveUp(error);
-    }
-  }
-  onReleaseRequested(request2) {
-    this.guards?.forEach((guard) => guard.onReleaseRequested?.(request2));
-    this.options.onReleaseRequested?.(request2);
-  }
-  onGranted() {
-    if (this.state !== "waiting") {
-      return;
-    }
-    this.stopWaiting();
-    this.state = "held";
-    this.fencingToken = this.ticket.token;
-    this.slot = this.ticket.slot;
-    this.member = this.ticket.members[0];
-    this.members = this.ticket.members;
-    if (this.options.onContended || this.options.onReleaseRequested) {
-      this.signal.addEventListener("abort", () => void 0);
-    }
-    this.grant.resolve(this);
-  }
-  onEnded(error) {
-    if (error instanceof LockLost) {
-      error = this.withStall(error);
-    }
-    this.onLeft?.();
-    if (this.state !== "ended") {
-      this.end(error instanceof LockLost ? error : void 0);
-    }
-    this.settleRelease(error);
-  }
-  /** Returns the loss, with another message if a stall of this program explains it. */
-  withStall(loss) {
-    if (loss.reason !== "EXPIRED" && loss.reason !== "DISCONNECTED") {
-      return loss;
-    }
-    const { heldUntil, ttlMs, grantedMs } = this.ticket;
-    const lease = { start: heldUntil - (ttlMs || grantedMs), end: heldUntil };
-    const stallMs = this.connection.stalls.during(lease, clock());
-    if (stallMs === void 0) {
-      return loss;
-    }
-    const seconds = Math.floor(stallMs / 10) / 100;
-    const text2 = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
-    return new LockLost(
-      loss.reason,
-      `${text2}; its event loop was blocked, or its process could not run`
-    );
-  }
-  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
-  settleRelease(error) {
-    const release2 = this.releasing;
-    if (!release2) {
-      return;
-    }
-    this.releasing = void 0;
-    endWork();
-    if (error) {
-      release2.reject(error);
-    } else {
-      release2.resolve();
-    }
-  }
-  /** Runs a callback after the application has received the lock, because the callback probably uses the lock. */
-  callLater(callback) {
-    const callIfHeld = () => {
-      if (this.state === "held") {
-        callback();
-      }
-    };
-    this.grant.promise.then(
-      () => setImmediate(callIfHeld),
-      () => void 0
-    );
-  }
-  /** Fails a waiting request with this error, and leaves the queue in the background. */
-  giveUp(error) {
-    this.endWait(() => {
-      this.grant.reject(error);
-      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
-        this.connection.session.cancel(this.ticket);
-        this.leaveInBackground();
-      }
-    });
-  }
-  /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */
-  endWait(settle) {
-    if (this.state === "waiting") {
-      this.stopWaiting();
-      this.end();
-      settle();
-    }
-  }
-  stopWaiting() {
-    endWork();
-    if (this.cancel) {
-      this.options.signal?.removeEventListener("abort", this.cancel);
-    }
-  }
-  /** Keeps the process alive until a server has confirmed the release or cancellation, but at most for `LEAVE_MS`. */
-  leaveInBackground() {
-    this.connection.wake();
-    const left = new Promise((resolve2) => {
-      this.onLeft = resolve2;
-    });
-    void endsWithin(left, LEAVE_MS);
-  }
-  end(loss) {
-    this.state = "ended";
-    this.loss = loss;
-    this.owner.locks.delete(this);
-    this.letProcessEnd?.();
-    this.extensions?.forEach((result) => result.resolve());
-    if (loss) {
-      this.guards?.forEach((guard) => guard.onLost(loss, this.key));
-      outsideOfScopes(() => this.controller?.abort(loss));
-    }
-  }
-};
-function ignoreUnavailable(error) {
-  if (!(error instanceof Unavailable)) {
-    throw error;
-  }
-}
-function keptOptions(options) {
-  const bind = (callback) => {
-    if (!callback) {
-      return callback;
-    }
-    return AsyncResource.bind(
-      (value) => outsideOfScopes(() => callback.call(options, value))
-    );
-  };
-  const { signal: signal2, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
-  return {
-    signal: signal2,
-    onQueued: bind(onQueued),
-    onWaitDetails: bind(onWaitDetails),
-    onContended: bind(onContended),
-    onReleaseRequested: bind(onReleaseRequested)
-  };
-}
-var randomPool = Buffer.alloc(0);
-var randomUsed = 0;
-function newRequestId() {
-  if (randomUsed === randomPool.length) {
-    randomPool = randomBytes(256 * REQUEST_ID_BYTES);
-    randomUsed = 0;
-  }
-  const start = randomUsed;
-  randomUsed += REQUEST_ID_BYTES;
-  return randomPool.subarray(start, randomUsed);
+function noResponse(details = "") {
+  const text2 = "the server does not respond";
+  return new Unavailable(
+    "DEADLINE_EXCEEDED",
+    details ? `${text2} (${details})` : text2
+  );
 }
 
 // ../../clients/typescript/src/holds.ts
@@ -2065,21 +955,21 @@ var Hold = class {
     this.users += 1;
   }
   /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
-  async leaveWithSuccess(isJob2) {
+  leaveWithSuccess(isJob2) {
     const { lock } = this;
     this.leave();
-    if (this.users === 0 && isJob2) {
-      await lock.unlock({ success: true });
-    } else if (this.users === 0) {
-      await lock.unlock({ success: !lock.isJob }).catch(ignoreUnavailable);
-    } else if (!lock.isHeld) {
-      await lock.unlock(isJob2 ? { success: true } : void 0);
-    } else if (isJob2) {
-      lock.failJob();
-      throw new TypeError(
-        `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`
-      );
+    if (this.users === 0) {
+      return lock.unlock({ success: isJob2 || !lock.isJob });
     }
+    if (!lock.isHeld) {
+      return lock.unlock(isJob2 ? { success: true } : void 0);
+    }
+    if (isJob2) {
+      lock.failJob();
+      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
+      return Promise.reject(new TypeError(problem));
+    }
+    return Promise.resolve();
   }
   async leaveWithFailure(isJob2) {
     this.leave();
@@ -2587,323 +1477,53 @@ function checkRecord(name, value) {
   }
 }
 
-// ../../clients/typescript/src/keys.ts
-function toSortedKeys(keys) {
-  const isList = typeof keys === "object" && keys !== null && Symbol.iterator in keys;
-  if (!isList) {
-    throw wrongType("keys", keys, "an array of keys");
-  }
-  const encoded = Array.from(keys, (key) => Buffer.from(toKey(key)));
-  if (encoded.length === 0) {
-    throw new TicketlockError(
-      "INVALID_KEY",
-      "keys: the list is empty; pass at least one key",
-      { metadata: { field: "keys" } }
-    );
-  }
-  encoded.sort(Buffer.compare);
-  return [...new Set(encoded.map((bytes2) => bytes2.toString()))];
+// ../../clients/typescript/src/info.ts
+function toWaitDetails({
+  freeze: freeze2,
+  promotion: promotion2
+} = {}) {
+  return {
+    freeze: freeze2 && {
+      prefix: "",
+      isExact: false,
+      by: "",
+      reason: "",
+      ...freeze2,
+      until: new Date(freeze2.until ?? 0)
+    },
+    promotion: promotion2 && {
+      ticket: 0,
+      owner: "",
+      by: "",
+      reason: "",
+      ...promotion2
+    }
+  };
 }
-
-// ../../clients/typescript/src/run.ts
-import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
-var UNLOCK_WAIT_MS = 250;
-var OVERRUN_MS = 5e3;
-var KEY_LENGTH_MAX = 200;
-var Run = class {
-  constructor(plan) {
-    this.plan = plan;
-    this.scope = new Scope(plan.client);
-    this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
-  }
-  plan;
-  /** The time that the work has taken. It has no value if the work has never begun. */
-  workMs;
-  /** The first loss that may have happened before the end of the work. */
-  loss;
-  /** Set if the call was stopped from outside before the work ended. */
-  stopReason;
-  isReentry = false;
-  /** Ends the wait, and later tells the work to stop. */
-  controller = new AbortController();
-  /** Unlike the scope, this includes the re-entries. */
-  holds = [];
-  scope;
-  isJob;
-  overrunTimer;
-  async execute() {
-    try {
-      await this.acquireAll();
-      this.checkLeases();
-      this.controller.signal.throwIfAborted();
-    } catch (error) {
-      await this.releaseAll((hold) => hold.leaveWithoutOutcome(), {
-        isUrgent: true
-      });
-      throw error;
-    }
-    const beganAt = clock();
-    const result = await this.runWork();
-    this.workMs = clock() - beganAt;
-    this.checkLeases();
-    const isSuccess = result.status === "fulfilled" && !this.loss;
-    const unlockErrors = await this.releaseAll(
-      (hold) => isSuccess ? hold.leaveWithSuccess(this.isJob) : hold.leaveWithFailure(this.isJob),
-      { isUrgent: this.plan.cancellation.isUrgent }
-    );
-    this.loss ??= unlockErrors.find(mayPrecedeUnlock);
-    return this.conclude(result, unlockErrors);
-  }
-  onLost(loss, key) {
-    if (this.plan.requests.length > 1) {
-      loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
-    }
-    this.loss ??= loss;
-    if (this.scope.signal) {
-      this.overrunTimer ??= setTimeout3(warnOfOverrun, OVERRUN_MS, key).unref();
-    }
-    this.tell(loss);
-  }
-  tell(reason) {
-    outsideOfScopes(() => this.controller.abort(reason));
-  }
-  async acquireAll() {
-    const { requests, callbacks, cancellation } = this.plan;
-    const options = { ...callbacks, signal: this.controller.signal };
-    cancellation.onStop = ({ reason, error }) => {
-      this.stopReason = reason;
-      this.tell(error);
-    };
-    for (const request2 of requests) {
-      this.holdToJoin(request2);
-    }
-    for (const request2 of requests) {
-      let hold = this.holdToJoin(request2);
-      cancellation.throwIfStopped();
-      if (hold) {
-        hold.reenter(request2);
-      } else {
-        const lock = await this.plan.acquire(request2, options, this.scope).catch((error) => {
-          throw this.withKey(error, request2.key);
-        });
-        hold = new Hold(lock, request2);
-        this.scope.add(hold);
-      }
-      this.holds.push(hold);
-      hold.lock.addGuard(this);
-    }
-  }
-  /** Throws if the task has a lock of this key that it cannot re-enter. */
-  holdToJoin(request2) {
-    const { client, isReentrant } = this.plan;
-    const hold = isReentrant ? findHold(client, request2.key) : void 0;
-    this.isReentry ||= hold !== void 0;
-    hold?.checkReentry(request2);
-    return hold;
-  }
-  /** The server's message does not say which of several keys it means. */
-  withKey(error, key) {
-    const isFromServer = error instanceof TicketlockError && error.constructor === TicketlockError && !this.controller.signal.aborted;
-    if (!isFromServer || this.plan.requests.length === 1) {
-      return error;
-    }
-    return new TicketlockError(error.reason, messageWithKey(error, key), error);
-  }
-  checkLeases() {
-    for (const { lock } of this.holds) {
-      lock.checkLease();
-    }
-  }
-  async runWork() {
-    const { signal: signal2 } = this.controller;
-    const locks = this.holds.map(({ lock }) => lock);
-    this.scope.signal = signal2;
-    try {
-      const value = await inScope(
-        this.scope,
-        () => this.plan.work(locks, signal2)
-      );
-      return { status: "fulfilled", value };
-    } catch (reason) {
-      return { status: "rejected", reason };
-    } finally {
-      this.scope.signal = void 0;
-      clearTimeout3(this.overrunTimer);
-    }
-  }
-  /** Releases all locks at the same time, and returns the errors. */
-  async releaseAll(leave, { isUrgent }) {
-    const { cancellation } = this.plan;
-    let timer;
-    const limitWait = () => {
-      if (isUrgent || cancellation.isUrgent) {
-        timer ??= setTimeout3(() => this.stopAwaitingReleases(), UNLOCK_WAIT_MS);
-      }
-    };
-    cancellation.onStop = limitWait;
-    limitWait();
-    const releases = [];
-    for (const hold of this.holds) {
-      releases.push(leave(hold));
-      hold.lock.removeGuard(this);
-    }
-    const results = await Promise.allSettled(releases);
-    clearTimeout3(timer);
-    cancellation.onStop = void 0;
-    return results.filter((result) => result.status === "rejected").map(({ reason }) => reason);
-  }
-  stopAwaitingReleases() {
-    for (const { lock } of this.holds) {
-      lock.stopAwaitingRelease();
-    }
-  }
-  /** Returns or throws the result of a call whose work has begun. */
-  conclude(result, unlockErrors) {
-    const { loss, stopReason } = this;
-    const work = `the work under the lock ${this.holds[0].lock.key}`;
-    if (loss) {
-      const cause = result.status === "rejected" ? result.reason : loss;
-      throw new WorkInterrupted(
-        loss.reason,
-        `${work} was interrupted: ${messageOf(loss)}`,
-        { cause }
-      );
-    }
-    if (result.status === "rejected") {
-      const cause = result.reason;
-      if (stopReason) {
-        const text2 = `${work} was told to stop, and has failed: ${messageOf(cause)}`;
-        throw new WorkInterrupted(stopReason, text2, { cause });
-      }
-      if (cause instanceof TicketlockError) {
-        const text2 = `${work} has begun, but has failed: ${messageOf(cause)}`;
-        throw new WorkInterrupted(cause.reason, text2, { cause });
-      }
-      throw cause;
-    }
-    if (this.isJob && unlockErrors.length > 0) {
-      const [cause] = unlockErrors;
-      const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
-      throw new WorkUnconfirmed("UNCONFIRMED", text2, {
-        cause,
-        value: result.value
-      });
-    }
-    return result.value;
-  }
-};
-function mayPrecedeUnlock(error) {
-  return error instanceof LockLost && error.reason !== "EXPIRED" && error.reason !== "MAX_HOLD";
-}
-function messageWithKey(error, key) {
-  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
-}
-function warnOfOverrun(key) {
-  process.emitWarning(
-    `the work under the lock ${key} still runs ${OVERRUN_MS / 1e3} s after that lock was lost; it has to check its signal to stop`,
-    { code: "TICKETLOCK_WORK_GOES_ON" }
-  );
-}
-
-// ../../clients/typescript/src/leader.ts
-var PAUSE_MIN_MS = 100;
-var PAUSE_MAX_MS = 5e3;
-var STABLE_TERM_MS = 1e4;
-var FULL_LIMITS = [
-  "OUTBOX_FULL",
-  "OVERLOADED",
-  "QUEUE_FULL",
-  "TOO_MANY_CLAIMS",
-  "TOO_MANY_LOCKS",
-  "TOO_MANY_STREAMS",
-  "TOO_MANY_WAITERS"
-];
-var Term = class extends Run {
-  revocation;
-  onReleaseRequested({ by, message: message2 }) {
-    this.revocation ??= new TicketlockError(
-      "REVOKED",
-      `${by} asks for the lock: ${message2}`
-    );
-    this.tell(this.revocation);
-  }
-  /** Returns true if the leader queues again after this term, which has thrown `error` or has returned. */
-  shouldRepeat(error) {
-    if (this.stopReason || this.isReentry) {
-      return false;
-    }
-    if (this.workMs === void 0) {
-      return canSucceedLater(error);
-    }
-    return this.revocation !== void 0 || this.loss !== void 0;
-  }
-};
-async function lead(key, plan) {
-  let pauseMs2 = PAUSE_MIN_MS;
-  let hasRequestFailed = false;
-  for (; ; ) {
-    const term = new Term(plan);
-    let retryAfterMs = 0;
-    try {
-      const value = await term.execute();
-      if (!term.shouldRepeat()) {
-        return value;
-      }
-      warn(key, messageOf(term.revocation));
-    } catch (error) {
-      if (!term.shouldRepeat(error)) {
-        throw error;
-      }
-      if (term.workMs !== void 0 || term.revocation || !hasRequestFailed) {
-        warn(key, describe(error, term.revocation));
-      }
-      if (error instanceof TicketlockError) {
-        retryAfterMs = error.retryAfterMs ?? 0;
-      }
-    }
-    hasRequestFailed = term.workMs === void 0;
-    if ((term.workMs ?? 0) >= STABLE_TERM_MS) {
-      pauseMs2 = PAUSE_MIN_MS;
-    }
-    await pause(
-      retryAfterMs + pauseMs2 * (1 - Math.random() / 4),
-      plan.cancellation
-    );
-    pauseMs2 = Math.min(2 * pauseMs2, PAUSE_MAX_MS);
-  }
-}
-function canSucceedLater(error) {
-  if (error instanceof NotAcquired) {
-    return !isSkip(error);
-  }
-  if (error instanceof TicketlockError) {
-    return error instanceof LockLost || isTemporary(error) || FULL_LIMITS.includes(error.reason);
-  }
-  return false;
-}
-async function pause(milliseconds, cancellation) {
-  cancellation.throwIfStopped();
-  const controller = new AbortController();
-  cancellation.onStop = () => controller.abort();
-  await sleep(milliseconds, controller.signal);
-  cancellation.throwIfStopped();
-}
-function describe(error, revocation) {
-  if (revocation) {
-    const hasOnlyStopped = error === revocation || error instanceof Error && error.cause === revocation;
-    const text3 = messageOf(revocation);
-    return hasOnlyStopped ? text3 : `${text3}; then: ${describe(error)}`;
-  }
-  let text2 = messageOf(error);
-  if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
-    text2 += `; the work has thrown: ${messageOf(error.cause)}`;
-  }
-  return text2;
-}
-function warn(key, text2) {
-  process.emitWarning(`the candidate for ${key} queues again: ${text2}`, {
-    code: "TICKETLOCK_LEADER"
+function toLockInfo({
+  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
+}) {
+  const toTicket = ({
+    owner = "",
+    mode: mode2,
+    metadata
+  }) => ({
+    owner,
+    mode: mode2,
+    metadata: toRecord(metadata)
   });
+  return {
+    holders: holders.map((holder2) => ({
+      ...toTicket(holder2),
+      fencingToken: holder2.fencingToken ?? 0,
+      leaseLeftMs: holder2.leaseLeft ?? 0
+    })),
+    waiters: waiters.map((waiter2) => ({
+      ...toTicket(waiter2),
+      waitedMs: waiter2.waited ?? 0
+    })),
+    waitersTotal
+  };
 }
 
 // ../../clients/typescript/src/leases.ts
@@ -2936,17 +1556,17 @@ var Leases = class {
     ticket.leaseEnd = Math.max(ticket.leaseEnd, now + leaseMs + CLOCK_MS);
     ticket.margin?.onConfirmed(leaseMs);
     if (ticket.request.autoRenew) {
-      const pauseMs2 = this.pauseMs(ticket, ticket.heldUntil - sentAt);
-      ticket.renewFrom = sentAt + pauseMs2 / 2;
-      ticket.renewAt = sentAt + pauseMs2;
+      const pauseMs3 = this.pauseMs(ticket, ticket.heldUntil - sentAt);
+      ticket.renewFrom = sentAt + pauseMs3 / 2;
+      ticket.renewAt = sentAt + pauseMs3;
     }
     this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
   }
   /** Returns the time from the start of a lease to its renewal. */
   pauseMs({ margin }, leaseMs) {
     const thirdMs = leaseMs / 3;
-    const pauseMs2 = margin?.shorten(thirdMs, this.quietMs) ?? thirdMs;
-    return Math.max(RENEW_MS, pauseMs2);
+    const pauseMs3 = margin?.shorten(thirdMs, this.quietMs) ?? thirdMs;
+    return Math.max(RENEW_MS, pauseMs3);
   }
   /** Schedules a `renew` call, which also acknowledges a grant. */
   renew(ticket) {
@@ -3043,6 +1663,1012 @@ var Leases = class {
 };
 function isKeptByHeartbeats(ticket) {
   return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART2;
+}
+
+// ../../clients/typescript/src/liveness.ts
+import { getEventListeners } from "node:events";
+import { clearTimeout as clearTimeout2, setInterval as setInterval2, setTimeout as setTimeout2 } from "node:timers";
+var CHECK_MS = 250;
+var anchor;
+var unfinished = 0;
+function beginWork() {
+  unfinished += 1;
+  if (unfinished === 1) {
+    anchor ??= setInterval2(() => void 0, 36e5);
+    anchor.ref();
+  }
+}
+function endWork() {
+  unfinished -= 1;
+  if (unfinished === 0) {
+    anchor?.unref();
+  }
+}
+function keepAlive(work) {
+  beginWork();
+  return work.finally(endWork);
+}
+function endsWithin(work, milliseconds) {
+  const ended = new Promise((resolve2, reject) => {
+    const cancelTimeout = afterRunning(milliseconds, () => resolve2(false));
+    work.finally(cancelTimeout).then(() => resolve2(true), reject);
+  });
+  return keepAlive(ended);
+}
+function keepAliveForListeners(signal2) {
+  let timer;
+  let isOver = false;
+  const check = () => {
+    clearTimeout2(timer);
+    if (!isOver && getEventListeners(signal2, "abort").length > 0) {
+      timer = setTimeout2(check, CHECK_MS);
+    }
+  };
+  const add = signal2.addEventListener.bind(signal2);
+  signal2.addEventListener = (...parameters) => {
+    add(...parameters);
+    check();
+  };
+  return () => {
+    isOver = true;
+    check();
+  };
+}
+
+// ../../clients/typescript/src/lock.ts
+import { AsyncResource } from "node:async_hooks";
+import { randomBytes } from "node:crypto";
+import { setImmediate } from "node:timers";
+import { inspect as inspect3, isDeepStrictEqual } from "node:util";
+
+// ../../clients/typescript/src/options.ts
+import { inspect as inspect2 } from "node:util";
+var DURATION_MAX_MS = 315576e9;
+var CALL_BYTES = 128;
+var JOB_BYTES = 20;
+var ENTRY_BYTES = 12;
+var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
+var MISTAKES = /* @__PURE__ */ new Map([
+  ["ttl", "ttlMs"],
+  ["waitTimeout", "waitTimeoutMs"],
+  ["minHold", "minHoldMs"],
+  ["maxHold", "maxHoldMs"],
+  ["lockDelay", "lockDelayMs"],
+  ["timeout", "waitTimeoutMs"],
+  ["timeoutMs", "waitTimeoutMs"],
+  ["wait", "waitTimeoutMs"],
+  ["record_run", "recordRun"]
+]);
+var warnedKeyTypes = /* @__PURE__ */ new Set();
+function toRequest(key, options, now, waitMode) {
+  checkNames(options);
+  const permits = toCount("permits", options.permits);
+  const capacity = toCount("capacity", options.capacity);
+  const isShared = toFlag("shared", options.shared);
+  const hasPermits = permits !== void 0 || capacity !== void 0;
+  if (isShared && hasPermits) {
+    throw new TypeError(
+      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
+    );
+  }
+  const once3 = toOnce(options.once);
+  const sequence = toSequence(options.sequence);
+  const recordRun = toFlag("recordRun", options.recordRun);
+  let condition;
+  if (once3 !== void 0) {
+    condition = "once";
+  } else if (sequence !== void 0) {
+    condition = "sequence";
+  }
+  if (condition && (isShared || hasPermits)) {
+    throw new TypeError(
+      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
+    );
+  }
+  if ((condition || recordRun) && options.reentrant) {
+    throw new TypeError(
+      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``
+    );
+  }
+  const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
+  if (signal2 && typeof signal2.addEventListener !== "function") {
+    throw wrongType(
+      "signal",
+      signal2,
+      "an AbortSignal, such as `controller.signal`"
+    );
+  }
+  checkCallback("onQueued", onQueued);
+  checkCallback("onWaitDetails", onWaitDetails);
+  checkCallback("onContended", onContended);
+  checkCallback("onReleaseRequested", options.onReleaseRequested);
+  const waitMs = toWaitMs(options.waitTimeoutMs);
+  const metadata = toEntries(options.metadata);
+  const queueUpdates = Boolean(onQueued || onWaitDetails);
+  let mode2;
+  if (condition) {
+    mode2 = "EXCLUSIVE_JOB";
+  } else if (hasPermits) {
+    mode2 = "PERMITS";
+  } else if (isShared) {
+    mode2 = "SHARED";
+  }
+  const message2 = {
+    key,
+    requestId: void 0,
+    attach: void 0,
+    mode: mode2,
+    permits: hasPermits ? permits ?? 1 : void 0,
+    capacity,
+    ttl: toDuration("ttlMs", options.ttlMs, "INVALID_TTL") ?? 3e4,
+    waitTimeout: void 0,
+    onDisconnect: "GRACE",
+    lockDelay: toDuration(
+      "lockDelayMs",
+      withoutNaN(options.lockDelayMs),
+      "INVALID_LOCK_DELAY"
+    ),
+    maxHold: toLimit("maxHoldMs", options.maxHoldMs, "INVALID_MAX_HOLD"),
+    metadata,
+    events: queueUpdates || onContended ? { queueUpdates, contended: Boolean(onContended) } : void 0,
+    minHold: toDuration(
+      "minHoldMs",
+      withoutNaN(options.minHoldMs),
+      "INVALID_MIN_HOLD"
+    ),
+    newest: toFlag("newest", options.newest) || sequence !== void 0 || void 0,
+    clientRenews: true,
+    reportsDetach: true,
+    once: once3,
+    sequence,
+    recordRun,
+    enclosing: void 0
+  };
+  let bytes2 = CALL_BYTES + Buffer.byteLength(key);
+  if (condition || recordRun) {
+    bytes2 += JOB_BYTES + Buffer.byteLength(once3 ?? "");
+  }
+  if (metadata) {
+    for (const entry of metadata) {
+      bytes2 += ENTRY_BYTES + Buffer.byteLength(entry.key + entry.value);
+    }
+  }
+  return {
+    key,
+    message: message2,
+    bytes: bytes2,
+    waitEnd: waitMode === "wait" && waitMs > 0 ? now + waitMs : -Infinity,
+    autoRenew: toFlag("autoRenew", options.autoRenew) ?? true,
+    isForWork: false
+  };
+}
+function toOutcome(options, isJob2 = false) {
+  const isDefault = !isJob2 && Boolean(options) && typeof options !== "object";
+  const { success, note } = toObject(
+    "options",
+    isDefault ? void 0 : options
+  );
+  const isSuccess = toSuccess(success, isJob2);
+  let status;
+  if (isSuccess !== void 0) {
+    status = isSuccess ? "SUCCESS" : "FAILURE";
+  } else if (!isJob2) {
+    status = "SUCCESS";
+  }
+  return { status, note: note ? String(note) : void 0 };
+}
+function toSuccess(value, isJob2) {
+  if (value === void 0) {
+    return void 0;
+  }
+  if (typeof value === "object" && !(value instanceof Promise) && !isJob2) {
+    return value !== null;
+  }
+  return toFlag("success", value) ?? false;
+}
+function toObject(name, value) {
+  if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
+    throw wrongType(name, value, "an object");
+  }
+  return value ?? {};
+}
+function toText(name, value) {
+  if (typeof value === "string") {
+    return value;
+  }
+  if (value === void 0 || value === null || typeof value === "function") {
+    throw wrongType(name, value, "a string");
+  }
+  const text2 = String(value);
+  if (text2.startsWith("[object ")) {
+    throw wrongType(name, value, "a string");
+  }
+  return text2;
+}
+function toKey(value) {
+  const key = toText("key", value);
+  const type = Array.isArray(value) ? "array" : typeof value;
+  if (type !== "string" && !warnedKeyTypes.has(type)) {
+    warnedKeyTypes.add(type);
+    process.emitWarning(
+      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      { code: "TICKETLOCK_KEY_TYPE" }
+    );
+  }
+  return key;
+}
+function toFlag(name, value) {
+  if (value === void 0 || value === null || value === "") {
+    return void 0;
+  }
+  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
+  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
+    throw wrongType(name, value, "true or false");
+  }
+  return Boolean(value);
+}
+function toFencingToken(value) {
+  return toInteger(
+    "fencingToken",
+    value ?? NaN,
+    Number.MAX_SAFE_INTEGER,
+    "INVALID_TOKEN"
+  );
+}
+function toDuration(name, value, reason) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const milliseconds = toNumber(name, value, "a number of milliseconds");
+  if (!(milliseconds >= 0 && milliseconds <= DURATION_MAX_MS)) {
+    throw outOfRange(
+      name,
+      value,
+      reason,
+      "a finite number of milliseconds that is not negative"
+    );
+  }
+  return milliseconds;
+}
+function toLimit(name, value, reason) {
+  return typeof value === "number" && value > DURATION_MAX_MS ? void 0 : toDuration(name, value, reason);
+}
+function checkCallback(name, value) {
+  if (value && typeof value !== "function") {
+    throw wrongType(name, value, "a function");
+  }
+}
+function toWaitMs(value) {
+  if (value === null) {
+    return 0;
+  }
+  return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
+}
+function checkNames(options) {
+  for (const name in options) {
+    const meant = MISTAKES.get(name);
+    if (meant && !(meant in options)) {
+      MISTAKES.delete(name);
+      const alternative = name.startsWith("timeout") ? ", or `signal: AbortSignal.timeout(ms)` for the whole call" : "";
+      process.emitWarning(
+        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
+        { code: "TICKETLOCK_UNKNOWN_OPTION" }
+      );
+    }
+  }
+}
+function toOnce(value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  } else if (typeof value !== "string" || value === "") {
+    throw wrongType(
+      "once",
+      value,
+      'the id of the job as a string that is not empty, such as "2026-12-24"'
+    );
+  }
+  if (value.includes("$(") || value.includes("%F")) {
+    process.emitWarning(
+      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      { code: "TICKETLOCK_UNEXPANDED_ID" }
+    );
+  }
+  return value;
+}
+function toSequence(value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const number = toNumber(
+    "sequence",
+    value,
+    "a whole number, such as the number of the build"
+  );
+  if (!Number.isSafeInteger(number) || number < 0) {
+    throw outOfRange(
+      "sequence",
+      value,
+      "INVALID_JOB",
+      "a whole number from 0 to 2^53 - 1"
+    );
+  }
+  return number;
+}
+function toCount(name, value) {
+  if (value === void 0 || value === null) {
+    return void 0;
+  }
+  const count = Math.floor(toNumber(name, value, "a whole number"));
+  return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
+}
+function withoutNaN(value) {
+  return Number.isNaN(value) ? void 0 : value;
+}
+function toInteger(name, value, max, reason) {
+  const number = toNumber(name, value, "a whole number");
+  if (!Number.isInteger(number) || number < 1 || number > max) {
+    throw outOfRange(name, value, reason, "a positive whole number");
+  }
+  return number;
+}
+function toNumber(name, value, expected) {
+  const isNumericText = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
+  if (typeof value !== "number" && typeof value !== "bigint" && !isNumericText) {
+    throw wrongType(name, value, expected);
+  }
+  return Number(value);
+}
+function toEntries(metadata) {
+  if (!metadata) {
+    return void 0;
+  } else if (Symbol.iterator in toObject("metadata", metadata)) {
+    throw wrongType(
+      "metadata",
+      metadata,
+      "a plain object, such as the result of Object.fromEntries"
+    );
+  }
+  return Object.entries(metadata).map(([key, value]) => ({
+    key,
+    value: toText(`metadata.${key}`, value ?? "")
+  }));
+}
+function wrongType(name, value, expected) {
+  return new TypeError(
+    `${name}: expected ${expected}, but got ${inspect2(value, { depth: -1, maxStringLength: 40 })}`
+  );
+}
+function outOfRange(name, value, reason, expected) {
+  return new TicketlockError(
+    reason,
+    `${name}: ${value} is out of range; expected ${expected}`,
+    { metadata: { field: name } }
+  );
+}
+
+// ../../clients/typescript/src/tasks.ts
+import { AsyncLocalStorage } from "node:async_hooks";
+var ENCLOSING_KEYS_MAX = 100;
+var ENCLOSING_BYTES_MAX = 6 * 1024;
+var Scope = class {
+  constructor(client) {
+    this.client = client;
+    dropEndedScopes(this);
+  }
+  client;
+  /** In the order in which they were acquired. */
+  holds = [];
+  holdsByKey = /* @__PURE__ */ new Map();
+  /** The stop signal, while the work of the safe form runs. */
+  signal;
+  outer = currentScope();
+  get hasEnded() {
+    return !this.signal && this.holds.every(({ users }) => users === 0);
+  }
+  add(hold) {
+    this.holds.push(hold);
+    this.holdsByKey.set(hold.lock.key, hold);
+  }
+};
+var scopes = new AsyncLocalStorage();
+function currentScope() {
+  return scopes.getStore();
+}
+function findHold(client, key) {
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    const hold = scope.holdsByKey.get(key);
+    if (scope.client === client && hold && hold.users > 0) {
+      return hold;
+    }
+  }
+  return void 0;
+}
+function enclosingKeys(client, scope) {
+  const keys = [];
+  let bytes2 = 0;
+  for (const key of heldKeysOutwards(client, scope)) {
+    bytes2 += Buffer.byteLength(key);
+    if (keys.length === ENCLOSING_KEYS_MAX || bytes2 > ENCLOSING_BYTES_MAX) {
+      break;
+    }
+    keys.push(key);
+  }
+  return keys.reverse();
+}
+function* heldKeysOutwards(client, innermost) {
+  for (let scope = innermost; scope; scope = scope.outer) {
+    if (scope.client !== client) {
+      continue;
+    }
+    for (let index = scope.holds.length - 1; index >= 0; index--) {
+      const { lock } = scope.holds[index];
+      if (lock.isHeld) {
+        yield lock.key;
+      }
+    }
+  }
+}
+function enclosingSignals() {
+  const signals = [];
+  for (let scope = currentScope(); scope; scope = scope.outer) {
+    if (scope.signal) {
+      signals.push(scope.signal);
+    }
+  }
+  return signals;
+}
+function inScope(scope, work) {
+  return scope === currentScope() ? work() : scopes.run(scope, work);
+}
+function outsideOfScopes(work) {
+  return inScope(void 0, work);
+}
+function dropEndedScopes(scope) {
+  while (scope.outer) {
+    if (scope.outer.hasEnded) {
+      scope.outer.holds.length = 0;
+      scope.outer.holdsByKey.clear();
+      scope.outer = scope.outer.outer;
+    } else {
+      scope = scope.outer;
+    }
+  }
+}
+
+// ../../clients/typescript/src/lock.ts
+var LEAVE_MS = 5e3;
+var REQUEST_ID_BYTES = 16;
+var Pending = class {
+  resolve;
+  reject;
+  promise = new Promise((resolve2, reject) => {
+    this.resolve = resolve2;
+    this.reject = reject;
+  });
+};
+var Lock = class {
+  /** Higher than all earlier tokens of this key. Resources should refuse writes with a smaller token than the highest one that they have seen. */
+  fencingToken = 0;
+  /** With permits: a number from 0 to capacity - 1 that no other holder has. */
+  slot;
+  /** With permits of a pool: the first of `members`. */
+  member;
+  /** With permits of a pool: the names of the members that no other holder has, one for each permit. Otherwise, it is empty. */
+  members = [];
+  owner;
+  connection;
+  ticket;
+  options;
+  grant = new Pending();
+  state = "waiting";
+  loss;
+  /** What `onWaitDetails` was last told. The server repeats it with each position. */
+  waitDetails;
+  /** The client was closed while the lock was held. The signal reports that, but `unlock` does not. */
+  isClosed = false;
+  guards;
+  /** Set if `close` has left the lock to its guards. Only the signal reports it. */
+  closeNotice;
+  /** The release has reported neither a success nor a failure. */
+  lacksOutcome = false;
+  /** The job's own callback has ended before a re-entry, so the release reports a failure. */
+  hasJobFailed = false;
+  /** Only created if the application asks for the signal, because it costs more than the rest of a lock. */
+  controller;
+  /** Ends the time for which the listeners of the signal keep the process alive. */
+  letProcessEnd;
+  /** The listener of `options.signal`, which cancels the wait. */
+  cancel;
+  /** The result of the release or hand-over that a caller waits for. */
+  releasing;
+  /** The results of the calls of `extend` that are in progress. */
+  extensions;
+  /** Ends the time for which a release in the background keeps the process alive. */
+  onLeft;
+  /** @internal Sends the request. */
+  constructor(owner, connection, request2, options) {
+    this.owner = owner;
+    this.connection = connection;
+    this.options = keptOptions(options);
+    this.ticket = new Ticket(request2, newRequestId(), this);
+    const { signal: signal2 } = options;
+    if (signal2 !== void 0 && signal2 !== null) {
+      this.cancel = () => this.giveUp(signal2.reason);
+      signal2.addEventListener("abort", this.cancel);
+    }
+    owner.locks.add(this);
+    beginWork();
+    connection.session.lock(this.ticket);
+    connection.wake();
+  }
+  /** @internal Has no value if the session had no room for the request. */
+  get granted() {
+    return this.grant.promise;
+  }
+  /** @internal */
+  get isJob() {
+    return isJob(this.ticket.request.message);
+  }
+  get key() {
+    return this.ticket.request.key;
+  }
+  /** The smallest token that was valid for the key at the grant. For an exclusive lock, it is `fencingToken`. */
+  get lowestValid() {
+    return this.ticket.lowestValid;
+  }
+  /** How the previous holder has ended. The status is `UNSPECIFIED` unless this request was already waiting at that time. */
+  get previousOutcome() {
+    return { status: "UNSPECIFIED", note: "", ...this.ticket.previousOutcome };
+  }
+  /** True if the lock is certainly held at this moment. */
+  get isHeld() {
+    return this.validForMs > 0;
+  }
+  /** The time for which the lock is certainly held without another renewal. */
+  get validForMs() {
+    if (this.state !== "held" || this.ticket.phase !== "held") {
+      return 0;
+    }
+    return Math.max(0, this.ticket.heldUntil - clock());
+  }
+  /**
+   * Aborted with a `LockLost` error if the lock is lost, or its client is closed. Pass it to everything that must end then, such as `fetch`.
+   * Its listeners keep the process alive.
+   */
+  get signal() {
+    if (!this.controller) {
+      this.controller = new AbortController();
+      const reason = this.closeNotice ?? this.loss;
+      if (reason) {
+        this.controller.abort(reason);
+      } else if (this.state === "held") {
+        this.letProcessEnd = keepAliveForListeners(this.controller.signal);
+      }
+    }
+    return this.controller.signal;
+  }
+  /**
+   * Releases the lock, and tells the next holder whether the work was successful. Throws `LockLost` if it was lost before. After
+   * `Unavailable`, the release continues in the background. A job only counts as done after `unlock({ success: true })`.
+   */
+  unlock(options) {
+    try {
+      return this.finish(toOutcome(options, this.isJob));
+    } catch (error) {
+      return this.finish(void 0).then(() => Promise.reject(error));
+    }
+  }
+  /**
+   * Like `unlock`, but returns false if there was nothing to release, because the lock was released or lost before. For a job,
+   * `success: true` throws `LockLost` as `unlock` does.
+   */
+  async release(options) {
+    const isFirst = this.state === "held";
+    try {
+      await this.unlock(options);
+    } catch (error) {
+      if (error instanceof LockLost && !(this.isJob && options?.success)) {
+        return false;
+      }
+      throw error;
+    }
+    return isFirst;
+  }
+  /** Starts a new lease now, optionally with a new length. The lock never ends earlier for it. Throws `LockLost` if it has ended. */
+  async extend(ttlMs) {
+    this.checkHeld();
+    const ttl = toDuration("ttlMs", ttlMs, "INVALID_TTL");
+    const renewal = this.connection.session.extend(this.ticket, ttl);
+    const result = new Pending();
+    this.extensions ??= /* @__PURE__ */ new Map();
+    this.extensions.set(renewal, result);
+    this.connection.wake();
+    let isAnswered;
+    try {
+      isAnswered = await endsWithin(result.promise, this.owner.timeoutMs);
+    } finally {
+      this.extensions.delete(renewal);
+    }
+    if (!isAnswered) {
+      throw noResponse();
+    }
+    this.checkHeld();
+  }
+  /** The same as `extend` without a new length. */
+  renew() {
+    return this.extend();
+  }
+  /**
+   * Hands the lock over with a new lease, and waits for the server to confirm. Returns the fencing token, with which any
+   * client can call `renew` and `unlockToken`. The renewals also stop if this throws `Unavailable`.
+   */
+  async handOver() {
+    this.startDetach();
+    this.releasing = new Pending();
+    beginWork();
+    await this.releasing.promise;
+    return this.fencingToken;
+  }
+  /**
+   * Like `handOver`, but only blocks until the message is sent. The end of the process waits for the response. Each takes at most 5 s.
+   *
+   * The message is sent in the background if no server is connected, if threads are forbidden, or if the client's certificate is in your
+   * own `secureContext`. If the process ends without a response, the lock may not count as detached.
+   */
+  detach() {
+    this.startDetach();
+    const { key, fencingToken } = this;
+    this.connection.sendNow(RENEW, {
+      items: [{ key, fencingToken, detach: true }]
+    });
+    return fencingToken;
+  }
+  startDetach() {
+    this.checkHeld();
+    this.connection.session.detach(this.ticket);
+    this.end();
+    this.leaveInBackground();
+  }
+  /**
+   * Releases the lock at the end of an `await using` block. If no server responds, that continues in the background. It reports no outcome,
+   * so end the block of a job with `await lock.unlock({ success: true })`.
+   */
+  [Symbol.asyncDispose]() {
+    return this.finish(void 0).catch(ignoreUnavailable);
+  }
+  /** @internal The other fields lead to the token and to request ids. */
+  toJSON() {
+    return {
+      key: this.key,
+      fencingToken: this.fencingToken,
+      isHeld: this.isHeld
+    };
+  }
+  /** @internal */
+  [inspect3.custom]() {
+    return this.toJSON();
+  }
+  /** Releases the lock or leaves the queue in the background, as `close` does. A holder is told first. */
+  leave() {
+    if (this.state === "waiting") {
+      this.giveUp(closed());
+    } else if (this.state === "held") {
+      this.isClosed = true;
+      this.end(
+        new LockLost(
+          "CLOSED",
+          `the client was closed, so the lock ${this.key} is released`
+        )
+      );
+      this.connection.session.unlock(this.ticket, void 0, clock());
+      this.leaveInBackground();
+    }
+  }
+  /** @internal Fails a waiting request with this error, and leaves the queue in the background. */
+  giveUp(error) {
+    this.endWait(() => {
+      this.grant.reject(error);
+      if (this.ticket.phase !== "unlocking" && this.ticket.phase !== "ended") {
+        this.connection.session.cancel(this.ticket);
+        this.leaveInBackground();
+      }
+    });
+  }
+  /** @internal */
+  addGuard(guard) {
+    this.guards ??= /* @__PURE__ */ new Set();
+    this.guards.add(guard);
+    if (this.loss) {
+      guard.onLost(this.loss, this.key);
+    }
+  }
+  /** @internal */
+  removeGuard(guard) {
+    this.guards?.delete(guard);
+    if (this.closeNotice) {
+      this.onClientClosed();
+    }
+  }
+  /** @internal Call this when the last callback under the lock has ended. */
+  onUnused() {
+    if (this.loss) {
+      this.connection.session.onWorkEnded(this.ticket);
+      this.connection.wake();
+    }
+  }
+  /** @internal Like `leave`, but a lock with guards stays held, and only aborts its signal. */
+  onClientClosed() {
+    if (this.state === "held" && this.guards?.size) {
+      this.closeNotice ??= new LockLost(
+        "CLOSED",
+        `the client was closed, so the work under the lock ${this.key} has to end`
+      );
+      outsideOfScopes(() => this.controller?.abort(this.closeNotice));
+    } else {
+      this.leave();
+    }
+  }
+  /** @internal Stops renewing a lock whose work has outlasted `close`. */
+  leaveToLease() {
+    if (this.state === "held") {
+      this.connection.session.forget(this.ticket);
+      const text2 = `the client was closed, so the lock ${this.key} ends with its lease`;
+      this.end(new LockLost("CLOSED", text2));
+    }
+  }
+  /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
+  stopAwaitingRelease() {
+    if (this.state === "releasing" && this.releasing) {
+      const text2 = `no server has confirmed the release of ${this.key} yet`;
+      this.settleRelease(new Unavailable("UNAVAILABLE", text2));
+      this.leaveInBackground();
+    }
+  }
+  /** @internal Gives the lock up if its lease has ended. After a stall, the timer for that may not have run yet. */
+  checkLease() {
+    if (this.ticket.phase === "held" && !this.isHeld) {
+      this.onEnded(this.connection.session.expire(this.ticket, clock()));
+      this.connection.wake();
+    }
+  }
+  /** @internal */
+  checkHeld() {
+    if (this.isHeld) {
+      return;
+    }
+    const text2 = `the lock ${this.key} has ended`;
+    if (this.state === "held") {
+      throw this.withStall(new LockLost(this.ticket.expiryReason, text2));
+    }
+    throw this.loss ?? new LockLost("EXPIRED", text2);
+  }
+  /** @internal Throws the loss that `unlock` does not report. */
+  checkNotClosed() {
+    if (this.isClosed) {
+      throw this.loss;
+    }
+  }
+  /** @internal Makes the release report a failure, whatever outcome a re-entry passes. */
+  failJob() {
+    this.hasJobFailed = true;
+  }
+  /** @internal Releases the lock with this outcome. A call during a release waits for that release. */
+  finish(outcome2) {
+    if (this.hasJobFailed) {
+      outcome2 = { status: "FAILURE", note: outcome2?.note };
+    }
+    const isJobSuccess = this.isJob && outcome2?.status === "SUCCESS";
+    if (isJobSuccess && this.lacksOutcome) {
+      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
+      return Promise.reject(new TypeError(problem));
+    }
+    if (this.state === "ended") {
+      if (this.loss && (!this.isClosed || isJobSuccess)) {
+        return Promise.reject(this.loss);
+      }
+      return Promise.resolve();
+    }
+    if (!this.releasing) {
+      if (this.state === "held" && !outcome2?.status) {
+        this.lacksOutcome = true;
+      }
+      this.releasing = new Pending();
+      this.state = "releasing";
+      this.letProcessEnd?.();
+      beginWork();
+      this.connection.session.unlock(this.ticket, outcome2, clock());
+      this.connection.wake();
+    }
+    return this.releasing.promise;
+  }
+  /** @internal */
+  onNotification(notification) {
+    switch (notification.kind) {
+      case "granted":
+        return this.onGranted();
+      case "unlocked":
+      case "lost":
+        return this.onEnded(notification.error);
+      case "queued":
+        return this.onQueued(notification.ahead, notification.details);
+      case "full":
+        return this.endWait(() => this.grant.resolve(void 0));
+      case "failed":
+        return this.endWait(() => this.grant.reject(notification.error));
+      case "overdue":
+        return this.settleRelease(notification.error);
+      case "contended":
+        return this.callLater(
+          () => this.options.onContended?.(notification.waiters)
+        );
+      case "releaseRequested":
+        return this.callLater(
+          () => this.onReleaseRequested(notification.request)
+        );
+      case "extended": {
+        const result = this.extensions?.get(notification.renewal);
+        if (notification.error) {
+          result?.reject(notification.error);
+        } else {
+          result?.resolve();
+        }
+      }
+    }
+  }
+  /** Tells the application about its wait. A callback can end the wait, and one that throws fails the request with its error. */
+  onQueued(ahead, details) {
+    try {
+      if (this.state === "waiting") {
+        this.options.onQueued?.(ahead);
+      }
+      if (this.state === "waiting" && !isDeepStrictEqual(details, this.waitDetails)) {
+        this.waitDetails = details;
+        this.options.onWaitDetails?.(toWaitDetails(details));
+      }
+    } catch (error) {
+      this.giveUp(error);
+    }
+  }
+  onReleaseRequested(request2) {
+    this.guards?.forEach((guard) => guard.onReleaseRequested(request2));
+    this.options.onReleaseRequested?.(request2);
+  }
+  onGranted() {
+    if (this.state !== "waiting") {
+      return;
+    }
+    this.stopWaiting();
+    this.state = "held";
+    this.fencingToken = this.ticket.token;
+    this.slot = this.ticket.slot;
+    this.member = this.ticket.members[0];
+    this.members = this.ticket.members;
+    if (this.options.onContended || this.options.onReleaseRequested) {
+      this.signal.addEventListener("abort", () => void 0);
+    }
+    this.grant.resolve(this);
+  }
+  onEnded(error) {
+    if (error instanceof LockLost) {
+      error = this.withStall(error);
+    }
+    this.onLeft?.();
+    if (this.state !== "ended") {
+      this.end(error instanceof LockLost ? error : void 0);
+    }
+    this.settleRelease(error);
+  }
+  /** Returns the loss, with another message if a stall of this program explains it. */
+  withStall(loss) {
+    if (loss.reason !== "EXPIRED" && loss.reason !== "DISCONNECTED") {
+      return loss;
+    }
+    const { heldUntil, ttlMs, grantedMs } = this.ticket;
+    const lease = { start: heldUntil - (ttlMs || grantedMs), end: heldUntil };
+    const stallMs = this.connection.stalls.during(lease, clock());
+    if (stallMs === void 0) {
+      return loss;
+    }
+    const seconds = Math.floor(stallMs / 10) / 100;
+    const text2 = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
+    return new LockLost(
+      loss.reason,
+      `${text2}; its event loop was blocked, or its process could not run`
+    );
+  }
+  /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
+  settleRelease(error) {
+    const release2 = this.releasing;
+    if (!release2) {
+      return;
+    }
+    this.releasing = void 0;
+    endWork();
+    if (error) {
+      release2.reject(error);
+    } else {
+      release2.resolve();
+    }
+  }
+  /** Runs a callback after the application has received the lock, because the callback probably uses the lock. */
+  callLater(callback) {
+    const callIfHeld = () => {
+      if (this.state === "held") {
+        callback();
+      }
+    };
+    this.grant.promise.then(
+      () => setImmediate(callIfHeld),
+      () => void 0
+    );
+  }
+  /** Ends the wait without a lock, unless it is already over. `settle` gives the caller its result. */
+  endWait(settle) {
+    if (this.state === "waiting") {
+      this.stopWaiting();
+      this.end();
+      settle();
+    }
+  }
+  stopWaiting() {
+    endWork();
+    if (this.cancel) {
+      this.options.signal?.removeEventListener("abort", this.cancel);
+    }
+  }
+  /** Keeps the process alive until a server has confirmed the release or cancellation, but at most for `LEAVE_MS`. */
+  leaveInBackground() {
+    this.connection.wake();
+    const left = new Promise((resolve2) => {
+      this.onLeft = resolve2;
+    });
+    void endsWithin(left, LEAVE_MS);
+  }
+  end(loss) {
+    this.state = "ended";
+    this.loss = loss;
+    this.owner.locks.delete(this);
+    this.letProcessEnd?.();
+    this.extensions?.forEach((result) => result.resolve());
+    if (loss) {
+      this.guards?.forEach((guard) => guard.onLost(loss, this.key));
+      outsideOfScopes(() => this.controller?.abort(loss));
+    }
+  }
+};
+function ignoreUnavailable(error) {
+  if (!(error instanceof Unavailable)) {
+    throw error;
+  }
+}
+function keptOptions(options) {
+  const bind = (callback) => {
+    if (!callback) {
+      return callback;
+    }
+    return AsyncResource.bind(
+      (value) => outsideOfScopes(() => callback.call(options, value))
+    );
+  };
+  const { signal: signal2, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
+  return {
+    signal: signal2,
+    onQueued: bind(onQueued),
+    onWaitDetails: bind(onWaitDetails),
+    onContended: bind(onContended),
+    onReleaseRequested: bind(onReleaseRequested)
+  };
+}
+var randomPool = Buffer.alloc(0);
+var randomUsed = 0;
+function newRequestId() {
+  if (randomUsed === randomPool.length) {
+    randomPool = randomBytes(256 * REQUEST_ID_BYTES);
+    randomUsed = 0;
+  }
+  const start = randomUsed;
+  randomUsed += REQUEST_ID_BYTES;
+  return randomPool.subarray(start, randomUsed);
 }
 
 // ../../clients/typescript/src/metadata.ts
@@ -3337,7 +2963,7 @@ var Dialer = class {
     try {
       socket = way === "proxy" ? await this.tunnel() : await this.connectTo(this.endpoint);
     } catch (error) {
-      this.problemsOfWays.set(way, describe2(error));
+      this.problemsOfWays.set(way, describe(error));
       throw error;
     }
     this.checkNeeded();
@@ -3394,7 +3020,7 @@ var Dialer = class {
 function otherWay(way) {
   return way === "proxy" ? "direct" : "proxy";
 }
-function describe2(error) {
+function describe(error) {
   const causes = error.errors ?? [error];
   return causes.map(describeCause).join("; ");
 }
@@ -3783,7 +3409,7 @@ var Transport = class {
     this.fail(new Error("the connection was closed"));
   };
   fail = (error) => {
-    const problems = [describe2(error)];
+    const problems = [describe(error)];
     const explanation = this.goaway ?? this.remedyFor(error);
     if (explanation) {
       problems.push(explanation);
@@ -4139,7 +3765,7 @@ var Calls = class {
 };
 
 // ../../clients/typescript/src/connection.ts
-import { clearTimeout as clearTimeout4, setImmediate as setImmediate3, setTimeout as setTimeout4 } from "node:timers";
+import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
 
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
@@ -4281,10 +3907,10 @@ var Connection = class {
   /** Makes `onTimer` run by this time at the latest. */
   setTimer(at, now) {
     if (at < this.timerAt) {
-      clearTimeout4(this.timer);
+      clearTimeout3(this.timer);
       this.timerAt = at;
       const delayMs = Math.min(Math.max(1, at - now), PING_MS);
-      this.timer = setTimeout4(this.onTimer, Math.ceil(delayMs)).unref();
+      this.timer = setTimeout3(this.onTimer, Math.ceil(delayMs)).unref();
       this.stalls.expectTimer(now + delayMs, now);
     }
   }
@@ -5676,6 +5302,471 @@ var Partitions = class {
   }
 };
 
+// ../../clients/typescript/src/work/group.ts
+import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
+
+// ../../clients/typescript/src/work/ending.ts
+var LATER_LOSSES = ["EXPIRED", "MAX_HOLD"];
+function judgeRelease(key, loss, unlockError) {
+  if (loss) {
+    return { kind: "lost", key, loss };
+  }
+  if (unlockError === void 0) {
+    return { kind: "held", key };
+  }
+  if (unlockError instanceof LockLost && !LATER_LOSSES.includes(unlockError.reason)) {
+    return { kind: "lost", key, loss: unlockError };
+  }
+  return { kind: "unconfirmed", key, cause: unlockError };
+}
+function conclude({ result, stop, releases, isJob: isJob2 }) {
+  if (result.kind === "refused") {
+    throw result.error;
+  }
+  const { key } = releases[0];
+  const loss = firstLoss(releases);
+  if (loss) {
+    const cause = result.kind === "threw" ? result.error : loss;
+    const text2 = `the work under the lock ${key} was interrupted: ${messageOf(loss)}`;
+    throw new WorkInterrupted(loss.reason, text2, { cause });
+  }
+  if (result.kind === "threw") {
+    const cause = result.error;
+    if (stop) {
+      const text2 = `the work under the lock ${key} was told to stop, and has failed: ${messageOf(cause)}`;
+      throw new WorkInterrupted(stop, text2, { cause });
+    }
+    if (cause instanceof TicketlockError) {
+      const text2 = `the work under the lock ${key} has begun, but has failed: ${messageOf(cause)}`;
+      throw new WorkInterrupted(cause.reason, text2, { cause });
+    }
+    throw cause;
+  }
+  const { value } = result;
+  const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
+  if (isJob2 && unconfirmed) {
+    const { cause } = unconfirmed;
+    const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
+    throw new WorkUnconfirmed("UNCONFIRMED", text2, { cause, value });
+  }
+  return value;
+}
+function queuesAgain(ending) {
+  if (ending.stop || ending.isReentry) {
+    return false;
+  }
+  if (ending.result.kind === "refused") {
+    return isRetryable(ending.result.error);
+  }
+  return Boolean(ending.revocation ?? firstLoss(ending.releases));
+}
+function firstLoss(releases) {
+  return releases.find((it) => it.kind === "lost")?.loss;
+}
+
+// ../../clients/typescript/src/work/group.ts
+var UNLOCK_WAIT_MS = 250;
+var LockGroup = class {
+  constructor(plan, stop) {
+    this.plan = plan;
+    this.stop = stop;
+    this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
+  }
+  plan;
+  stop;
+  /** The task holds one of the keys already, and the call is allowed to enter it again. */
+  isReentry = false;
+  isJob;
+  /** Unlike the scope, this includes the re-entries. */
+  holds = [];
+  waitLimit;
+  get locks() {
+    return this.holds.map(({ lock }) => lock);
+  }
+  /** Throws if the task has a lock for one of the keys that it cannot re-enter. */
+  checkReentries() {
+    for (const request2 of this.plan.requests) {
+      this.holdToReenter(request2)?.checkReentry(request2);
+    }
+  }
+  /** Returns false if the lock has to be requested instead. */
+  reenter(request2) {
+    const hold = this.holdToReenter(request2);
+    if (hold) {
+      hold.reenter(request2);
+      this.guard(hold);
+    }
+    return hold !== void 0;
+  }
+  /** Waits for a lock, which the caller must pass to `add`. */
+  request(request2) {
+    const { client, callbacks, requests } = this.plan;
+    const granted = client.acquire(request2, callbacks, this.stop);
+    if (requests.length === 1) {
+      return granted;
+    }
+    return granted.catch((error) => {
+      throw this.withKey(error, request2.key);
+    });
+  }
+  add(request2, lock) {
+    const hold = new Hold(lock, request2);
+    this.stop.scope.add(hold);
+    this.guard(hold);
+  }
+  /** Reports the leases that have ended during a stall, before their timer could run. */
+  checkLeases() {
+    for (const { lock } of this.holds) {
+      lock.checkLease();
+    }
+  }
+  /** Starts all unlocks at once. The promises are never rejected. */
+  release(result) {
+    const { loss } = this.stop;
+    return this.holds.map((hold) => {
+      const { key } = hold.lock;
+      const unlock = this.leave(hold, result);
+      hold.lock.removeGuard(this.stop);
+      return unlock.then(
+        () => judgeRelease(key, loss),
+        (error) => judgeRelease(key, loss, error)
+      );
+    });
+  }
+  /** Lets the releases end soon, as unconfirmed if no server answers. */
+  limitWait() {
+    this.waitLimit ??= setTimeout4(() => {
+      for (const { lock } of this.holds) {
+        lock.stopAwaitingRelease();
+      }
+    }, UNLOCK_WAIT_MS);
+  }
+  clearWaitLimit() {
+    clearTimeout4(this.waitLimit);
+  }
+  holdToReenter({ key }) {
+    const { client, isReentrant } = this.plan;
+    const hold = isReentrant ? findHold(client, key) : void 0;
+    this.isReentry ||= hold !== void 0;
+    return hold;
+  }
+  guard(hold) {
+    this.holds.push(hold);
+    hold.lock.addGuard(this.stop);
+  }
+  leave(hold, result) {
+    if (result.kind === "refused") {
+      return hold.leaveWithoutOutcome();
+    }
+    if (result.kind === "threw" || this.stop.loss) {
+      return hold.leaveWithFailure(this.isJob);
+    }
+    return hold.leaveWithSuccess(this.isJob);
+  }
+  /** The server's message does not say which of several keys it means. */
+  withKey(error, key) {
+    const isFromServer = error instanceof TicketlockError && error.constructor === TicketlockError && !this.stop.signal.aborted;
+    if (!isFromServer) {
+      return error;
+    }
+    return new TicketlockError(error.reason, messageWithKey(error, key), error);
+  }
+};
+
+// ../../clients/typescript/src/work/stop.ts
+import { clearTimeout as clearTimeout5, setTimeout as setTimeout5 } from "node:timers";
+var OVERRUN_MS = 5e3;
+var Stop = class {
+  constructor(plan) {
+    this.plan = plan;
+    this.scope = new Scope(plan.client);
+  }
+  plan;
+  /** The first loss of one of the locks. */
+  loss;
+  revocation;
+  requested;
+  /** Has the signal while the work runs, so that nested runs find it. */
+  scope;
+  controller = new AbortController();
+  /** The same as `signal.aborted`. In Node.js 20, each signal has a hidden class of its own, so reading its fields is slow. */
+  isTold = false;
+  overrunTimer;
+  get signal() {
+    return this.controller.signal;
+  }
+  /** Only the first reason counts. */
+  tell(reason) {
+    this.isTold = true;
+    outsideOfScopes(() => this.controller.abort(reason));
+    this.requested?.giveUp(this.signal.reason);
+  }
+  throwIfTold() {
+    if (this.isTold) {
+      throw this.signal.reason;
+    }
+  }
+  beginWork(work) {
+    const { scope, signal: signal2 } = this;
+    scope.signal = signal2;
+    return inScope(scope, () => work(signal2));
+  }
+  endWork() {
+    this.scope.signal = void 0;
+    clearTimeout5(this.overrunTimer);
+  }
+  onLost(loss, key) {
+    if (this.plan.requests.length > 1) {
+      loss = new LockLost(loss.reason, messageWithKey(loss, key), loss);
+    }
+    this.loss ??= loss;
+    const isWorking = this.scope.signal !== void 0;
+    if (isWorking) {
+      this.overrunTimer ??= setTimeout5(warnOfOverrun, OVERRUN_MS, key).unref();
+    }
+    this.tell(loss);
+  }
+  onReleaseRequested({ by, message: message2 }) {
+    if (this.plan.isLeader) {
+      const text2 = `${by} asks for the lock: ${message2}`;
+      this.revocation ??= new TicketlockError("REVOKED", text2);
+      this.tell(this.revocation);
+    }
+  }
+};
+function warnOfOverrun(key) {
+  process.emitWarning(
+    `the work under the lock ${key} still runs ${OVERRUN_MS / 1e3} s after that lock was lost; it has to check its signal to stop`,
+    { code: "TICKETLOCK_WORK_GOES_ON" }
+  );
+}
+
+// ../../clients/typescript/src/work/attempt.ts
+async function attempt(plan, cancellation) {
+  const stop = new Stop(plan);
+  const group = new LockGroup(plan, stop);
+  let result;
+  let beganAt;
+  cancellation.onCause = ({ error }) => stop.tell(error);
+  try {
+    group.checkReentries();
+    for (const request2 of plan.requests) {
+      cancellation.throwIfCancelled();
+      if (!group.reenter(request2)) {
+        group.add(request2, await group.request(request2));
+      }
+    }
+    if (group.isReentry) {
+      await Promise.resolve();
+    }
+    group.checkLeases();
+    stop.throwIfTold();
+    beganAt = clock();
+    const value = await stop.beginWork(
+      (signal2) => plan.work(group.locks, signal2)
+    );
+    result = { kind: "returned", value };
+  } catch (error) {
+    result = { kind: beganAt === void 0 ? "refused" : "threw", error };
+  }
+  stop.endWork();
+  let workMs = 0;
+  if (beganAt !== void 0) {
+    workMs = clock() - beganAt;
+    group.checkLeases();
+  }
+  const { cause } = cancellation;
+  const limitWaitIfUrgent = () => {
+    if (cancellation.isUrgent || result.kind === "refused") {
+      group.limitWait();
+    }
+  };
+  cancellation.onCause = limitWaitIfUrgent;
+  limitWaitIfUrgent();
+  const releases = [];
+  for (const release2 of group.release(result)) {
+    releases.push(await release2);
+  }
+  cancellation.onCause = void 0;
+  group.clearWaitLimit();
+  return {
+    result,
+    stop: cause?.reason,
+    revocation: stop.revocation,
+    releases,
+    isJob: group.isJob,
+    isReentry: group.isReentry,
+    workMs
+  };
+}
+
+// ../../clients/typescript/src/work/cancellation.ts
+var Cancellation = class {
+  /** The first of the causes. */
+  cause;
+  /** A signal has fired, so the caller wants its result soon. */
+  isUrgent = false;
+  /** Called with `cause` after each cause. The current step of the call sets it. */
+  onCause;
+  unsubscribes = [];
+  onDisposed;
+  constructor(signal2) {
+    if (signal2) {
+      this.follow(signal2, () => signal2.reason);
+    }
+    for (const enclosing of enclosingSignals()) {
+      this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
+    }
+  }
+  onClientClosed() {
+    this.cause ??= { reason: "CLOSED", error: closed() };
+    this.onCause?.(this.cause);
+  }
+  throwIfCancelled() {
+    if (this.cause) {
+      throw this.cause.error;
+    }
+  }
+  /** Waits for the end of the call. Only `close` needs that, and only once. */
+  disposed() {
+    return new Promise((resolve2) => {
+      this.onDisposed = resolve2;
+    });
+  }
+  /** Removes all that the signals know of this call. */
+  dispose() {
+    for (const unsubscribe of this.unsubscribes) {
+      unsubscribe();
+    }
+    this.onDisposed?.();
+  }
+  follow(signal2, toError) {
+    const cancel = () => {
+      this.isUrgent = true;
+      this.cause ??= { reason: "CANCELLED", error: toError() };
+      this.onCause?.(this.cause);
+    };
+    if (signal2.aborted) {
+      cancel();
+    } else {
+      this.unsubscribes.push(subscribe(signal2, cancel));
+    }
+  }
+};
+function stoppedByEnclosingWork(cause) {
+  const error = new DOMException(
+    "the enclosing work was told to stop",
+    "AbortError"
+  );
+  return Object.assign(error, { cause });
+}
+var Subscribers = class {
+  callbacks = /* @__PURE__ */ new Set();
+  listener = () => {
+    for (const callback of this.callbacks) {
+      callback();
+    }
+  };
+};
+var subscribersBySignal = /* @__PURE__ */ new WeakMap();
+function subscribe(signal2, callback) {
+  const subscribers = subscribersBySignal.get(signal2) ?? new Subscribers();
+  const { callbacks, listener } = subscribers;
+  if (callbacks.size === 0) {
+    subscribersBySignal.set(signal2, subscribers);
+    signal2.addEventListener("abort", listener);
+  }
+  callbacks.add(callback);
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) {
+      signal2.removeEventListener("abort", listener);
+    }
+  };
+}
+
+// ../../clients/typescript/src/work/keys.ts
+function toSortedKeys(keys) {
+  const isList = typeof keys === "object" && keys !== null && Symbol.iterator in keys;
+  if (!isList) {
+    throw wrongType("keys", keys, "an array of keys");
+  }
+  const encoded = Array.from(keys, (key) => Buffer.from(toKey(key)));
+  if (encoded.length === 0) {
+    throw new TicketlockError(
+      "INVALID_KEY",
+      "keys: the list is empty; pass at least one key",
+      { metadata: { field: "keys" } }
+    );
+  }
+  encoded.sort(Buffer.compare);
+  return [...new Set(encoded.map((bytes2) => bytes2.toString()))];
+}
+
+// ../../clients/typescript/src/work/leader.ts
+var BACKOFF_MIN_MS = 100;
+var BACKOFF_MAX_MS = 5e3;
+var STABLE_TERM_MS = 1e4;
+async function lead(plan, cancellation) {
+  let backoffMs = BACKOFF_MIN_MS;
+  let wasRefused = false;
+  for (; ; ) {
+    const ending = await attempt(plan, cancellation);
+    if (!queuesAgain(ending)) {
+      return ending;
+    }
+    const isRefused = ending.result.kind === "refused";
+    if (!isRefused || !wasRefused || ending.revocation) {
+      warn(plan.requests[0].key, describe2(ending));
+    }
+    wasRefused = isRefused;
+    if (ending.workMs >= STABLE_TERM_MS) {
+      backoffMs = BACKOFF_MIN_MS;
+    }
+    await pause(pauseMs2(ending, backoffMs), cancellation);
+    backoffMs = Math.min(2 * backoffMs, BACKOFF_MAX_MS);
+  }
+}
+function pauseMs2({ result }, backoffMs) {
+  const ownMs = backoffMs * (1 - Math.random() / 4);
+  if (result.kind === "refused" && result.error instanceof TicketlockError) {
+    return Math.max(ownMs, result.error.retryAfterMs ?? 0);
+  }
+  return ownMs;
+}
+async function pause(milliseconds, cancellation) {
+  cancellation.throwIfCancelled();
+  const controller = new AbortController();
+  cancellation.onCause = () => controller.abort();
+  await sleep(milliseconds, controller.signal);
+  cancellation.throwIfCancelled();
+}
+function describe2(ending) {
+  try {
+    conclude(ending);
+    return messageOf(ending.revocation);
+  } catch (error) {
+    return describeError(error, ending.revocation);
+  }
+}
+function describeError(error, revocation) {
+  if (revocation) {
+    const hasOnlyStopped = error === revocation || error instanceof Error && error.cause === revocation;
+    const text3 = messageOf(revocation);
+    return hasOnlyStopped ? text3 : `${text3}; then: ${describeError(error)}`;
+  }
+  let text2 = messageOf(error);
+  if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
+    text2 += `; the work has thrown: ${messageOf(error.cause)}`;
+  }
+  return text2;
+}
+function warn(key, text2) {
+  process.emitWarning(`the candidate for ${key} queues again: ${text2}`, {
+    code: "TICKETLOCK_LEADER"
+  });
+}
+
 // ../../clients/typescript/src/client.ts
 var HOPS_MAX = 8;
 var Client = class {
@@ -5687,8 +5778,8 @@ var Client = class {
   locks = /* @__PURE__ */ new Set();
   partitions;
   followsPartitions;
-  /** The calls of the safe form that have not ended, and their results. */
-  running = /* @__PURE__ */ new Map();
+  /** The calls of the safe form that have not ended. */
+  running = /* @__PURE__ */ new Set();
   closing;
   constructor(endpoints, options) {
     options = toObject("options", options);
@@ -5715,14 +5806,18 @@ var Client = class {
       this.timeoutMs
     );
   }
-  async run(key, second, third) {
-    const { options, work } = toRunArguments(second, third);
-    const plan = this.plan(
-      [toKey(key)],
-      options,
-      ([lock], signal2) => work(lock, signal2)
-    );
-    return this.track(plan, new Run(plan).execute());
+  run(key, second, third) {
+    try {
+      const { options, work } = toRunArguments(second, third);
+      const plan = this.plan(
+        [toKey(key)],
+        options,
+        ([lock], signal2) => work(lock, signal2)
+      );
+      return this.execute(plan);
+    } catch (error) {
+      return Promise.reject(error);
+    }
   }
   async runMany(keys, second, third) {
     const { options, work } = toRunArguments(second, third);
@@ -5730,7 +5825,7 @@ var Client = class {
       const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
       return work(locksByKey, signal2);
     });
-    return this.track(plan, new Run(plan).execute());
+    return this.execute(plan);
   }
   async lead(key, second, third) {
     const { options, work } = toRunArguments(
@@ -5742,13 +5837,12 @@ var Client = class {
         "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`"
       );
     }
-    key = toKey(key);
     const plan = this.plan(
-      [key],
+      [toKey(key)],
       options,
       ([lock], signal2) => work(lock, signal2)
     );
-    return this.track(plan, lead(key, plan));
+    return this.execute({ ...plan, isLeader: true });
   }
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key, options) {
@@ -5795,7 +5889,11 @@ var Client = class {
       await hold.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
       throw error;
     }
-    await hold.leaveWithSuccess(isJob(request2.message));
+    let release2 = hold.leaveWithSuccess(isJob(request2.message));
+    if (hold.users === 0 && !isJob(request2.message)) {
+      release2 = release2.catch(ignoreUnavailable);
+    }
+    await release2;
     lock.checkNotClosed();
     return result;
   }
@@ -5841,14 +5939,12 @@ var Client = class {
         (partition) => partition.connections
       );
       const emptied = connections.map((connection) => connection.emptied());
-      await endsWithin(
-        Promise.allSettled([...emptied, ...this.running.values()]),
-        LEAVE_MS
-      );
+      const ended = [...this.running].map((call) => call.disposed());
+      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
       this.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
-    for (const cancellation of [...this.running.keys()].reverse()) {
+    for (const cancellation of [...this.running].reverse()) {
       cancellation.onClientClosed();
     }
     this.locks.forEach((lock) => lock.onClientClosed());
@@ -5878,7 +5974,7 @@ var Client = class {
     }
     return toRequest(toKey(key), options, clock(), waitMode);
   }
-  /** Checks and copies the options of the safe form. The plan listens to signals, so the caller must pass it to `track`. */
+  /** Checks and copies the options of the safe form. */
   plan(keys, options, work) {
     const now = clock();
     const requests = keys.map((key) => toRequest(key, options, now, "wait"));
@@ -5891,27 +5987,32 @@ var Client = class {
     }
     return {
       client: this,
-      acquire: this.acquire.bind(this),
       requests,
-      callbacks: keptOptions(options),
+      signal: options.signal,
+      callbacks: { ...keptOptions(options), signal: void 0 },
       isReentrant,
-      cancellation: new Cancellation(options.signal),
+      isLeader: false,
       work
     };
   }
-  /** Lets `close` find a call of the safe form, and keeps the process alive, until the call has its result. */
-  async track({ cancellation }, result) {
-    this.running.set(cancellation, result);
+  /** Makes a call of the safe form. Until it has its result, `close` can find it, and the process stays alive. */
+  async execute(plan) {
+    const cancellation = new Cancellation(plan.signal);
+    this.running.add(cancellation);
+    beginWork();
     try {
-      return await keepAlive(result);
+      const run = plan.isLeader ? lead : attempt;
+      return conclude(await run(plan, cancellation));
     } finally {
+      endWork();
       this.running.delete(cancellation);
       cancellation.dispose();
     }
   }
-  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  async acquire(request2, options, scope = currentScope()) {
+  /** @internal Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
+  async acquire(request2, options, wait) {
     const { key } = request2;
+    const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request2);
     let hops = 0;
     for (; ; ) {
@@ -5919,6 +6020,7 @@ var Client = class {
         throw closed();
       }
       options.signal?.throwIfAborted();
+      wait?.throwIfTold();
       if (scope && request2.waitEnd > -Infinity) {
         const keys = enclosingKeys(this, scope);
         request2.message.enclosing = keys.length > 0 ? { keys } : void 0;
@@ -5931,6 +6033,9 @@ var Client = class {
           request2,
           options
         );
+        if (wait) {
+          wait.requested = requested;
+        }
         const lock = await requested.granted;
         if (lock) {
           return lock;
@@ -5940,7 +6045,8 @@ var Client = class {
         if (wasTooBusy && !dependsOnArrival(request2)) {
           continue;
         }
-        await this.follow(key, partition, error, hops, options.signal);
+        const signal2 = wait?.signal ?? options.signal;
+        await this.follow(key, partition, error, hops, signal2);
         hops += 1;
       }
     }

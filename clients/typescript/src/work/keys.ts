@@ -1,7 +1,7 @@
 // Puts several keys into the order in which all clients lock them, so that their calls cannot wait for each other in a circle.
 
-import { TicketlockError } from "./errors.js";
-import { toKey, wrongType } from "./options.js";
+import { TicketlockError } from "../errors.js";
+import { toKey, wrongType } from "../options.js";
 
 export type Keys = readonly string[] | ReadonlySet<string>;
 

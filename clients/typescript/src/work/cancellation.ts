@@ -1,13 +1,13 @@
-// Combines all that ends a call of the safe form from outside: the caller's signal, the signals of enclosing work, and `close`.
+// Combines all that ends a call of `run`, `runMany` or `lead` from outside: the caller's signal, the signals of enclosing work, and `close`.
 //
 // It does not use `AbortSignal.any`. In Node.js 20, that keeps memory for each call as long as one of its signals lives, and lets the
 // garbage collector remove an `AbortSignal.timeout`, which then never fires.
 
-import { closed } from "./errors.js";
-import { enclosingSignals } from "./tasks.js";
+import { closed } from "../errors.js";
+import { enclosingSignals } from "../tasks.js";
 
 /** Why a call has to end. */
-export interface Stop {
+interface Cause {
   reason: "CANCELLED" | "CLOSED";
   /** The reason of the work's signal, and the error of a call whose work has not begun. */
   error: unknown;
@@ -15,12 +15,13 @@ export interface Stop {
 
 export class Cancellation {
   /** The first of the causes. */
-  stop: Stop | undefined;
+  cause: Cause | undefined;
   /** A signal has fired, so the caller wants its result soon. */
   isUrgent = false;
-  /** Called with `stop` after each cause. The current step of the call sets it. */
-  onStop: ((stop: Stop) => void) | undefined;
+  /** Called with `cause` after each cause. The current step of the call sets it. */
+  onCause: ((cause: Cause) => void) | undefined;
   private readonly unsubscribes: (() => void)[] = [];
+  private onDisposed: (() => void) | undefined;
 
   constructor(signal: AbortSignal | undefined) {
     if (signal) {
@@ -32,14 +33,21 @@ export class Cancellation {
   }
 
   onClientClosed(): void {
-    this.stop ??= { reason: "CLOSED", error: closed() };
-    this.onStop?.(this.stop);
+    this.cause ??= { reason: "CLOSED", error: closed() };
+    this.onCause?.(this.cause);
   }
 
-  throwIfStopped(): void {
-    if (this.stop) {
-      throw this.stop.error;
+  throwIfCancelled(): void {
+    if (this.cause) {
+      throw this.cause.error;
     }
+  }
+
+  /** Waits for the end of the call. Only `close` needs that, and only once. */
+  disposed(): Promise<void> {
+    return new Promise((resolve) => {
+      this.onDisposed = resolve;
+    });
   }
 
   /** Removes all that the signals know of this call. */
@@ -47,13 +55,14 @@ export class Cancellation {
     for (const unsubscribe of this.unsubscribes) {
       unsubscribe();
     }
+    this.onDisposed?.();
   }
 
   private follow(signal: AbortSignal, toError: () => unknown): void {
     const cancel = (): void => {
       this.isUrgent = true;
-      this.stop ??= { reason: "CANCELLED", error: toError() };
-      this.onStop?.(this.stop);
+      this.cause ??= { reason: "CANCELLED", error: toError() };
+      this.onCause?.(this.cause);
     };
     if (signal.aborted) {
       cancel();
