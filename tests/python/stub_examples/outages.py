@@ -11,6 +11,8 @@ from stub_examples.scene import KEY, Client, GrantRelay, Scene
 
 # For how long an example tries a call: 30 s, a pause, and the deadline of the last attempt.
 RETRY_SECONDS = 35
+# Longer than the time for which a server keeps the place of a disconnected waiter.
+LONG_OUTAGE_SECONDS = 15
 
 
 def survive(
@@ -67,10 +69,8 @@ def restart_after_a_crash(scene: Scene) -> None:
 
 
 def slow_restart(scene: Scene) -> None:
-    """The outage is longer than the time for which a server keeps the place of a disconnected waiter."""
-
     def start_late() -> None:
-        pause(15)
+        pause(LONG_OUTAGE_SECONDS)
         scene.site.start_server()
 
     survive(scene, lambda: scene.end_server(signal.SIGTERM), start_late)
@@ -121,6 +121,20 @@ def grant_lost_with_its_stream(scene: Scene) -> None:
 
 def grant_lost_in_silence(scene: Scene) -> None:
     lose_grants(scene, "swallow")
+
+
+def late_repetition(scene: Scene) -> None:
+    """A lost grant is kept for its lease, and not only for as long as the place of a waiter."""
+    relay = GrantRelay(scene.site)
+    program = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
+    token = relay.await_grant()
+    program.process.send_signal(signal.SIGSTOP)
+    relay.decide("close")
+    pause(LONG_OUTAGE_SECONDS)
+
+    program.process.send_signal(signal.SIGCONT)
+    assert program.await_step(1) == token
+    program.complete()
 
 
 def late_grant(scene: Scene) -> None:

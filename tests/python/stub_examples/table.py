@@ -45,6 +45,7 @@ SLOW: Table = {
     situations.killed_holder: TeamSite,
     outages.giving_up: LocalSite,
     outages.slow_restart: TeamSite,
+    outages.late_repetition: LocalSite,
 }
 
 
