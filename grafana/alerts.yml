@@ -260,10 +260,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
           description: "The maximum number of connections is open. Each client process should use a single connection."
+      # A waiter on generated stubs repeats its call after each deadline, so that is no refusal.
       - alert: TicketlockRefusals
         expr: >-
-          sum by (job, instance, reason) (rate(ticketlock_errors_total{reason!~"INVALID_.*|LOCK_BY_SELF|SUPERSEDED|DRAINING"}[5m]))
-          > 1
+          sum by (job, instance, reason) (
+            rate(ticketlock_errors_total{reason!~"INVALID_.*|LOCK_BY_SELF|SUPERSEDED|DRAINING|DEADLINE_EXCEEDED"}[5m])
+          ) > 1
         for: 5m
         labels:
           severity: warning
