@@ -20,6 +20,7 @@ mod signals;
 mod standby;
 mod supervisor;
 mod system;
+mod volume;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -80,7 +81,14 @@ pub fn main() -> ExitCode {
         }
     }
 
-    block_on(run_in_partition(args.command, settings)).unwrap_or_else(report_error)
+    let remedy = volume::find_remedy(&args.command);
+    block_on(run_in_partition(args.command, settings)).unwrap_or_else(|error| {
+        let code = report_error(error);
+        if let Some(remedy) = remedy {
+            print_message(&remedy);
+        }
+        code
+    })
 }
 
 /// Runs a command. If its key belongs to another partition, runs it again with the servers of that one.

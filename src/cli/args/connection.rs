@@ -7,7 +7,9 @@ use clap::builder::{StringValueParser, TypedValueParser as _};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use rustls::RootCertStore;
 use ticketlock_client::{Client, ClientBuilder, ClientTls, Error};
+use ticketlock_input::pem;
 
 use crate::cli::invitation;
 
@@ -135,12 +137,24 @@ impl CredentialArgs {
             tls = tls.ca_file(ca);
         } else if let Some(invitation) = invitation::from_variable() {
             tls = tls.ca_certificates(invitation.authorities());
+        } else if let Some(authorities) = authorities_with_extra() {
+            tls = tls.ca_certificates(authorities);
         }
         if let (Some(certificate), Some(key)) = (&self.cert, &self.cert_key) {
             tls = tls.certificate(certificate, key);
         }
         builder.tls(tls)
     }
+}
+
+/// Returns the authorities of the system together with those in the file of [`EXTRA_CA_VARIABLE`], if that has any.
+fn authorities_with_extra() -> Option<Vec<Vec<u8>>> {
+    let path = PathBuf::from(std::env::var_os(EXTRA_CA_VARIABLE)?);
+    let mut authorities = pem::certificates(&path).ok()?;
+    authorities.extend(rustls_native_certs::load_native_certs().certs);
+    // The client refuses a list with an unusable certificate, which some systems have.
+    authorities.retain(|authority| RootCertStore::empty().add(authority.clone()).is_ok());
+    Some(authorities.iter().map(|authority| authority.to_vec()).collect())
 }
 
 /// After `sudo ticketlock join`, all users find the machine's settings, but only root can read the access token.
@@ -153,6 +167,10 @@ fn explain_token_file(path: &Path, error: Error) -> Error {
         "{error}; use sudo, or run `ticketlock join` as this user, or `sudo ticketlock join --user {name}`"
     ))
 }
+
+/// Names a PEM file that may be missing or empty. The Helm chart sets it, because it cannot know if the secret with the
+/// certificate also has the authority.
+const EXTRA_CA_VARIABLE: &str = "TICKETLOCK_EXTRA_CA";
 
 /// The variable with the token of the client. `ticketlock lock` does not pass it on to its command.
 pub const TOKEN_VARIABLE: &str = "TICKETLOCK_TOKEN";

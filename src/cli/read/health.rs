@@ -22,6 +22,8 @@ use crate::cli::server::socket::SocketServer;
 struct ActiveServer {
     url: String,
     is_serving: bool,
+    /// Only a socket leads to a standby. It counts as serving, because the health check of its container must pass.
+    is_standby: bool,
     /// `None` if it has stopped responding.
     answer: Option<Answer>,
     /// The time for which it still grants nothing after a crash.
@@ -48,10 +50,7 @@ impl Report {
 /// Prints the state of the active server, a line for each other address, and then the warnings.
 pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
     let (active, reports) = match SocketServer::find(args.socket_dir.as_deref()).await {
-        Some(local) => (
-            ask_active(&local.client, local.path.display().to_string()).await?,
-            Vec::new(),
-        ),
+        Some(local) => (ask_local(&local).await?, Vec::new()),
         None => {
             let client = connect(&args.connection).await?;
             let active = ask_active(&client, client.server_url()).await?;
@@ -113,9 +112,18 @@ async fn ask_active(client: &Client, url: String) -> anyhow::Result<ActiveServer
     Ok(ActiveServer {
         url,
         is_serving,
+        is_standby: false,
         answer,
         paused_for,
     })
+}
+
+async fn ask_local(local: &SocketServer) -> anyhow::Result<ActiveServer> {
+    let mut server = ask_active(&local.client, local.path.display().to_string()).await?;
+    if let Some(answer) = &server.answer {
+        server.is_standby = server.is_serving && answer.info.active_for.is_none();
+    }
+    Ok(server)
 }
 
 /// Returns a report for each named address, in their order.
@@ -156,7 +164,7 @@ fn status(active: &ActiveServer) -> &'static str {
 }
 
 fn active_line(active: &ActiveServer) -> String {
-    let status = status(active);
+    let status = if active.is_standby { "STANDBY" } else { status(active) };
     match &active.answer {
         Some(answer) => format!(
             "{status} {} {}",
