@@ -4,12 +4,12 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/build/target \
-    cargo build --profile dist --locked --features jemalloc -p ticketlock \
+# Cache mounts would need BuildKit, which not every Docker uses. The last command keeps the build's files out of Docker's cache.
+RUN cargo build --profile dist --locked --features jemalloc -p ticketlock \
     && install -D target/dist/ticketlock /image/usr/local/bin/ticketlock \
     && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE \
-    && scripts/notices.sh > /image/usr/share/doc/ticketlock/NOTICES.txt
+    && scripts/notices.sh > /image/usr/share/doc/ticketlock/NOTICES.txt \
+    && rm -r target /usr/local/cargo/registry
 # Copies the dynamic loader and the shared libraries of the program to the same paths in the image.
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 RUN ldd /image/usr/local/bin/ticketlock | grep -o '/[^ ]*' | sort -u \

@@ -1,5 +1,5 @@
 # A demo: `docker compose up` starts a server, a small load, Prometheus, and Grafana with the dashboard at http://localhost:3000.
-# `docker compose up grafana` leaves out the load.
+# `docker compose up grafana` leaves out the load. The server needs the port 8476, so stop a `ticketlock serve` on this machine first.
 name: ticketlock-demo
 
 x-ticketlock: &ticketlock

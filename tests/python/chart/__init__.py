@@ -1,1 +1,1 @@
-"""Tests of the Helm chart. `make test-chart` and `make test-kubernetes` run them."""
+"""Tests of the Helm chart, which `make test-chart` and `make test-kubernetes` run, and of its image."""
