@@ -10,7 +10,10 @@ image:
   pullSecrets: []
 
 # Required: the certificate of the servers, in a secret with the keys tls.crt and tls.key. Servers load a renewed one without a restart.
-# It must be valid for NAME.NAMESPACE.svc.cluster.local with a volume, and for *.NAME.NAMESPACE.svc.cluster.local with a database.
+# If the secret also has the authority in ca.crt, commands in the pods trust it. The certificate must be valid for these names:
+#   with a volume:                     NAME.NAMESPACE.svc.cluster.local
+#   with a database, `fixedAddresses`: that name, NAME-0.NAMESPACE.svc.cluster.local, NAME-1.NAMESPACE.svc.cluster.local and so on
+#   with a database otherwise:         *.NAME.NAMESPACE.svc.cluster.local
 tls:
   secret: ""
 
@@ -25,11 +28,13 @@ insecure: false
 # Number of servers. More than one need `database.url`: one of them is active, and the others are standbys.
 replicas: 1
 
-# Keeps the locks if there is no database. The volume remains after `helm uninstall`. Kubernetes refuses later changes of these values.
+# Keeps the locks if there is no database. The volume remains after `helm uninstall`. Kubernetes refuses later changes of its size and class.
 volume:
   size: 1Gi
   # Default: the default class of the cluster. Use block storage, not a network file system.
   storageClass: ""
+  # Runs the pod without opening the store or serving clients, so that you can restore a backup (docs/operate/kubernetes-maintenance.md).
+  restoring: false
 
 # An existing PostgreSQL or etcd. Servers read these secrets when they start, so run `kubectl rollout restart` after a change.
 # To add or remove `url` in an existing release, follow docs/operate/kubernetes-maintenance.md.
@@ -47,6 +52,10 @@ database:
   clientCertificate:
     secret: ""
 
+# Recommended with a database: gives each pod a service of its own. Otherwise, a new pod has a new address, and clients can lose their locks
+# while DNS caches return the previous one. This changes the servers' names; see docs/operate/kubernetes-maintenance.md before you switch.
+fixedAddresses: false
+
 # Further options of `ticketlock serve`, for example:
 #   ttl-max: 1h
 #   log-format: json
@@ -58,8 +67,8 @@ settings: {}
 # Further environment variables, in the format of Kubernetes. An entry replaces a variable of the chart that has the same name.
 env: []
 
-# With a database, a new server counts as ready after this time. Updates and evictions stop the next server only then, so it
-# must cover the time for which DNS caches can return the previous address of a pod.
+# With a database, a new server counts as ready after this time. Updates and evictions stop the next server only then. Without
+# `fixedAddresses`, it must cover the time for which DNS caches can return the previous address of a pod.
 readyAfterSeconds: 30
 
 # For the Prometheus Operator. The job is called NAMESPACE/NAME. `labels` must match the selectors of your Prometheus.

@@ -24,7 +24,7 @@ from chart.rendering import Tree
 TIMEOUT_SECONDS = 180
 # Pods whose image has this tag never become ready.
 BROKEN_TAG = "broken"
-CONTROLLERS = "statefulset,serviceaccount,disruption,garbagecollector"
+CONTROLLERS = "statefulset,serviceaccount,disruption,garbagecollector,pvc-protection"
 
 
 class Cluster:

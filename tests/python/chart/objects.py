@@ -13,7 +13,16 @@ from processes import binary
 from support.commands import run
 from support.paths import ROOT
 
-from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Release, Tree, helm
+from chart.rendering import (
+    CHART,
+    IMAGE,
+    MONITORING,
+    POD_NAME_LABEL,
+    SECURE,
+    Release,
+    Tree,
+    helm,
+)
 
 SEVERAL: Tree = {
     **SECURE,
@@ -21,6 +30,7 @@ SEVERAL: Tree = {
     "replicas": 2,
     "database": {"url": "etcd://etcd:2379"},
 }
+FIXED: Tree = {**SEVERAL, "fixedAddresses": True}
 # YAML would read these as numbers, booleans or syntax, unless they are quoted.
 NUMBER, SYNTAX = "1e3", 'a: "b" #c\n- {{ .d }} \\ <no value> ü'
 EVERYTHING: Tree = {
@@ -32,6 +42,7 @@ EVERYTHING: Tree = {
     "tls": {"secret": NUMBER},
     "access": {"secret": "true", "key": "null"},
     "replicas": 3,
+    "fixedAddresses": True,
     "database": {
         "url": "postgres://u@db/d",
         **{name: {"secret": "007"} for name in ("password", "ca", "clientCertificate")},
@@ -64,14 +75,14 @@ class ObjectsTest(unittest.TestCase):
         for name, values in (
             ("locks", {**IMAGE, "insecure": True}),
             ("no", single),
+            ("on", {**SECURE, "volume": {"restoring": True}}),
             ("ticketlock", SEVERAL),
             ("y", EVERYTHING),
         ):
             helm("lint", "--strict", CHART, values=values)
             for version in ("1.25", "1.37"):
-                for kind, found in Release(
-                    values, name, namespace="123", version=version
-                ).objects.items():
+                release = Release(values, name, namespace="123", version=version)
+                for kind, found in (release.objects | release.pod_services).items():
                     # The schemas of the Prometheus Operator are not available, so only the metadata of its objects are checked.
                     if kind in ("ServiceMonitor", "PrometheusRule"):
                         found = {
@@ -99,6 +110,7 @@ class ObjectsTest(unittest.TestCase):
             ({"env": [{"name": "A", "value": 1}]}, "env.*value.*string"),
             ({"volume": {"size": "1GB"}}, "volume.size"),
             ({"replicas": 2}, "database.url is required for replicas"),
+            ({**SEVERAL, "volume": {"restoring": True}}, "volume.restoring is only"),
             ({"database": {"ca": {"secret": "a"}}}, "database.url is required"),
             (
                 {"database": {"url": "mysql://u:hunter2@db"}},
@@ -166,12 +178,52 @@ class ObjectsTest(unittest.TestCase):
             {"name": "POD_NAME", "value": "own"},
         ]
         release = Release({**SEVERAL, "env": env})
-        self.assertEqual(release.container["env"], [env[4], *env[1:4]])
+        first, _authority, *others = release.container["env"]
+        self.assertEqual([first, *others], [env[4], *env[1:4]])
 
     def test_pods_do_not_depend_on_the_number_of_replicas(self) -> None:
         """Otherwise, Kubernetes would restart the first server while it removes the second."""
-        one, two = Release({**SEVERAL, "replicas": 1}), Release(SEVERAL)
-        self.assertEqual(one.stateful_set["template"], two.stateful_set["template"])
+        for values in (SEVERAL, FIXED):
+            one, two = Release({**values, "replicas": 1}), Release(values)
+            self.assertEqual(one.stateful_set["template"], two.stateful_set["template"])
+
+    def test_fixed_addresses_give_each_pod_a_service(self) -> None:
+        """The services also publish a pod that is not ready, and Prometheus does not scrape it through them."""
+        release = Release(FIXED)
+        pods = ["locks-ticketlock-0", "locks-ticketlock-1"]
+        self.assertEqual(list(release.pod_services), pods)
+        labels = release.stateful_set["template"]["metadata"]["labels"]
+        for pod, service in release.pod_services.items():
+            self.assertEqual(service["metadata"]["name"], pod)
+            expected = {
+                "publishNotReadyAddresses": True,
+                "selector": {**labels, POD_NAME_LABEL: pod},
+                "ports": [{"name": "api", "port": 8476, "targetPort": "api"}],
+            }
+            self.assertEqual(service["spec"], expected)
+
+        hosts = [f"{pod}.apps.svc.cluster.local" for pod in pods]
+        urls = ",".join(f"https://{host}:8476" for host in hosts)
+        self.assertIn(f"ENDPOINT={urls}\n", release.notes)
+        names = ", ".join(["locks-ticketlock.apps.svc.cluster.local", *hosts])
+        self.assertIn(f"valid for {names}.", release.notes)
+        self.assertNotIn("WARNING", release.notes)
+        # The previous names still lead to the pods.
+        self.assertEqual(
+            release.objects["Service"], Release(SEVERAL).objects["Service"]
+        )
+
+    def test_without_fixed_addresses_the_notes_name_the_cost_of_a_restart(self) -> None:
+        single = Release({**SEVERAL, "replicas": 1})
+        self.assertEqual(single.pod_services, {})
+        self.assertIn("lose their locks whenever the server restarts", single.notes)
+        self.assertIn("fixedAddresses=true", Release(SEVERAL).notes)
+
+    def test_a_server_on_a_volume_already_has_a_fixed_address(self) -> None:
+        plain, fixed = Release(SECURE), Release({**SECURE, "fixedAddresses": True})
+        self.assertEqual(fixed.objects, plain.objects)
+        self.assertEqual(fixed.pod_services, {})
+        self.assertNotIn("WARNING", plain.notes)
 
     def test_shared_memory_outlasts_the_container(self) -> None:
         """Otherwise, a server that syncs in the background would pause after each crash."""

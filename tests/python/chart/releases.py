@@ -7,7 +7,6 @@ the Pod Security level `restricted`. No container runs: servers.py tests the ser
 import itertools
 import json
 import os
-import re
 import tempfile
 import unittest
 from contextlib import ExitStack, closing
@@ -18,9 +17,17 @@ from support.commands import run
 from support.paths import ROOT
 
 from chart.cluster import BROKEN_TAG, TIMEOUT_SECONDS, Cluster, Node, is_ready
-from chart.rendering import CHART, IMAGE, MONITORING, SECURE, Tree, example
+from chart.rendering import (
+    CHART,
+    IMAGE,
+    MONITORING,
+    SECURE,
+    Tree,
+    create_files,
+    example,
+)
 
-RELEASED_COMMITS = {"0.3.0": "d2929fd", "0.4.0": "0ca09f7"}
+RELEASED_COMMITS = {"0.3.0": "d2929fd", "0.4.0": "0ca09f7", "0.6.0": "e2b9341"}
 WAIT = ("--wait", f"--timeout={TIMEOUT_SECONDS}s")
 WARNING = r"Warning|warnings\.go"
 POSTGRES: Tree = {
@@ -101,6 +108,7 @@ class Helm4Test(unittest.TestCase):
         self.folder = cluster.folder / self.namespace
         (self.folder / "bin").mkdir(parents=True)
         (self.folder / "bin/kubectl").symlink_to(binary("KUBECTL_BIN"))
+        (self.folder / "bin/ticketlock").symlink_to(binary("TICKETLOCK_BIN"))
         (self.folder / "packaging").symlink_to(ROOT / "packaging")
         self.use_helm(self.helm_variable)
         self.env = {
@@ -233,10 +241,33 @@ class Helm4Test(unittest.TestCase):
         self.check_mode({**SECURE, "replicas": 3, "database": database})
 
     def test_an_upgrade_from_the_latest_release(self) -> None:
-        self.check_mode(SECURE, "0.4.0")
+        self.check_mode(SECURE, "0.6.0")
 
-    def test_an_upgrade_of_two_servers_from_the_latest_release(self) -> None:
+    def test_an_upgrade_of_two_servers_from_an_earlier_release(self) -> None:
         self.check_mode({**PAIR, **MONITORING}, "0.4.0")
+
+    def test_fixed_addresses_outlast_an_update_and_follow_the_replicas(self) -> None:
+        """The released chart's values, which `--reuse-values` keeps, lack the new ones."""
+        self.deploy(PAIR, released_charts["0.6.0"])
+        released = self.addresses()
+        with self.node.keeps_ready(1):
+            self.shell(example("--set fixedAddresses=true"))
+            self.settle()
+            fixed = self.addresses()
+            self.deploy(with_tag({**PAIR, "fixedAddresses": True}, "next"))
+        self.assertEqual(fixed.keys() - released.keys(), self.node.pods().keys())
+        self.assertEqual(self.addresses(), fixed)
+        for name, pod in self.node.pods().items():
+            selector = self.get(f"service/{name}")["spec"]["selector"]
+            self.assertLessEqual(selector.items(), pod["metadata"]["labels"].items())
+
+        self.deploy(with_tag({**POSTGRES, "fixedAddresses": True}, "next"))
+        del fixed["ticketlock-1"]
+        self.assertEqual(self.addresses(), fixed)
+
+    def addresses(self) -> dict[str, str]:
+        services = self.get("service")["items"]
+        return {it["metadata"]["name"]: it["spec"]["clusterIP"] for it in services}
 
     def test_helm_4_takes_over_a_release(self) -> None:
         self.deploy(PAIR, released_charts["0.3.0"])
@@ -362,15 +393,37 @@ class Helm4Test(unittest.TestCase):
             self.execute("helm", "uninstall", "ticketlock", *WAIT)
             self.node.wait_for(lambda pods: not pods)
 
+    def install_by_the_guide(self) -> None:
+        create_files(self.folder)
+        self.shell(example("helm install").replace("REGISTRY", "registry.example"))
+
+    def test_the_manual_replaces_the_secrets(self) -> None:
+        self.install_by_the_guide()
+        names = ("secret/locks-tls", "secret/locks-access")
+        before = self.get(*names)["items"]
+        self.shell(example("mv locks"))
+        self.shell(example("kubectl replace"))
+        for earlier, later in zip(before, self.get(*names)["items"], strict=True):
+            self.assertEqual(earlier["data"].keys(), later["data"].keys())
+            self.assertNotEqual(earlier["data"], later["data"])
+
+    def test_the_manual_replaces_the_volume_for_a_restore(self) -> None:
+        """Runs the commands that need no container. servers.py restores the backup."""
+        self.install_by_the_guide()
+        installed, claims = self.specifications(), self.ids("pvc")
+        begin, _restore, end = example("volume.restoring=true").split("&&")
+        self.shell(begin)
+        self.shell(example("pvc/data-ticketlock-0"))
+        self.shell(begin)
+        self.assertIn("--store=memory:", self.containers()[0]["args"])
+        self.shell(end)
+        self.assertEqual(self.specifications(), installed)
+        self.assertEqual(self.ids("pvc").keys(), claims.keys())
+        self.assertNotEqual(self.ids("pvc"), claims)
+
     def test_the_manual_moves_from_a_volume_to_a_database(self) -> None:
         """Runs the commands that need no container. servers.py takes the backup and restores it."""
-        files = self.folder / "locks"
-        files.mkdir()
-        for name in "server.pem", "ca.pem":
-            (files / name).symlink_to(cluster.folder / "api.crt")
-        (files / "server.key").symlink_to(cluster.folder / "api.key")
-        (files / "access.toml").touch()
-        self.shell(example("helm install").replace("REGISTRY", "registry.example"))
+        self.install_by_the_guide()
 
         self.shell(example("kubectl debug"))
         pod = self.get("pod/ticketlock-0")["spec"]
@@ -378,14 +431,14 @@ class Helm4Test(unittest.TestCase):
         self.assertIn(mount, pod["containers"][0]["volumeMounts"])
         self.assertIn(f" {mount['mountPath']}/", example("ticketlock backup"))
 
-        (self.folder / "database.yaml").write_text(example("replicas: 2"))
-        delete, upgrade = re.split("ticketlock restore.*", example("restore"))
+        (self.folder / "database.yaml").write_text(example("fixedAddresses: true"))
+        delete, _restore, upgrade = example("restore locks.backup").split("&&")
         self.shell(delete)
         self.assertEqual(self.node.pods(), {})
         self.shell(upgrade)
         self.settle()
         moved = self.specifications()
-        self.assertEqual(moved["Service"]["clusterIP"], "None")
+        self.assertEqual(self.addresses()["ticketlock"], "None")
         self.assertEqual(len(self.node.pods()), 2)
         self.assertEqual(self.ids("pvc").keys(), {"data-ticketlock-0"})
 

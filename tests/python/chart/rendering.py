@@ -1,6 +1,7 @@
 """Renders the Helm chart for its tests."""
 
 import json
+import os
 import re
 import shutil
 import tempfile
@@ -8,12 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from manual.examples import shown_commands
 from processes import binary
 from support.commands import run
 from support.paths import ROOT
 
 CHART = ROOT / "packaging" / "helm" / "ticketlock"
 NOTES = 'kind: Notes\ntext: {{ include "ticketlock/templates/NOTES.txt" . | toJson }}\n'
+POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
 Tree = dict[str, Any]
 
 IMAGE: Tree = {"image": {"repository": "registry.example/ticketlock"}}
@@ -33,6 +36,14 @@ def example(marker: str) -> str:
     return block
 
 
+def create_files(folder: Path) -> str:
+    """Runs the first commands of the guide in a folder, and returns their messages."""
+    commands = [it.command for it in shown_commands(example("$ ticketlock init"))]
+    path = f"{Path(binary('TICKETLOCK_BIN')).parent}:{os.environ['PATH']}"
+    script = "\n".join(commands)
+    return run("sh", "-ec", script, cwd=folder, env={"PATH": path}).stderr
+
+
 def helm(*arguments: str | Path, values: Tree, status: int = 0) -> str:
     """Returns the output, or the errors if Helm is expected to fail."""
     done = run(
@@ -46,7 +57,7 @@ def helm(*arguments: str | Path, values: Tree, status: int = 0) -> str:
 
 
 class Release:
-    """The rendered chart. `objects` contains the objects by their kind."""
+    """The rendered chart. `objects` contains the objects by their kind, except those in `pod_services`."""
 
     def __init__(
         self,
@@ -68,9 +79,14 @@ class Release:
                 f"--kube-version={version}.0",
                 values=values,
             )
-        self.objects: dict[str, Tree] = {
-            it["kind"]: it for it in yaml.safe_load_all(output) if it
-        }
+        self.objects: dict[str, Tree] = {}
+        # By the name of the pod that each one selects.
+        self.pod_services: dict[str, Tree] = {}
+        for found in filter(None, yaml.safe_load_all(output)):
+            if pod := found.get("spec", {}).get("selector", {}).get(POD_NAME_LABEL):
+                self.pod_services[pod] = found
+            else:
+                self.objects[found["kind"]] = found
         self.notes: str = self.objects.pop("Notes")["text"]
         self.stateful_set: Tree = self.objects["StatefulSet"]["spec"]
         self.pod: Tree = self.stateful_set["template"]["spec"]

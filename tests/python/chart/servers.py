@@ -4,18 +4,24 @@ Only paths, addresses and ports are replaced. Clients use the addresses that the
 """
 
 import http.client
+import json
+import os
 import re
+import shutil
+import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
+import kubernetes_validate
+import yaml
 from processes import BOUND_SECONDS, Child, binary, free_port
 from support.certificates import create_certificate
 from support.commands import run
 from support.etcd import ETCDCTL, running_etcd
 from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
 
-from chart.rendering import IMAGE, SECURE, Release, Tree, example
+from chart.rendering import IMAGE, SECURE, Release, Tree, create_files, example
 
 PASSWORD = "p@ss:w/rd?&%$(A)"
 RULE = '[[rule]]\nidentity = "*"\nallow = ["acquire", "inspect"]\n'
@@ -45,8 +51,16 @@ class Pod:
             it["name"]: it["containerPort"] for it in release.container["ports"]
         }
         self.ports = {port: free_port() for port in declared}
-        host = f"{release.stateful_set['serviceName']}.{metadata['namespace']}.svc.cluster.local"
-        if release.objects["Service"]["spec"].get("clusterIP") == "None":
+        domain = f"{metadata['namespace']}.svc.cluster.local"
+        host = f"{release.stateful_set['serviceName']}.{domain}"
+        # A connection to any other name passes through a service, so the server sees another address than its own.
+        self.own_hosts = [f"{self.name}.{host}"]
+        for alias in release.pod.get("hostAliases", []):
+            assert alias["ip"] == "127.0.0.1"
+            self.own_hosts += alias["hostnames"]
+        if self.name in release.pod_services:
+            host = f"{release.pod_services[self.name]['metadata']['name']}.{domain}"
+        elif release.objects["Service"]["spec"].get("clusterIP") == "None":
             host = f"{self.name}.{host}"
         self.addresses = {
             f"//{host}:{declared['api']}": f"//127.0.0.1:{self.ports['api']}"
@@ -61,11 +75,15 @@ class Pod:
                 "fieldRef": {"fieldPath": "metadata.name"}
             }
             self.env[variable["name"]] = (
-                self.name if is_name else self.translate(variable["value"])
+                self.name if is_name else self.expand(variable["value"])
+            )
+        for name in self.own_hosts:
+            self.env["TICKETLOCK_ENDPOINT"] = self.env["TICKETLOCK_ENDPOINT"].replace(
+                f"//{name}:{declared['api']}", f"//127.0.0.1:{self.ports['api']}"
             )
 
-    def translate(self, text: str) -> str:
-        """Expands variables as Kubernetes does, and replaces the paths of volumes and the addresses."""
+    def expand(self, text: str) -> str:
+        """Expands variables as Kubernetes does, and replaces the paths of volumes."""
         text = re.sub(
             r"\$\$|\$\((\w+)\)",
             lambda match: self.env.get(match[1], match[0]) if match[1] else "$",
@@ -74,7 +92,11 @@ class Pod:
         mounts = "|".join(
             re.escape(it["mountPath"]) for it in self.release.container["volumeMounts"]
         )
-        text = re.sub(rf"(?<=[=:])(?=({mounts})/)", str(self.root), text)
+        return re.sub(rf"(?<![^=:])(?=({mounts})(/|$))", str(self.root), text)
+
+    def translate(self, text: str) -> str:
+        """As `expand`, but also replaces the addresses at which others reach the pod."""
+        text = self.expand(text)
         for address, replacement in self.addresses.items():
             text = text.replace(address, replacement)
         return text
@@ -108,11 +130,14 @@ class Pod:
 
     def execute(self, *arguments: str, status: int = 0) -> str:
         """Runs a command as `kubectl exec` does."""
-        authority = self.translate("--ca=/etc/ticketlock/tls/ca.crt")
-        done = run(
-            binary("TICKETLOCK_BIN"), *arguments, authority, env=self.env, status=status
-        )
+        done = run(binary("TICKETLOCK_BIN"), *arguments, env=self.env, status=status)
         return done.stderr if status else done.stdout
+
+    def follow(self, marker: str) -> str:
+        """Runs the commands for the server's container in a block of the manual. Returns their output."""
+        lines = re.findall(r"exec ticketlock-0 -- ticketlock (.*)", example(marker))
+        assert lines, marker
+        return "".join(self.execute(*map(self.expand, line.split())) for line in lines)
 
     def get(self, path: str, port: str = "monitoring") -> int:
         connection = http.client.HTTPConnection(
@@ -205,10 +230,110 @@ class ServersTest(unittest.TestCase):
         )
         self.assertIn("token", pod.execute("lock", "other", "--detach", status=77))
         self.assertIn("demo", pod.execute("ls"))
-        pod.execute("hold", "frozen", "--for=1h", "--reason=test")
+        self.assertRegex(pod.follow("ticketlock freeze"), "^SERVING")
         self.assertEqual(pod.child.stop(), 0)
         self.start(pod)
         self.assertIn(token, self.command("show", "demo"))
+
+    def test_commands_in_the_pod_keep_their_other_authorities(self) -> None:
+        """The secret's ca.crt can be missing, empty, or meant for the certificates of clients."""
+        (pod,) = self.install(SECURE)
+        server = self.secrets["server"]
+        authority = f"{self.folder}/server.crt"
+        system = {**pod.env, "SSL_CERT_FILE": authority}
+        for files in ({}, {"ca.crt": ""}, {"ca.crt": self.certificate("b")["ca.crt"]}):
+            server.pop("ca.crt", None)
+            server.update(files)
+            pod.mount(self.secrets)
+            self.assertIn("certificate", pod.execute("ls", status=69))
+            pod.execute("ls", f"--ca={authority}")
+            run(binary("TICKETLOCK_BIN"), "ls", env=system)
+
+    def test_the_guide_connects_a_service(self) -> None:
+        """Its access token is accepted for the command in the notes. Only the certificate is not that of the guide."""
+        create_files(self.folder)
+        access = self.folder / "locks/access.toml"
+        self.secrets["access"] = {"access.toml": access.read_text()}
+        shutil.copy(self.folder / "server.crt", self.folder / "locks/ca.pem")
+        (pod,) = self.install(SECURE)
+
+        deployment = yaml.safe_load(example("kind: Deployment"))
+        kubernetes_validate.validate(deployment, "1.25", strict=True)
+        specification = deployment["spec"]["template"]["spec"]
+        (volume,) = specification["volumes"]
+        (container,) = specification["containers"]
+        (mount,) = container["volumeMounts"]
+        create = f"create secret generic {volume['secret']['secretName']} --from-file"
+        (files,) = re.findall(rf"{create} (\S+)", example(create))
+        mounted = self.folder / "mounted"
+        mounted.mkdir()
+        for file in files.split(","):
+            shutil.copy(self.folder / file, mounted)
+
+        variables = {
+            it["name"]: it["value"].replace(mount["mountPath"], str(mounted))
+            for it in container["env"]
+        }
+        notes = Release(SECURE, "ticketlock", "default").notes
+        self.assertIn(f"ENDPOINT={variables['TICKETLOCK_ENDPOINT']}\n", notes)
+        variables["TICKETLOCK_ENDPOINT"] = self.client["TICKETLOCK_ENDPOINT"]
+        self.client = {**variables, "PATH": os.environ["PATH"]}
+        (command,) = re.findall(r"ticketlock (lock .*)", pod.release.notes)
+        self.assertEqual(self.command(*command.split()), "locked\n")
+
+    def test_the_first_certificate_and_invitation_also_fit_a_database(self) -> None:
+        messages = create_files(self.folder)
+        database = yaml.safe_load(example("fixedAddresses: true"))
+        for values in (SECURE, {**SECURE, **database}):
+            notes = Release(values, "ticketlock", "default").notes
+            (names,) = re.findall(r"must be valid for (.*)\.", notes)
+            for name in names.split(", "):
+                check = ["openssl", "verify", "-CAfile=ca.pem", "-verify_hostname"]
+                run(*check, name, "server.pem", cwd=self.folder / "locks")
+            (endpoint,) = re.findall(r"TICKETLOCK_ENDPOINT=(\S+)", notes)
+            for url in endpoint.split(","):
+                self.assertRegex(messages, f"invited .*{url}")
+
+    def restore(self, pod: Pod, backup: Path) -> subprocess.CompletedProcess[bytes]:
+        """Runs the manual's command, which reads the backup from a pipe."""
+        pattern = r"ticketlock (restore /dev/stdin \S+) <"
+        (command,) = re.findall(pattern, example("volume.restoring=true"))
+        self.assertIn(command, pod.release.notes)
+        return subprocess.run(
+            [binary("TICKETLOCK_BIN"), *map(pod.expand, command.split())],
+            env={"TICKETLOCK_STORE": "file:/data", **pod.env},
+            input=backup.read_bytes(),
+            capture_output=True,
+            timeout=BOUND_SECONDS,
+            check=False,
+        )
+
+    def test_a_backup_is_restored_to_an_empty_volume(self) -> None:
+        """Meanwhile, the pod is ready, but serves no client and creates no store. An existing store stays."""
+        (pod,) = self.install(SECURE)
+        token = self.lock("demo")
+        backup = self.fetch_backup(pod)
+        self.assertEqual(pod.child.stop(), 0)
+
+        release = Release({**SECURE, "volume": {"restoring": True}})
+        restoring = Pod(release, 0, self.folder)
+        self.start(restoring)
+        refusal = self.restore(restoring, backup)
+        self.assertIn(b"already contains a store", refusal.stderr)
+        self.assertEqual(restoring.child.stop(), 0)
+
+        shutil.rmtree(pod.root / "data/store")
+        self.start(restoring)
+        restoring.execute("health", status=69)
+        restored = self.restore(restoring, backup)
+        self.assertEqual((restored.returncode, restored.stderr), (0, b""))
+        self.assertEqual(restoring.child.stop(), 0)
+        self.start(pod)
+        self.assertIn(token, self.command("show", "demo"))
+
+    def fetch_backup(self, pod: Pod) -> Path:
+        output = pod.follow("ticketlock backup")
+        return Path(output.partition(": ")[0])
 
     def test_renewed_secrets_are_loaded(self) -> None:
         (pod,) = self.install(SECURE)
@@ -227,7 +352,9 @@ class ServersTest(unittest.TestCase):
         self.assertIn("WARNING", pod.release.notes)
         self.lock("demo")
 
-    def check_two_servers(self, url: str, key: str = "demo", **secrets: Tree) -> None:
+    def check_two_servers(
+        self, url: str, key: str = "demo", is_fixed: bool = False, **secrets: Tree
+    ) -> None:
         """The standby passes its probes and leads clients to the active server. A lock survives an update of both."""
         self.secrets |= {
             "login": {"secret": PASSWORD},
@@ -239,12 +366,20 @@ class ServersTest(unittest.TestCase):
             "ca": {"secret": "database"},
             **secrets,
         }
-        pods = self.install({**SECURE, "replicas": 2, "database": database})
+        pods = self.install(
+            {**SECURE, "replicas": 2, "fixedAddresses": is_fixed, "database": database}
+        )
         token = self.lock(key)
         active, standby = sorted(pods, key=lambda pod: pod.get("/readyz"))
         self.assertEqual((active.get("/readyz"), standby.get("/readyz")), (200, 503))
         health = standby.execute("health")
         self.assertIn(f"SERVING https://127.0.0.1:{active.ports['api']}", health)
+        self.assertRegex(active.follow("--socket-dir"), "^SERVING ")
+        self.assertRegex(standby.follow("--socket-dir"), "^STANDBY ")
+        for_checks = standby.execute(
+            "health", standby.expand("--socket-dir=/tmp"), "--output=json"
+        )
+        self.assertEqual(json.loads(for_checks)["status"], "SERVING")
         active.execute("hold", "frozen", "--for=1h", "--reason=test")
         for pod in (standby, active):
             self.assertEqual(pod.child.stop(), 0)
@@ -278,9 +413,7 @@ class ServersTest(unittest.TestCase):
         """The manual's backup is restored from outside of the pod. The new servers have the lock."""
         (pod,) = self.install(SECURE)
         token = self.lock("demo")
-        (file,) = re.findall(r"backup (\S+)", example("ticketlock backup"))
-        backup = f"{pod.root}{file}"
-        pod.execute("backup", backup)
+        backup = str(self.fetch_backup(pod))
         self.assertEqual(pod.child.stop(), 0)
 
         url = f"postgres://locks@127.0.0.1:{self.start_postgres()}/postgres"
@@ -292,7 +425,9 @@ class ServersTest(unittest.TestCase):
         }
         query = "&".join(f"{name}={self.folder}/{it}" for name, it in files.items())
         self.command("restore", backup, f"{url}?{query}")
-        self.check_two_servers(url, key="new", clientCertificate={"secret": "client"})
+        self.check_two_servers(
+            url, key="new", is_fixed=True, clientCertificate={"secret": "client"}
+        )
         self.assertIn(token, self.command("show", "demo"))
 
     def test_two_servers_on_etcd(self) -> None:

@@ -32,11 +32,56 @@ labels: {{- merge $labels (last . | default dict) | toYaml | nindent 2 }}
 {{ include "ticketlock.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* The URL of one server. Takes a list of the root context and the name of the pod. */}}
-{{- define "ticketlock.url" -}}
+{{/* Is not empty if clients reach a server through the address of a service, instead of that of its pod. */}}
+{{- define "ticketlock.isBehindService" -}}
+{{- if or (not .Values.database.url) .Values.fixedAddresses }}true{{ end -}}
+{{- end -}}
+
+{{/* The host name of one server. Takes a list of the root context and the name of the pod. */}}
+{{- define "ticketlock.host" -}}
 {{- $root := first . -}}
-{{ if $root.Values.tls.secret }}https{{ else }}http{{ end }}://
-{{- if $root.Values.database.url }}{{ last . }}.{{ end }}{{ include "ticketlock.serviceHost" $root }}:8476
+{{- if not $root.Values.database.url -}}
+  {{ include "ticketlock.serviceHost" $root }}
+{{- else if $root.Values.fixedAddresses -}}
+  {{ last . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
+{{- else -}}
+  {{ last . }}.{{ include "ticketlock.serviceHost" $root }}
+{{- end -}}
+{{- end -}}
+
+{{- define "ticketlock.scheme" -}}
+{{ if .Values.tls.secret }}https{{ else }}http{{ end }}
+{{- end -}}
+
+{{/* The URL of one server. Takes the same list. */}}
+{{- define "ticketlock.url" -}}
+{{ include "ticketlock.scheme" (first .) }}://{{ include "ticketlock.host" . }}:8476
+{{- end -}}
+
+{{/*
+The URL for commands in a server's pod. They must not pass through a service, because kube-proxy changes their address, and the server only
+offers its socket for operators to its own addresses. So `hostAliases` leads one name to the loopback address. All pods have the same
+aliases, so that is the name of the shared service.
+*/}}
+{{- define "ticketlock.urlInPod" -}}
+{{- if include "ticketlock.isBehindService" . -}}
+  {{ include "ticketlock.scheme" . }}://{{ include "ticketlock.serviceHost" . }}:8476
+{{- else -}}
+  {{ include "ticketlock.url" (list . "$(POD_NAME)") }}
+{{- end -}}
+{{- end -}}
+
+{{/* The names for which the certificate must be valid, separated by commas. */}}
+{{- define "ticketlock.certifiedNames" -}}
+{{- if include "ticketlock.isBehindService" . -}}
+  {{- $names := list (include "ticketlock.serviceHost" .) -}}
+  {{- range until (int .Values.replicas) -}}
+    {{- $names = append $names (include "ticketlock.host" (list $ (printf "%s-%d" (include "ticketlock.name" $) .))) -}}
+  {{- end -}}
+  {{- uniq $names | join ", " -}}
+{{- else -}}
+  {{ include "ticketlock.host" (list . "*") }}
+{{- end -}}
 {{- end -}}
 
 {{/* The value of TICKETLOCK_ENDPOINT for clients. A parent chart passes `.Subcharts.NAME`. */}}

@@ -21,6 +21,9 @@
 {{- else if and (hasPrefix "etcd:" $database.url) $database.clientCertificate.secret -}}
   {{- $problems = append $problems "database.clientCertificate is not supported with etcd: use a user in database.url, and database.password" -}}
 {{- end -}}
+{{- if and $database.url .Values.volume.restoring -}}
+  {{- $problems = append $problems "volume.restoring is only for a server without database.url: restore a database from outside of the pods" -}}
+{{- end -}}
 {{- range $option := splitList " " "listen http advertise admin-socket store tls-cert tls-key access insecure" -}}
   {{- if hasKey ($.Values.settings | default dict) $option -}}
     {{- $problems = append $problems (printf "settings.%s is not allowed, because the chart derives this option from the other values" $option) -}}
@@ -63,7 +66,15 @@
 {{- define "ticketlock.env" -}}
 {{- $entries := list (dict "name" "POD_NAME" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name"))) -}}
 {{- /* For commands that operators run with `kubectl exec`. */ -}}
-{{- $entries = append $entries (dict "name" "TICKETLOCK_ENDPOINT" "value" (include "ticketlock.url" (list . "$(POD_NAME)"))) -}}
+{{- $entries = append $entries (dict "name" "TICKETLOCK_ENDPOINT" "value" (include "ticketlock.urlInPod" .)) -}}
+{{- if .Values.tls.secret -}}
+  {{- /* Unlike TICKETLOCK_CA, this variable may name a missing file, as it does for a secret without that key. */ -}}
+  {{- $entries = append $entries (dict "name" "TICKETLOCK_EXTRA_CA" "value" "/etc/ticketlock/tls/ca.crt") -}}
+{{- end -}}
+{{- if .Values.volume.restoring -}}
+  {{- /* `ticketlock restore` would otherwise warn that the image's variable names another store. */ -}}
+  {{- $entries = append $entries (dict "name" "TICKETLOCK_STORE" "value" (include "ticketlock.store" .)) -}}
+{{- end -}}
 {{- if .Values.database.url -}}
   {{- /*
   After each exit, Kubernetes would pause longer, up to five minutes. It starts again with a short pause if the container has run for ten

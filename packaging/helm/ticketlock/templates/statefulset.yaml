@@ -21,6 +21,11 @@ spec:
       automountServiceAccountToken: false
       # The variables for a service called ticketlock would look like settings.
       enableServiceLinks: false
+      {{- if include "ticketlock.isBehindService" . }}
+      # For commands that operators run in the pod.
+      hostAliases:
+        - {ip: 127.0.0.1, hostnames: [{{ include "ticketlock.serviceHost" . | toJson }}]}
+      {{- end }}
       # The server exits within 10 s.
       terminationGracePeriodSeconds: 30
       {{- with .Values.podSecurityContext }}
@@ -51,6 +56,10 @@ spec:
         - name: ticketlock
           image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | toJson }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- if .Values.volume.restoring }}
+          # The image has no other program that could keep the pod running. This server leaves the volume alone, and no client can reach it.
+          args: [serve, "--store=memory:", --sync=always, "--listen=127.0.0.1:0", "--http=:8477", --admin-socket=/tmp/restoring.sock]
+          {{- else }}
           args:
             - serve
             - --listen=:8476
@@ -71,6 +80,7 @@ spec:
             {{- /* Without toJson, a million would become 1e+06. */}}
             - {{ include "ticketlock.argument" (printf "--%s=%s" $option (ternary $value (toJson $value) (kindIs "string" $value))) }}
             {{- end }}
+          {{- end }}
           env: {{- include "ticketlock.env" . | trim | nindent 12 }}
           ports:
             - {name: api, containerPort: 8476}
