@@ -77,7 +77,7 @@ def release(lock: str) -> Release:
     raise ValueError(lock)
 
 
-def ending_of(row: dict[str, str]) -> Ending[object]:
+def ending_of(row: dict[str, str]) -> Ending:
     refusal, error = refusal_and_error(row["work"])
     locks = [] if row["locks"] == "-" else row["locks"].split(",")
     return Ending(
@@ -95,7 +95,7 @@ def ending_of(row: dict[str, str]) -> Ending[object]:
 
 
 class EndingsTest(unittest.TestCase):
-    def result(self, ending: Ending[object]) -> str:
+    def result(self, ending: Ending) -> str:
         try:
             self.assertIs(conclude(ending), VALUE)
             return "value"

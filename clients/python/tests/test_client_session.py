@@ -1,6 +1,5 @@
 """Goal: the state machine of the Python client keeps its rules for orders of events and times that a real server rarely produces."""
 
-import inspect
 import math
 import sys
 import unittest
@@ -13,15 +12,10 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 from google.protobuf.message import Message  # noqa: E402
 from ticketlock import _api  # noqa: E402
-from ticketlock._margins import Margin  # noqa: E402
 from ticketlock._options import Options, outcome  # noqa: E402
 from ticketlock._session import Session  # noqa: E402
 from ticketlock._ticket import Ticket  # noqa: E402
 
-DEFAULTS = {
-    name: it.default
-    for name, it in inspect.signature(ticketlock.Client.lock).parameters.items()
-}
 Response = _api.method("Session")[1]
 BROKEN = ticketlock.Unavailable("UNAVAILABLE", "broken")
 
@@ -91,7 +85,7 @@ class SessionCase(unittest.TestCase):
             )
 
     def request(self, key: str = "k", **arguments: object) -> Ticket:
-        options = Options.of(key, DEFAULTS | arguments)
+        options = Options(key, **arguments)
         terms, wait = options.terms, options.terms.wait_timeout
         ticket = Ticket(
             Recorder(),
@@ -411,7 +405,7 @@ class MarginTest(SessionCase):
     def begin(self, ttl: int = 30, delay: float = 0, **grant: object) -> None:
         self.start = self.now
         self.ticket = self.request(ttl=ttl)
-        self.ticket.margin = Margin()
+        self.ticket.needs_margin = True
         (self.call,) = self.calls()
         self.now += delay
         grant = {"fencing_token": 7, "ttl": {"seconds": ttl}, **grant}

@@ -24,6 +24,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
 from ticketlock import NotAcquired, WorkInterrupted, _waits  # noqa: E402
+from ticketlock._options import Options  # noqa: E402
 from ticketlock._requests import Requests  # noqa: E402
 
 
@@ -66,6 +67,23 @@ class BlockingTest(WorkCase):
         for name in ("timeout", "cancel", "ttl", "unknown"):
             with self.assertRaisesRegex(TypeError, f"^{name}: "):
                 self.client.run("k", never, **{name: "5"})
+
+    def test_the_defaults_are_those_of_lock(self) -> None:
+        defaults = Options.__init__.__kwdefaults__
+        self.assertEqual(self.aio.lock.__kwdefaults__, defaults)
+        self.assertEqual(self.client.lock.__kwdefaults__, defaults | {"cancel": None})
+
+    def test_the_signal_is_an_ordinary_event(self) -> None:
+        def work(_, stop: threading.Event) -> None:
+            self.assertIsInstance(stop, threading.Event)
+            self.assertFalse(stop.is_set())
+            threading.Thread(target=stop.set).start()
+            self.assertTrue(stop.wait(BOUND_SECONDS))
+            self.assertTrue(stop.is_set())
+            stop.clear()
+            self.assertFalse(stop.wait(0))
+
+        self.client.run("k", work)
 
     def test_no_work_begins_after_its_deadline(self) -> None:
         with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT"):
@@ -218,6 +236,30 @@ class AsyncioTest(WorkCase):
         with self.assertRaises(asyncio.CancelledError):
             await caller
         self.assertEqual(seen, [True] * 3)
+        await self.aio.lock("k", wait_timeout=0)
+
+    async def test_a_pending_cancellation_precedes_a_reentry(self) -> None:
+        async def call() -> None:
+            await self.aio.lock("k")
+            asyncio.current_task().cancel()
+            await self.aio.run("k", work, reentrant=True)
+
+        work = mock.Mock()
+        with self.assertRaises(asyncio.CancelledError):
+            await asyncio.create_task(call())
+        work.assert_not_called()
+
+    async def test_a_task_that_is_cancelled_before_the_work_frees_the_key(self) -> None:
+        def cancelled_task(loop, coroutine, **options) -> asyncio.Task[None]:
+            loop.set_task_factory(None)
+            task = asyncio.Task(coroutine, **options)
+            task.cancel()
+            return task
+
+        await self.aio.get("k")
+        asyncio.get_running_loop().set_task_factory(cancelled_task)
+        with self.assertRaises(asyncio.CancelledError):
+            await self.aio.run("k", never)
         await self.aio.lock("k", wait_timeout=0)
 
     async def test_a_cancelled_scope_of_anyio_causes_no_busy_loop(self) -> None:

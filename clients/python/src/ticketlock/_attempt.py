@@ -12,7 +12,7 @@ import contextlib
 import inspect
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TypeVar
 
 from ticketlock import _callers
@@ -27,14 +27,17 @@ from ticketlock.errors import LockLost
 _T = TypeVar("_T")
 
 
-def attempt_in_thread(plan: Plan, work: Work[threading.Event, _T]) -> Ending[_T]:
+def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending:
     event = new_event()
     stop = Stop(plan, event)
-    working: Working[_T] = Working(plan, stop)
-    unlocks = Unlocks(plan, stop, working)
+    acquisition = Acquisition(plan, stop)
+    working = Working(plan, stop)
+    unlocks = Unlocks(plan, stop, acquisition, working)
+
     refusal = None
     try:
-        tickets = ask(plan.sessions, Acquisition(plan, stop).start)
+        tickets = ask(plan.sessions, acquisition.start)
+        # This block keeps the work's exception, so only a refusal can leave it.
         with working:
             working.value = work(plan.claims, tickets, event)
             if inspect.iscoroutine(working.value):
@@ -43,89 +46,108 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, _T]) -> Ending[_T]
     except Exception as error:
         refusal = error
     finally:
-        is_forked = plan.claims[0].is_inherited()
-        if not is_forked:
-            # The error means that the client is closed, which has ended the claims.
-            with contextlib.suppress(RuntimeError):
+        try:
+            if not plan.is_forked():
                 ask(plan.sessions, unlocks.start)
+        except RuntimeError:
+            # The client is closed, which has ended the claims.
+            pass
 
-    return _ending(plan, stop, refusal, working, unlocks, is_forked)
+    return _ending(plan, stop, refusal, working, unlocks)
 
 
-async def attempt_in_task(
-    plan: Plan, work: Work[asyncio.Event, Awaitable[_T]]
-) -> Ending[_T]:
+async def attempt_in_task(plan: Plan, work: Work[asyncio.Event, object]) -> Ending:
     """The work has a task of its own, which the caller's cancellation does not reach.
 
     Otherwise, `await asyncio.to_thread(...)` would end while its thread still works.
     """
-
-    async def call_work(tickets: list[Ticket]) -> None:
-        _callers.act_for(plan.caller)
-        with working:
-            result = work(plan.claims, tickets, event)
-            # A plain function has already done its work.
-            working.value = await result if inspect.isawaitable(result) else result
-
     event = asyncio.Event()
     stop = Stop(plan, event)
-    working: Working[_T] = Working(plan, stop)
-    unlocks = Unlocks(plan, stop, working)
+    acquisition = Acquisition(plan, stop)
+    working = Working(plan, stop)
+    unlocks = Unlocks(plan, stop, acquisition, working)
     caller = _CallingTask(stop)
-    refusal = None
+
+    def release(done: Done[None]) -> None:
+        if plan.is_forked():
+            done(None)
+        else:
+            unlocks.start(done)
+
+    def release_after_task(done: Done[None]) -> None:
+        """This saves waking the caller between the work and the release."""
+        task.add_done_callback(lambda _: release(done))
+
+    refusal: BaseException | None = None
     try:
-        tickets = await caller.ask(Acquisition(plan, stop).start)
-        task = asyncio.create_task(call_work(tickets))
-        await caller.ask(task.add_done_callback)
-        if working.outcome is None:
-            # This raises the refusal, or a cancellation of that task before its start.
-            task.result()
-    except (Exception, asyncio.CancelledError) as error:
+        tickets = await caller.ask(acquisition.start)
+    except Exception as error:
         refusal = error
+        await caller.ask(release)
+    else:
+        task = caller.loop.create_task(_call(work, plan, tickets, event, working))
+        await caller.ask(release_after_task)
+        if not working.has_begun:
+            refusal = asyncio.CancelledError() if task.cancelled() else task.exception()
 
-    is_forked = plan.claims[0].is_inherited()
-    if not is_forked:
-        await caller.ask(unlocks.start)
-
-    ending = _ending(plan, stop, refusal, working, unlocks, is_forked)
+    ending = _ending(plan, stop, refusal, working, unlocks)
     if caller.cancellation and not ending.is_exit():
         raise caller.cancellation from ending.error
     return ending
+
+
+async def _call(
+    work: Work[asyncio.Event, object],
+    plan: Plan,
+    tickets: list[Ticket],
+    event: asyncio.Event,
+    working: Working,
+) -> None:
+    _callers.act_for(plan.caller)
+    # This block keeps the work's exception, so only a refusal can leave it.
+    with working:
+        result = work(plan.claims, tickets, event)
+        # A plain function has already done its work.
+        working.value = await result if inspect.isawaitable(result) else result
 
 
 class _CallingTask:
     """Lets the caller's task wait until the end of each step, even if it is cancelled."""
 
     def __init__(self, stop: Stop) -> None:
+        self.loop = asyncio.get_running_loop()
         # The caller has to raise this at the end of the run.
         self.cancellation: asyncio.CancelledError | None = None
         self._stop = stop
 
     async def ask(self, start: Callable[[Done[_T]], object]) -> _T:
         results: list[_T | Exception] = []
-        is_done = asyncio.Event()
+        woken: asyncio.Future[None] | None = None
 
         def done(result: _T | Exception) -> None:
             results.append(result)
-            is_done.set()
+            if woken and not woken.cancelled():
+                woken.set_result(None)
 
         start(done)
         if results:
             # A re-entry needs no wait, but a pending cancellation must precede the work.
-            await self._wait(asyncio.sleep(0))
+            self.loop.call_soon(done, results.pop())
         while not results:
-            await self._wait(is_done.wait())
+            woken = self.loop.create_future()
+            try:
+                if self.cancellation:
+                    with _anyio_shield():
+                        await woken
+                else:
+                    await woken
+            except asyncio.CancelledError as cancellation:
+                self.cancellation = cancellation
+                self._stop.give_up(Cause.CANCELLED)
+
         if isinstance(results[0], Exception):
             raise results[0]
         return results[0]
-
-    async def _wait(self, awaited: Awaitable[object]) -> None:
-        try:
-            with _anyio_shield() if self.cancellation else contextlib.nullcontext():
-                await awaited
-        except asyncio.CancelledError as cancellation:
-            self.cancellation = cancellation
-            self._stop.give_up(Cause.CANCELLED)
 
 
 def _anyio_shield() -> contextlib.AbstractContextManager[object]:
@@ -140,10 +162,9 @@ def _ending(
     plan: Plan,
     stop: Stop,
     refusal: BaseException | None,
-    working: Working[_T],
-    unlocks: Unlocks[_T],
-    is_forked: bool,
-) -> Ending[_T]:
+    working: Working,
+    unlocks: Unlocks,
+) -> Ending:
     releases = []
     if refusal is None:
         for claim in plan.claims:
@@ -162,5 +183,5 @@ def _ending(
         revocation=stop.revocation,
         releases=releases,
         is_job=first.options.terms.is_job,
-        is_forked=is_forked,
+        is_forked=plan.is_forked(),
     )

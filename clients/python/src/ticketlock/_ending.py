@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple
 
 from ticketlock._client import closed
 from ticketlock.errors import (
@@ -20,7 +19,6 @@ from ticketlock.errors import (
     WorkUnconfirmed,
 )
 
-_T = TypeVar("_T")
 # If the lock was certainly held at the end of the work, these losses have come later.
 _LATER_LOSSES = ("EXPIRED", "MAX_HOLD", "CLOSED")
 
@@ -47,14 +45,15 @@ class Release(NamedTuple):
     problem: Exception | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Ending(Generic[_T]):
+class Ending(NamedTuple):
+    """How a run has ended."""
+
     # Why the work never began.
     refusal: BaseException | None
     # The refusal is that of the re-entry of a lost lock.
     is_lost_reentry: bool
     # What the work has returned or raised, and how long it took.
-    value: _T | None
+    value: Any
     error: BaseException | None
     work_seconds: float
     # The first cause for which the caller had given up when the work or the wait ended.
@@ -88,20 +87,20 @@ def judge_release(key: str, lapse: LockLost | None, answer: object) -> Release:
     return Release(key, is_confirmed=answer is not None)
 
 
-def conclude(ending: Ending[_T]) -> _T:
+def conclude(ending: Ending) -> Any:
     """Returns the work's value, or raises the error of the call."""
     if ending.refusal is not None:
         raise ending.refusal
-    if not ending.is_exit() and (interruption := _interruption(ending)):
+    if (interruption := _interruption(ending)) and not ending.is_exit():
         raise interruption
     if ending.error is not None:
         raise ending.error
     if ending.is_job and not ending.is_forked:
         _check_confirmation(ending)
-    return cast(_T, ending.value)
+    return ending.value
 
 
-def queues_again(ending: Ending[_T]) -> bool:
+def queues_again(ending: Ending) -> bool:
     """Returns false if this ending is that of `lead`."""
     if ending.stop or ending.is_exit() or ending.is_forked or ending.is_lost_reentry:
         return False
@@ -112,7 +111,7 @@ def queues_again(ending: Ending[_T]) -> bool:
     return any(release.loss for release in ending.releases)
 
 
-def _interruption(ending: Ending[_T]) -> WorkInterrupted | None:
+def _interruption(ending: Ending) -> WorkInterrupted | None:
     error = ending.error
     for release in ending.releases:
         if loss := release.loss:
@@ -145,7 +144,7 @@ def _interrupted(
     return interruption
 
 
-def _check_confirmation(ending: Ending[_T]) -> None:
+def _check_confirmation(ending: Ending) -> None:
     for release in ending.releases:
         if not release.is_confirmed:
             unconfirmed = WorkUnconfirmed(

@@ -40,7 +40,7 @@ class Candidate:
     def next_term(self, plan: Plan) -> Plan:
         return plan._replace(is_leader=True, pause_seconds=self._pause_seconds)
 
-    def queue_again(self, ending: Ending[Any]) -> None:
+    def queue_again(self, ending: Ending) -> None:
         """Chooses the pause before the next term."""
         self._report(ending)
 
@@ -52,7 +52,7 @@ class Candidate:
             requested = ending.refusal.retry_after * _random.uniform(1, 1.5)
             self._pause_seconds = max(self._pause_seconds, requested)
 
-    def _report(self, ending: Ending[Any]) -> None:
+    def _report(self, ending: Ending) -> None:
         if ending.revocation:
             _log.warning(
                 "the candidate for %s queues again after %s",

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from ticketlock import _api
+from ticketlock import _api, _margins
 from ticketlock._ticket import Ticket
 
 if TYPE_CHECKING:
@@ -37,7 +37,8 @@ class Leases:
 
     def add(self, ticket: Ticket) -> None:
         self._held.add(ticket)
-        self.expiry_at = min(self.expiry_at, ticket.next_check())
+        if ticket.check_at < self.expiry_at:
+            self.expiry_at = ticket.check_at
         if not ticket.auto_renew:
             self._excluded.add(ticket)
 
@@ -56,9 +57,12 @@ class Leases:
         ticket.lease_end = max(ticket.lease_end, now + length)
         if length < ticket.ttl * LEASE_PART and ticket.request.HasField("max_hold"):
             ticket.expiry_reason = "MAX_HOLD"
-        if ticket.margin:
-            ticket.margin.on_lease(length, ticket.ttl, now)
-            self.expiry_at = min(self.expiry_at, ticket.next_check())
+        if ticket.needs_margin:
+            _margins.start(ticket, _margins.of_lease(ticket, length, now))
+            if ticket.check_at < self.expiry_at:
+                self.expiry_at = ticket.check_at
+        else:
+            ticket.check_at = ticket.deadline
 
     def confirm_final_grant(
         self, ticket: Ticket, sent: float, length: float, now: float
@@ -66,9 +70,7 @@ class Leases:
         """Records no lease if the work would begin with too little of it: if its
         renewal is already due, or if the lock gets no renewals.
         """
-        if ticket.margin:
-            ticket.margin.on_lease(length, ticket.ttl, now)
-        renew_at = sent + self._pause(ticket, length)
+        renew_at = sent + self._pause(length, _margins.of_lease(ticket, length, now))
         if now < renew_at and ticket.auto_renew:
             self.confirm(ticket, sent, length, now)
             self.round_at = min(self.round_at, renew_at)
@@ -76,8 +78,8 @@ class Leases:
     def plan_round(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round in time for a lease that has just begun."""
         if ticket.auto_renew:
-            pause = self._pause(ticket, min(ticket.lease, ticket.deadline - now))
-            self._renew_within(pause, now)
+            length = min(ticket.lease, ticket.deadline - now)
+            self._renew_within(self._pause(length, ticket.margin), now)
 
     def plan_retry(self, ticket: Ticket, now: float) -> None:
         """Makes sure that there is a round after a third of the time that a lock has
@@ -92,7 +94,7 @@ class Leases:
         """
         allows_heartbeat = not any(ticket.call_id for ticket in self._excluded)
         renewed = [ticket for ticket in self._held if ticket.auto_renew]
-        pauses = (self._pause(ticket, ticket.lease) for ticket in renewed)
+        pauses = (self._pause(ticket.lease, ticket.margin) for ticket in renewed)
         self.round_at = math.inf
         self._renew_within(min([self.interval, *pauses]), now)
         due = []
@@ -148,21 +150,23 @@ class Leases:
         lost = []
         earliest = math.inf
         for ticket in self._held:
-            if now >= ticket.next_check():
-                margin = ticket.margin
-                if not (margin and margin.waits_for_renewal(ticket.deadline, now)):
+            if now >= ticket.check_at:
+                if not _margins.waits_for_renewal(ticket, now):
                     lost.append(ticket)
                     continue
                 self.round_at = now
-            earliest = min(earliest, ticket.next_check())
+            earliest = min(earliest, ticket.check_at)
         self.expiry_at = max(earliest, now + _PAUSE_SECONDS)
         return lost
 
-    def _pause(self, ticket: Ticket, length: float) -> float:
+    def _pause(self, length: float, margin: float) -> float:
         """Returns the time from the start of a lease to its renewal."""
-        if ticket.margin:
-            return ticket.margin.shorten(min(length / 3, self.interval))
-        return length / 3
+        if not margin:
+            return length / 3
+        # The lock must survive the same outages as without its margin.
+        pause = min(length / 3, self.interval)
+        return pause - min(margin, pause / 2)
 
     def _renew_within(self, pause: float, now: float) -> None:
-        self.round_at = min(self.round_at, now + max(_PAUSE_SECONDS, pause))
+        if now + pause < self.round_at:
+            self.round_at = min(self.round_at, now + max(_PAUSE_SECONDS, pause))

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, cast
 from ticketlock import _api, _callers, _exits, _options, _process
 from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
-from ticketlock._margins import Margin
 from ticketlock._options import Options
 from ticketlock._process import clock
 from ticketlock._ticket import ENDED, HELD, Done, Ticket
@@ -228,8 +227,7 @@ class Claim:
 
     def check_reentry(self, caller: object) -> None:
         """Raises the error with which `acquire` would refuse a re-entry."""
-        if self.options.terms.reentrant:
-            self._hold_to_join(caller)
+        self._hold_to_join(caller)
 
     def acquire(self, caller: object, done: Done[Ticket]) -> None:
         """`caller` stands for the thread or task. The result is the ticket."""
@@ -445,8 +443,8 @@ class Hold:
             wait_timeout=terms.wait_timeout,
             wait_end=wait_end,
         )
-        if options.is_for_work and terms.auto_renew:
-            self.ticket.margin = Margin()
+        if options.is_for_work:
+            self.ticket.needs_margin = terms.auto_renew
         if terms.wait_timeout:
             self.ticket.enclosing = self._sessions.callers.innermost(caller)
         self.caller = caller
@@ -570,7 +568,7 @@ class Hold:
         error = self.explain(error)
         _log.warning("%s", error)
         self._sessions.callers.record_loss(self)
-        if self.claims and self.ticket.margin and self.ticket.margin.seconds:
+        if self.claims and self.ticket.margin:
             self._lost_claims = self.claims
         self._end(error, error)
 

@@ -9,75 +9,61 @@ from __future__ import annotations
 
 import math
 
+from ticketlock._ticket import Ticket
+
 # A shorter lease has no margin.
 _LEASE_MIN_SECONDS = 3.0
 _MARGIN_MAX_SECONDS = 5.0
 _PATIENCE_MAX_SECONDS = 1.0
 # If the timer for the loss is later than this, the program has stalled.
 _LATE_SECONDS = 0.1
+# A stall only restarts a doubt once, or work that often blocks its event loop would use
+# up the whole margin.
+_DOUBTS_MAX = 2
 
 
-class Margin:
-    """Belongs to one lock. `deadline` is always the certain end of its lease."""
+def of_lease(ticket: Ticket, length: float, now: float) -> float:
+    """Returns the margin of a lease that the server has just granted or renewed."""
+    if not ticket.needs_margin or length < _LEASE_MIN_SECONDS:
+        return 0.0
+    if ticket.hold_end < math.inf:
+        # No renewal can extend the last lease. The server rounds to milliseconds.
+        if now + length >= ticket.hold_end or length < ticket.ttl - 0.001:
+            return 0.0
+    return min(length / 6, _MARGIN_MAX_SECONDS)
 
-    __slots__ = ("seconds", "_hold_end", "_loss_at", "_has_restarted")
 
-    def __init__(self) -> None:
-        self.seconds = 0.0
-        # The end of `max_hold` or the deadline of a revoke, which no renewal can pass.
-        self._hold_end = math.inf
-        # Set during a doubt.
-        self._loss_at: float | None = None
-        # The present doubt has begun a second time, because of a stall.
-        self._has_restarted = False
+def start(ticket: Ticket, margin: float) -> None:
+    """Ends a doubt, and plans the next one."""
+    ticket.margin = margin
+    ticket.doubts = 0
+    ticket.check_at = ticket.deadline - margin - _patience(margin)
 
-    def on_lease(self, length: float, ttl: float, now: float) -> None:
-        """The server has granted or renewed a lease, which ends a doubt."""
-        # The server rounds to milliseconds.
-        is_cut = self._hold_end < math.inf and length < ttl - 0.001
-        is_last = is_cut or now + length >= self._hold_end
-        if is_last or length < _LEASE_MIN_SECONDS:
-            self.seconds = 0.0
-        else:
-            self.seconds = min(length / 6, _MARGIN_MAX_SECONDS)
-        self._loss_at = None
-        self._has_restarted = False
 
-    def on_hold_end(self, at: float, lease_end: float) -> None:
-        """The server has announced that the lock ends at this time."""
-        self._hold_end = min(self._hold_end, at)
-        if lease_end >= at:
-            self.seconds = 0.0
-            self._loss_at = None
+def on_hold_end(ticket: Ticket, at: float) -> None:
+    """The server has announced that the lock ends at this time."""
+    ticket.hold_end = min(ticket.hold_end, at)
+    if ticket.lease_end >= at:
+        start(ticket, 0.0)
 
-    def shorten(self, pause: float) -> float:
-        """Brings a renewal forward, so that the margin shortens no outage that the lock
-        survives.
-        """
-        return pause - min(self.seconds, pause / 2)
 
-    def next_check(self, deadline: float) -> float:
-        """Returns when the doubt begins, or when it ends with the loss."""
-        if self._loss_at is not None:
-            return self._loss_at
-        return deadline - self.seconds - self._patience()
+def waits_for_renewal(ticket: Ticket, now: float) -> bool:
+    """Call this at `check_at`. Returns false if the lock is lost.
 
-    def waits_for_renewal(self, deadline: float, now: float) -> bool:
-        """Call this from `next_check` on. Returns false if the lock is lost.
+    Otherwise, a doubt begins, and the caller has to try a renewal at once.
+    """
+    if now >= ticket.deadline or ticket.doubts == _DOUBTS_MAX:
+        return False
+    has_stalled = now - ticket.check_at > _LATE_SECONDS
+    if ticket.doubts and not has_stalled:
+        return False
 
-        Otherwise, the caller has to try a renewal at once.
-        """
-        if now >= deadline:
-            return False
-        if self._loss_at is not None:
-            # Work that always blocks its event loop must not use up the whole margin.
-            if self._has_restarted or now - self._loss_at <= _LATE_SECONDS:
-                return False
-            self._has_restarted = True
+    ticket.doubts += 1
+    loss_at = max(ticket.deadline - ticket.margin, now + _patience(ticket.margin))
+    ticket.check_at = min(loss_at, ticket.deadline)
+    return True
 
-        loss_at = max(deadline - self.seconds, now + self._patience())
-        self._loss_at = min(loss_at, deadline)
-        return True
 
-    def _patience(self) -> float:
-        return min(self.seconds / 2, _PATIENCE_MAX_SECONDS)
+def _patience(margin: float) -> float:
+    """Returns the time that the renewal of a doubt gets."""
+    return min(margin / 2, _PATIENCE_MAX_SECONDS)

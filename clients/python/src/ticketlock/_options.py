@@ -48,26 +48,26 @@ class Options:
         self,
         key: object,
         *,
-        wait_timeout: Seconds | None,
-        newest: bool,
-        ttl: Seconds,
-        auto_renew: bool,
-        reentrant: bool,
-        shared: bool,
-        permits: int | None,
-        capacity: int | None,
-        min_hold: Seconds,
-        max_hold: Seconds | None,
-        lock_delay: Seconds,
-        once: str | None,
-        sequence: int | None,
-        record_run: bool,
-        metadata: Mapping[str, str] | None,
-        on_queued: Callable[[int], object] | None,
-        on_wait_details: Callable[[WaitDetails], object] | None,
-        on_lost: Callable[[LockLost], object] | None,
-        on_contended: Callable[[int], object] | None,
-        on_release_requested: Callable[[ReleaseRequest], object] | None,
+        wait_timeout: Seconds | None = None,
+        newest: bool = False,
+        ttl: Seconds = 30.0,
+        auto_renew: bool = True,
+        reentrant: bool = False,
+        shared: bool = False,
+        permits: int | None = None,
+        capacity: int | None = None,
+        min_hold: Seconds = 0.0,
+        max_hold: Seconds | None = None,
+        lock_delay: Seconds = 0.0,
+        once: str | None = None,
+        sequence: int | None = None,
+        record_run: bool = False,
+        metadata: Mapping[str, str] | None = None,
+        on_queued: Callable[[int], object] | None = None,
+        on_wait_details: Callable[[WaitDetails], object] | None = None,
+        on_lost: Callable[[LockLost], object] | None = None,
+        on_contended: Callable[[int], object] | None = None,
+        on_release_requested: Callable[[ReleaseRequest], object] | None = None,
     ) -> None:
         self.key = text("key", key)
         # These are the parameters of `Terms`, in their order. The cache is slower with
@@ -112,7 +112,8 @@ class Options:
         """Takes the options from the keywords of a `lock` method, and ignores its other
         keywords, such as `cancel`.
         """
-        return Options(key, **{name: arguments[name] for name in _OPTION_NAMES})
+        names = arguments.keys() & _OPTION_NAMES
+        return Options(key, **{name: arguments[name] for name in names})
 
     def to_request(self) -> _messages.LockRequest:
         request: _messages.LockRequest = _api.LockRequest.FromString(self.terms.encoded)
@@ -240,31 +241,36 @@ def key_function(
     """Checks the arguments of `locked` when the function is decorated, and not only
     when it is called.
     """
-    arguments = with_defaults(lock, options)
+    check_names(lock, options)
     if callable(key):
         # Only the options can be checked now, because each call has its own key.
-        Options.of("", arguments)
+        Options.of("", options)
         return key
-    checked = Options.of(key, arguments)
+    checked = Options.of(key, options)
     return lambda *_, **__: checked.key
 
 
-def with_defaults(
+def check_names(
     lock: Callable[..., object], options: Mapping[str, Any], hint: str = ""
-) -> dict[str, Any]:
-    """Returns all keywords of a `lock` method. `hint` ends the error for other ones."""
-    defaults = lock.__kwdefaults__ or {}
-    unknown = sorted(options.keys() - defaults)
-    if unknown:
+) -> None:
+    """Only accepts the keywords of a `lock` method. `hint` ends the error for others."""
+    names = lock.__kwdefaults__ or {}
+    if unknown := options.keys() - names.keys():
         raise TypeError(
-            f"{unknown[0]}: not an option of `lock`; "
-            f"expected one of {', '.join(defaults)}{hint}"
+            f"{min(unknown)}: not an option of `lock`; "
+            f"expected one of {', '.join(names)}{hint}"
         )
-    return {**defaults, **options}
 
 
-def for_run(lock: Callable[..., object], options: Mapping[str, Any]) -> dict[str, Any]:
-    return with_defaults(lock, options, "; `run` and `run_many` also take timeout")
+def for_work(
+    lock: Callable[..., object], key: object, options: Mapping[str, Any]
+) -> Options:
+    """Returns the options of one key of `run`, `run_many` or `lead`."""
+    if options:
+        check_names(lock, options, "; `run` and `run_many` also take timeout")
+    checked = Options(key, **options)
+    checked.is_for_work = True
+    return checked
 
 
 def sorted_keys(keys: object) -> list[str]:
@@ -308,6 +314,8 @@ _SUCCESS: _messages.Outcome = _api.Outcome(status="OUTCOME_STATUS_SUCCESS")
 
 def limit(name: str, value: object) -> float:
     """Returns seconds. `None` and more than 10,000 years mean that there is no limit."""
+    if value is None:
+        return math.inf
     if isinstance(value, datetime.timedelta):
         value = value.total_seconds()
     if value == math.inf or (isinstance(value, int | float) and value > _SECONDS_MAX):

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import inspect
 import threading
+import types
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
+from ticketlock import _process
 from ticketlock._client import Sessions
 from ticketlock._lock import Claim
 from ticketlock._ticket import Ticket
@@ -16,6 +18,7 @@ _Lock = TypeVar("_Lock")
 _Event = TypeVar("_Event")
 # The application's work. It gets the claims, their grants, and the signal to stop.
 Work = Callable[[list[Claim], list[Ticket], _Event], _T]
+_GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 NEEDS_ASYNCIO = "work: a coroutine function needs `ticketlock.aio.Client`"
 
 
@@ -35,8 +38,18 @@ class Plan(NamedTuple):
     # The time before the first request.
     pause_seconds: float = 0.0
 
+    def is_forked(self) -> bool:
+        """True in a child of the caller's process, which must leave the locks alone."""
+        return self.sessions.process != _process.current()
+
 
 def check_work(work: object, *, is_blocking: bool) -> None:
+    # This usual case is several times as fast as the functions of `inspect`.
+    if type(work) is types.FunctionType and not work.__dict__:
+        refused = _GENERATOR | inspect.CO_COROUTINE if is_blocking else _GENERATOR
+        if not work.__code__.co_flags & refused:
+            return
+
     if not callable(work):
         raise TypeError(
             f"work: expected a function with two parameters, not {type(work).__name__}"

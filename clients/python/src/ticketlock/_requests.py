@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from ticketlock import _api
+from ticketlock import _api, _margins
 from ticketlock._leases import Leases
 from ticketlock._outbox import Outbox
 from ticketlock._ticket import (
@@ -414,9 +414,8 @@ class Requests:
             request = ReleaseRequest(
                 asked.by, asked.reason, _api.seconds(asked.time_left)
             )
-            if ticket.margin:
-                hold_end = now + _api.seconds(asked.time_left)
-                ticket.margin.on_hold_end(hold_end, ticket.lease_end)
+            if ticket.needs_margin:
+                _margins.on_hold_end(ticket, now + _api.seconds(asked.time_left))
             self._notifications.append((ticket.observer.on_release_requested, request))
 
     def _on_granted(
@@ -434,9 +433,8 @@ class Requests:
         ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
-        if ticket.margin and granted.HasField("max_hold_left"):
-            hold_end = now + _api.seconds(granted.max_hold_left)
-            ticket.margin.on_hold_end(hold_end, ticket.lease_end)
+        if ticket.needs_margin and granted.HasField("max_hold_left"):
+            _margins.on_hold_end(ticket, now + _api.seconds(granted.max_hold_left))
         if ticket.phase is HELD:
             # A repeated request renews the lock.
             if call and ticket.auto_renew:
@@ -469,7 +467,7 @@ class Requests:
 
         Otherwise, asks for a lease, which also acknowledges the grant.
         """
-        if ticket.next_check() <= now:
+        if ticket.check_at <= now:
             return self.renew(ticket)
         ticket.phase = HELD
         if ticket.enclosing:

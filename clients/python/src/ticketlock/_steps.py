@@ -10,7 +10,6 @@ from __future__ import annotations
 import functools
 import logging
 import sys
-from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ticketlock import _exits, _options
 from ticketlock._client import closed
@@ -23,11 +22,7 @@ from ticketlock._stop import Stop
 from ticketlock._ticket import Done, Ticket, because_of
 from ticketlock.errors import Error, LockLost, NotAcquired, Unavailable
 
-if TYPE_CHECKING:
-    from ticketlock import _messages
-
 _log = logging.getLogger("ticketlock")
-_T = TypeVar("_T")
 # The time for which a caller that has cancelled still waits for the unlock.
 _UNLOCK_SECONDS = 0.25
 # The same if the work never began. A program that then exits leaves no request behind.
@@ -42,7 +37,6 @@ class Acquisition:
     def __init__(self, plan: Plan, stop: Stop) -> None:
         self._plan = plan
         self._stop = stop
-        self._wait_end = clock() + plan.claims[0].options.terms.wait_timeout
         # The grants so far, in the order of the claims.
         self._tickets: list[Ticket] = []
         # Set while the caller waits.
@@ -56,14 +50,16 @@ class Acquisition:
         if plan.sessions.is_closed:
             self._stop.give_up(Cause.CLOSED)
             return
+        terms = plan.claims[0].options.terms
         # Order: a re-entry reports a loss, and not the cancellation that it has caused.
-        try:
-            for claim in plan.claims:
-                claim.check_reentry(plan.caller)
-        except Error as error:
+        if terms.reentrant and (error := self._find_refused_reentry()):
             self._fail(error)
             return
 
+        if len(plan.claims) > 1:
+            wait_end = clock() + terms.wait_timeout
+            for claim in plan.claims:
+                claim.options.wait_end = wait_end
         self._stop.watch()
         if plan.pause_seconds and not self._stop.cause:
             loop = plan.sessions.loop
@@ -71,34 +67,43 @@ class Acquisition:
         else:
             self._request_next()
 
-    def _next_claim(self) -> Claim:
-        return self._plan.claims[len(self._tickets)]
+    def abort(self) -> None:
+        """Ends the wait if it still goes on, because Ctrl-C has made the caller leave."""
+        if self._done:
+            self._on_give_up(Cause.CANCELLED)
+
+    def _find_refused_reentry(self) -> Error | None:
+        try:
+            for claim in self._plan.claims:
+                claim.check_reentry(self._plan.caller)
+        except Error as error:
+            return error
+        return None
 
     def _request_next(self) -> None:
         if self._done:
-            claim = self._next_claim()
-            claim.options.wait_end = self._wait_end
-            claim.options.is_for_work = True
+            claim = self._plan.claims[len(self._tickets)]
             claim.acquire(self._plan.caller, self._on_answer)
 
     def _on_answer(self, answer: Ticket | Exception) -> None:
         if not self._done:
             return
-        claim = self._next_claim()
-        if type(answer) is Error:
-            answer = self._with_key(answer, claim)
+        claims = self._plan.claims
+        claim = claims[len(self._tickets)]
         if isinstance(answer, Exception):
-            self._fail(answer)
+            self._fail(
+                self._with_key(answer, claim) if type(answer) is Error else answer
+            )
             return
 
         self._tickets.append(answer)
         claim.watch(lambda _: self._on_claim_ended(claim))
-        if len(self._tickets) < len(self._plan.claims):
+        if len(self._tickets) < len(claims):
             # A re-entry answers at once, so a direct call would be a recursion.
             self._plan.sessions.loop.call_soon(self._request_next)
             return
 
-        for claim_of_work in self._plan.claims:
+        for claim_of_work in claims:
             claim_of_work.is_in_block = True
             claim_of_work.outlasts_close = True
         self._finish(self._tickets)
@@ -111,7 +116,7 @@ class Acquisition:
             self._stop.on_loss(claim.options.key)
 
     def _on_give_up(self, cause: Cause) -> None:
-        self._fail(_refusal(cause, self._next_claim()))
+        self._fail(_refusal(cause, self._plan.claims[len(self._tickets)]))
 
     def _fail(self, refusal: Exception) -> None:
         if self._pause_timer:
@@ -138,20 +143,21 @@ class Acquisition:
         return named
 
 
-class Working(Generic[_T]):
+class Working:
     """The block around the work. Entering it raises an error if the work must not begin.
 
     It keeps the work's exception, and the state of the locks at the end of the work.
     """
 
     def __init__(self, plan: Plan, stop: Stop) -> None:
-        self.value: _T | None = None
+        self.has_begun = False
+        self.value: object = None
         self.error: BaseException | None = None
         self.seconds = 0.0
         # The claims that were not certainly held at the end of the work.
         self.lapsed: set[Claim] = set()
-        # What the server has to record. It stays `None` if the work never begins.
-        self.outcome: _messages.Outcome | None = None
+        # What the server has to record.
+        self.is_success = False
 
         self._plan = plan
         self._stop = stop
@@ -169,6 +175,7 @@ class Working(Generic[_T]):
 
         self._began = clock()
         self._token = self._stop.begin_work()
+        self.has_begun = True
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
         self.error = error
@@ -179,24 +186,29 @@ class Working(Generic[_T]):
         self._stop.end_work(self._token)
 
         # After the loss of one key, the others must not record a finished job.
-        is_cut_short = self.lapsed or (error is not None and self._stop.is_due())
-        is_success = not is_cut_short and _exits.is_success(error, self._earlier_error)
-        self.outcome = _options.outcome(is_success, "")
+        if not self.lapsed:
+            self.is_success = error is None or self._is_successful_exit(error)
         return True
 
+    def _is_successful_exit(self, error: BaseException) -> bool:
+        return not self._stop.is_due() and _exits.is_success(error, self._earlier_error)
 
-class Unlocks(Generic[_T]):
+
+class Unlocks:
     """Unlocks all claims at once, or withdraws them if the work never began.
 
     If the caller has cancelled, it only waits a moment. The unlocks then continue in the
     background.
     """
 
-    def __init__(self, plan: Plan, stop: Stop, working: Working[_T]) -> None:
+    def __init__(
+        self, plan: Plan, stop: Stop, acquisition: Acquisition, working: Working
+    ) -> None:
         # The results and errors of the unlocks so far.
         self.answers: dict[Claim, object] = {}
         self._plan = plan
         self._stop = stop
+        self._acquisition = acquisition
         self._working = working
         # Set while the caller waits.
         self._done: Done[None] | None = None
@@ -204,10 +216,11 @@ class Unlocks(Generic[_T]):
 
     def start(self, done: Done[None]) -> None:
         self._done = done
-        if self._working.outcome is None:
-            self._stop.forgo_work()
+        self._stop.is_over = True
+        if not self._working.has_begun:
+            self._acquisition.abort()
             self._limit_wait(_WITHDRAWAL_SECONDS)
-        elif self._stop.is_cancelled:
+        elif self._stop.hurries_unlock:
             self._limit_wait(_UNLOCK_SECONDS)
         self._stop.on_give_up = self._on_give_up
 
@@ -218,13 +231,13 @@ class Unlocks(Generic[_T]):
         claim.is_in_block = False
         claim.is_given_back = True
         on_answer = functools.partial(self._on_answer, claim)
-        if self._working.outcome is None:
+        if not self._working.has_begun:
             claim.withdraw(on_answer)
         elif claim.hold and claim in self._working.lapsed:
             claim.hold.give_up()
             claim.watch(on_answer)
         else:
-            claim.unlock(self._working.outcome, on_answer)
+            claim.unlock(_options.outcome(self._working.is_success, ""), on_answer)
         if claim.hold and claim.reason:
             claim.hold.abandon_if_unused()
 
@@ -236,7 +249,7 @@ class Unlocks(Generic[_T]):
             self._finish()
 
     def _on_give_up(self, _: Cause) -> None:
-        if self._stop.is_cancelled:
+        if self._stop.hurries_unlock:
             self._limit_wait(_UNLOCK_SECONDS)
 
     def _limit_wait(self, seconds: float) -> None:

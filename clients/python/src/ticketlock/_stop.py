@@ -7,7 +7,6 @@ Each of these sets the work's event, and makes the runs within that work give up
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 import logging
 import math
@@ -42,15 +41,21 @@ class Stop:
         self.revocation: NotAcquired | None = None
         # The work has ended, or will never begin. That fixes the two fields above.
         self.is_over = False
-        # The caller has given up for a cause other than `close`, also after the work.
-        self.is_cancelled = False
+        # Set if the caller gives up, also after the work. `close` has its own time limit.
+        self.hurries_unlock = False
         # Lets the present step, `Acquisition` or `Unlocks`, end its wait.
         self.on_give_up: Callable[[Cause], None] | None = None
 
         self._plan = plan
         self._event = event
         self._deadline = clock() + plan.timeout
-        self._outer = [stop for stop in _enclosing.get() if stop._encloses()]
+        self._outer = _enclosing.get()
+        if self._outer:
+            self._outer = tuple(stop for stop in self._outer if stop._encloses())
+        # Most callers only give up by a call of `give_up`, if at all.
+        self._needs_polls = (
+            plan.timeout < math.inf or plan.cancel is not None or bool(self._outer)
+        )
         # Other threads add to this set.
         self._inner: set[Stop] = set()
         self._poll_timer: Timer | None = None
@@ -66,7 +71,8 @@ class Stop:
             outer._inner.add(self)
         if self._plan.is_leader:
             self._watch_operator()
-        self._poll_caller()
+        if self._needs_polls:
+            self._poll_caller()
 
     def unwatch(self) -> None:
         self.on_give_up = None
@@ -80,18 +86,11 @@ class Stop:
 
     def give_up(self, cause: Cause) -> None:
         if cause is not Cause.CLOSED:
-            self.is_cancelled = True
+            self.hurries_unlock = True
         self._record(cause)
         self._signal()
         if self.on_give_up:
             self.on_give_up(cause)
-
-    def forgo_work(self) -> None:
-        """The work will never begin."""
-        self.is_over = True
-        # After Ctrl-C, the caller has left a wait that still goes on.
-        if self.on_give_up:
-            self.on_give_up(Cause.CANCELLED)
 
     def on_loss(self, key: str) -> None:
         self._signal()
@@ -104,7 +103,10 @@ class Stop:
         self.give_up(Cause.CLOSED)
 
     def abandon(self) -> None:
-        """`close` waits no longer, so the server ends the locks."""
+        """`close` waits no longer, so the server ends the locks.
+
+        The end of the claims also answers the `Unlocks` that still wait for them.
+        """
         for claim in self._plan.claims:
             text = f"the client was closed while it held the lock {claim.options.key}"
             claim.end(LockLost("CLOSED", text))
@@ -158,18 +160,20 @@ class Stop:
 
     def begin_work(self) -> contextvars.Token[tuple[Stop, ...]]:
         """Passes the signal on to the runs that the present thread or task starts."""
-        return _enclosing.set((*self._outer, self))
+        return _enclosing.set(self._outer + (self,))
 
     def end_work(self, token: contextvars.Token[tuple[Stop, ...]]) -> None:
         self.check()
         self.is_over = True
-        # The garbage collector ends the task of a closed loop in another context.
-        with contextlib.suppress(ValueError):
+        try:
             _enclosing.reset(token)
+        except ValueError:
+            # The garbage collector ends the task of a closed loop in another context.
+            pass
 
     def check(self) -> Cause | None:
         """Returns `cause`, even if the loop has not reported it yet."""
-        if cause := self._find_cause():
+        if self._needs_polls and (cause := self._find_cause()):
             self._record(cause)
         return self.cause
 
@@ -198,4 +202,4 @@ class Stop:
 
     def _encloses(self) -> bool:
         """A task that the work has started can outlive it."""
-        return not self.is_over and not self._plan.claims[0].is_inherited()
+        return not self.is_over and not self._plan.is_forked()

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ticketlock import _api
-from ticketlock._margins import Margin
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
 from ticketlock.info import Freeze, Outcome, Promotion, ReleaseRequest, WaitDetails
 
@@ -94,8 +93,8 @@ class Ticket:
     auto_renew: bool
     wait_timeout: float
     wait_end: float
-    # Set if the first request is for work, and the client renews the lock.
-    margin: Margin | None = None
+    # The first request is for work, and the client renews the lock.
+    needs_margin: bool = False
     phase: Phase = WAITING
     # The id of the `lock` call on the present stream, until its last event. Otherwise
     # 0.
@@ -125,6 +124,13 @@ class Ticket:
     # later, at most at `lease_end`.
     deadline: float = 0.0
     lease_end: float = 0.0
+    # The end of `max_hold` or the deadline of a revoke, if the lock needs a margin.
+    hold_end: float = math.inf
+    # `_margins` explains these. Without a confirmation, a doubt begins or the lock is lost
+    # at `check_at`, which is the deadline if there is no margin.
+    margin: float = 0.0
+    check_at: float = 0.0
+    doubts: int = 0
     # The length of the lease after a renewal.
     lease: float = 0.0
     # Only heartbeats with a higher number renew the lock. Infinite until it is granted
@@ -146,8 +152,8 @@ class Ticket:
         self.token = 0
         self.previous_outcome = _NO_OUTCOME
         self.deadline = 0.0
-        if self.margin:
-            self.margin = Margin()
+        self.check_at = 0.0
+        self.hold_end = math.inf
         self.may_exist = False
         self.was_in_queue = False
         self.was_free = False
@@ -156,13 +162,9 @@ class Ticket:
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
 
-    def next_check(self) -> float:
-        """Returns when the lease needs attention, unless a renewal is confirmed."""
-        return self.margin.next_check(self.deadline) if self.margin else self.deadline
-
     def time_left(self, now: float) -> float:
         """Returns the time in which a renewal has to succeed."""
-        return self.deadline - now - (self.margin.seconds if self.margin else 0.0)
+        return self.deadline - self.margin - now
 
     def name_enclosing(self, bytes_max: int) -> None:
         """Puts the innermost of the enclosing locks that are still held into the request."""

@@ -79,13 +79,39 @@ def ask(
 
 
 def new_event() -> threading.Event:
-    return _InterruptibleEvent() if _DELAYS_SIGNALS else threading.Event()
+    # gevent replaces this class, and the work may use the further methods of its events.
+    is_standard = threading.Event.__module__ == "threading"
+    return _LazyEvent() if is_standard else threading.Event()
 
 
-class _InterruptibleEvent(threading.Event):
+class _LazyEvent(threading.Event):
+    """Only creates a real event when it is used, because that would take a noticeable
+    part of a short run.
+    """
+
+    _event: threading.Event | None = None
+
+    def __init__(self) -> None:
+        pass
+
+    def is_set(self) -> bool:
+        return self._event is not None and self._event.is_set()
+
+    def set(self) -> None:
+        self._real().set()
+
+    def clear(self) -> None:
+        self._real().clear()
+
     def wait(self, timeout: float | None = None) -> bool:
+        if not _DELAYS_SIGNALS:
+            return self._real().wait(timeout)
         end = math.inf if timeout is None else time.monotonic() + timeout
         while (seconds := end - time.monotonic()) > _SLICE_SECONDS:
-            if super().wait(_SLICE_SECONDS):
+            if self._real().wait(_SLICE_SECONDS):
                 return True
-        return super().wait(max(0.0, seconds))
+        return self._real().wait(max(0.0, seconds))
+
+    def _real(self) -> threading.Event:
+        # If two threads get here at the same time, both use the first event.
+        return self._event or self.__dict__.setdefault("_event", threading.Event())

@@ -23,7 +23,7 @@ from collections.abc import (
 )
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
 from ticketlock import _callers, _options, _process
 from ticketlock._attempt import attempt_in_task
@@ -171,8 +171,19 @@ class Client:
         The lock is renewed until the work ends. Work that stops early should raise an
         exception, because a return reports a success.
 
-        The work runs in a task of its own, which can re-enter the caller's locks. If the
-        caller is cancelled, it awaits the work and the unlock, and then raises
+        If no renewal is confirmed, the lock counts as lost a sixth of `ttl` before the
+        end of its lease, but at most 5 s, so that the work can stop in time. That needs
+        a `ttl` of at least 3 s.
+
+        After `stop`, a nested `run`, `run_many` or `lead` is refused, so a clean-up that
+        needs another lock has to use `lock`.
+
+        The work runs in a task of its own, which can re-enter the caller's locks. Begin
+        and commit a transaction inside the work: a session for the current task, such as
+        SQLAlchemy's `async_scoped_session`, is not the caller's there, so the caller's
+        commit would silently miss the work's writes.
+
+        If the caller is cancelled, it awaits the work and the unlock, and then raises
         `CancelledError`. Let the call end before `asyncio.run` does, because that
         cancels all remaining tasks, including that of the work.
 
@@ -186,7 +197,8 @@ class Client:
         """
         check_work(work, is_blocking=False)
         plan = self._plan([key], timeout, options)
-        return conclude(await attempt_in_task(plan, for_one_key(work, Lock)))
+        ending = await attempt_in_task(plan, for_one_key(work, Lock))
+        return cast(_T, conclude(ending))
 
     async def run_many(
         self,
@@ -207,7 +219,8 @@ class Client:
         """
         check_work(work, is_blocking=False)
         plan = self._plan(_options.sorted_keys(keys), timeout, options)
-        return conclude(await attempt_in_task(plan, for_all_keys(work, Lock)))
+        ending = await attempt_in_task(plan, for_all_keys(work, Lock))
+        return cast(_T, conclude(ending))
 
     async def lead(
         self,
@@ -223,6 +236,9 @@ class Client:
         The call ends as `run` does if the work ends by itself, the caller is cancelled,
         or the client is closed. It also raises the errors that a retry cannot cure, such
         as a missing permission. It has neither `timeout` nor `wait_timeout`.
+
+        Work that takes further locks has to catch their `Unavailable`, or an outage ends
+        the call.
         """
         check_work(work, is_blocking=False)
         candidate = Candidate(key, options)
@@ -230,7 +246,7 @@ class Client:
             plan = candidate.next_term(self._plan([key], None, options))
             ending = await attempt_in_task(plan, for_one_key(work, Lock))
             if not queues_again(ending):
-                return conclude(ending)
+                return cast(_T, conclude(ending))
             candidate.queue_again(ending)
 
     def lock(
@@ -491,8 +507,9 @@ class Client:
         self, keys: list[str], timeout: Seconds | None, options: Mapping[str, Any]
     ) -> Plan:
         seconds = _options.limit("timeout", timeout)
-        arguments = _options.for_run(Client.lock, options)
-        claims = [self._claim(Options.of(key, arguments)) for key in keys]
+        claims = [
+            self._claim(_options.for_work(Client.lock, key, options)) for key in keys
+        ]
         return Plan(claims[0].sessions, claims, _callers.this_task(), seconds)
 
     def _claim(self, options: Options) -> Claim:

@@ -98,7 +98,8 @@ class Client:
         """
         check_work(work, is_blocking=True)
         plan = self._plan([key], timeout, cancel, options)
-        return conclude(attempt_in_thread(plan, for_one_key(work, Lock)))
+        ending = attempt_in_thread(plan, for_one_key(work, Lock))
+        return cast(_T, conclude(ending))
 
     def run_many(
         self,
@@ -115,7 +116,8 @@ class Client:
         """
         check_work(work, is_blocking=True)
         plan = self._plan(_options.sorted_keys(keys), timeout, cancel, options)
-        return conclude(attempt_in_thread(plan, for_all_keys(work, Lock)))
+        ending = attempt_in_thread(plan, for_all_keys(work, Lock))
+        return cast(_T, conclude(ending))
 
     def lead(
         self,
@@ -135,7 +137,7 @@ class Client:
             plan = candidate.next_term(self._plan([key], None, cancel, options))
             ending = attempt_in_thread(plan, for_one_key(work, Lock))
             if not queues_again(ending):
-                return conclude(ending)
+                return cast(_T, conclude(ending))
             candidate.queue_again(ending)
 
     def lock(
@@ -285,9 +287,8 @@ class Client:
                 return result
 
             async def call_coroutine(*arguments: Any, **keywords: Any) -> Any:
-                defaults = self.lock.__kwdefaults__ or {}
                 key = key_of(*arguments, **keywords)
-                claim = self._runtime().claim(Options.of(key, defaults | options))
+                claim = self._runtime().claim(Options.of(key, options))
                 try:
                     async with aio.Request(claim):
                         result = await function(*arguments, **keywords)
@@ -404,9 +405,10 @@ class Client:
     ) -> Plan:
         _check_cancel(cancel)
         seconds = _options.limit("timeout", timeout)
-        arguments = _options.for_run(Client.lock, options)
         runtime = self._runtime()
-        claims = [runtime.claim(Options.of(key, arguments)) for key in keys]
+        claims = [
+            runtime.claim(_options.for_work(Client.lock, key, options)) for key in keys
+        ]
         caller = runtime.sessions.callers.this_thread()
         return Plan(runtime.sessions, claims, caller, seconds, cancel)
 
