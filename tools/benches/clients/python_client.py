@@ -2,10 +2,13 @@
 
 The rival is the `Lock` of redis-py, with a connection for each worker. It polls a taken lock every millisecond instead of every 100 ms.
 The rival `hiredis` is the same with the parser in C, which compare.py adds to its path.
+
+A pair of Ticketlock is a call of `run`, or with BENCH_FORM=plain a block with the plain lock.
 """
 
 import asyncio
 import json
+import os
 import statistics
 import sys
 import threading
@@ -59,13 +62,20 @@ class Asyncio:
             else redis.asyncio.Redis.from_url(f"redis://{address}")
         )
         options, watch = lock_options(service), Stopwatch(seconds)
+        uses_run = measures_run(service)
+
+        async def nothing(_lock: object, _stop: object) -> None:
+            pass
 
         async def work(key: str) -> None:
             started = 0.0
             while not started or watch.record(started):
                 started = time.perf_counter()
-                async with client.lock(key, **options):
-                    pass
+                if uses_run:
+                    await client.run(key, nothing, **options)
+                else:
+                    async with client.lock(key, **options):
+                        pass
 
         async with client:
             await asyncio.gather(
@@ -118,13 +128,20 @@ class Blocking:
             else redis.Redis.from_url(f"redis://{address}")
         )
         options, watch = lock_options(service), Stopwatch(seconds)
+        uses_run = measures_run(service)
+
+        def nothing(_lock: object, _stop: object) -> None:
+            pass
 
         def work(number: int) -> None:
             key, started = f"key/{number % int(keys)}", 0.0
             while not started or watch.record(started):
                 started = time.perf_counter()
-                with client.lock(key, **options):
-                    pass
+                if uses_run:
+                    client.run(key, nothing, **options)
+                else:
+                    with client.lock(key, **options):
+                        pass
 
         with client:
             in_threads(work, int(workers), int(workers))
@@ -168,6 +185,10 @@ class Blocking:
                 ).count(False),
                 "cpu_percent": percent,
             }
+
+
+def measures_run(service: str) -> bool:
+    return service == "ticketlock" and os.environ.get("BENCH_FORM") != "plain"
 
 
 def lock_options(service: str) -> dict[str, float]:
