@@ -11,7 +11,11 @@ import pytest
 def ticketlock_server(
     monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[str]:
-    """The URL of a Ticketlock server without locks, which is also in TICKETLOCK_ENDPOINT."""
+    """The URL of a Ticketlock server without locks, which is also in TICKETLOCK_ENDPOINT.
+
+    A client reads that variable when it is created, so create it in the test: one from import
+    time ignores this server.
+    """
     # A virtual environment that is not activated is missing in PATH.
     (program,) = (
         file.locate()
