@@ -228,10 +228,14 @@ public final class LockOptions {
   }
 
   /** Returns the options with what is left of the wait timeout. */
-  LockOptions afterWaiting(long nanos) {
+  LockOptions afterWaitingSince(long started) {
     long timeout = Messages.nanos(terms.getWaitTimeout());
+    if (timeout <= 0) {
+      return this;
+    }
     // With a timeout of zero, the reason of a refusal would be another one.
-    return timeout <= 0 ? this : copy().waitTimeout(Duration.ofNanos(Math.max(1, timeout - nanos)));
+    long left = Math.max(1, timeout - (Clock.now() - started));
+    return copy().waitTimeout(Duration.ofNanos(left));
   }
 
   LockOptions copy() {

@@ -3,7 +3,6 @@ package io.ticketlock;
 import io.ticketlock.v1.Outcome;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -62,7 +61,7 @@ final class Run {
     List<LockLostException> lapses = findLosses();
 
     // After the loss of one key, the others must not record a finished job.
-    boolean hasLapsed = lapses.stream().anyMatch(Objects::nonNull);
+    boolean hasLapsed = firstOf(lapses) != null;
     Outcome outcome = result.error() == null && !hasLapsed ? Messages.SUCCESS : Messages.FAILURE;
     unlockAll(outcome, hasLapsed || stop.interrupter.isCancelled());
     if (revocation != null && cause == null) {
@@ -80,13 +79,12 @@ final class Run {
     long started = Clock.now();
     for (String key : keys) {
       checkWanted(key);
-      locks.add(acquire(key, options.afterWaiting(Clock.now() - started), keys.size() > 1));
+      locks.add(acquire(key, options.afterWaitingSince(started), keys.size() > 1));
     }
 
-    for (LockLostException loss : findLosses()) {
-      if (loss != null) {
-        throw loss.copy();
-      }
+    LockLostException loss = firstOf(findLosses());
+    if (loss != null) {
+      throw loss.copy();
     }
     checkWanted(keys.get(0));
     return locks;
@@ -188,13 +186,22 @@ final class Run {
     return losses;
   }
 
+  private static LockLostException firstOf(List<LockLostException> losses) {
+    for (LockLostException loss : losses) {
+      if (loss != null) {
+        return loss;
+      }
+    }
+    return null;
+  }
+
   /** The unlocks continue in the background if the caller leaves before their answers. */
   private void unlockAll(Outcome outcome, boolean isLeaving) {
     CompletableFuture<?>[] unlocks = new CompletableFuture<?>[claims.size()];
     for (int index = 0; index < unlocks.length; index++) {
       unlocks[index] = unlock(claims.get(index), outcome);
     }
-    CompletableFuture<Void> all = CompletableFuture.allOf(unlocks);
+    Future<?> all = unlocks.length == 1 ? unlocks[0] : CompletableFuture.allOf(unlocks);
 
     if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
       awaitUnlocks(all, Clock.now() + LEAVE_NANOS);
@@ -210,7 +217,7 @@ final class Run {
   }
 
   /** Returns false at the deadline, or after an interrupt. */
-  private boolean awaitUnlocks(Future<Void> unlocks, long deadline) {
+  private boolean awaitUnlocks(Future<?> unlocks, long deadline) {
     try {
       await(unlocks, deadline);
       return true;
