@@ -402,7 +402,10 @@ DEFECTS = [
     ("python-close-unlocks-work", "a closed client in Python keeps the lock of work that still runs", "clients/python/src/ticketlock/_steps.py",
      "claim_of_work.outlasts_close = True", "pass", [*SCENARIOS, "services::python::shutdown_during"]),
     ("python-cancel-unlocks-work", "a cancelled task keeps its lock until the work has ended", "clients/python/src/ticketlock/_attempt.py",
-     "self._stop.give_up(Cause.CANCELLED)", "self._stop.give_up(Cause.CANCELLED); raise", [*SCENARIOS, "services::asyncio::cancellation_during"]),
+     "task.add_done_callback(lambda _: release(done))", "task.add_done_callback(lambda _: release(done)); stop.on_give_up = lambda _: release(done)",
+     [*SCENARIOS, "services::asyncio::cancellation_during"]),
+    ("python-no-margin", "a leader in Python that is cut off has time to stop", "clients/python/src/ticketlock/_lock.py",
+     "self.ticket.needs_margin = terms.auto_renew", "pass", [*SCENARIOS, "services::python::a_cut_off_leader_has_time_to_stop"]),
 ]
 
 
