@@ -80,6 +80,16 @@ import type { Plan, Wait } from "./work/plan.js";
 /** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
 const HOPS_MAX = 8;
 
+/**
+ * The settings of a client. Its HTTP proxy only comes from the environment.
+ *
+ * The client uses the proxy of the first of `grpc_proxy`, `https_proxy` and `http_proxy` that is set, if its value begins with `http://`.
+ * It does not bypass that proxy after a failure. Otherwise, it uses the first of `grpc_proxy`, `https_proxy`, `HTTPS_PROXY` and
+ * `http_proxy`, and also tries a direct connection if that proxy fails or needs more than 1 s.
+ *
+ * The first of `no_grpc_proxy`, `no_proxy` and `NO_PROXY` lists the servers that need no proxy. If gRPC's own library would read these
+ * exceptions differently for a server, the client tries both ways.
+ */
 export interface ClientOptions extends Credentials, Hooks {
   /** The name that other users see. Default: host and process id. */
   owner?: string;

@@ -25,7 +25,10 @@ export interface Credentials {
   token?: string;
   /** File with the token, which can be replaced while the client runs. Default: TICKETLOCK_TOKEN_FILE. */
   tokenFile?: string;
-  /** PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of the operating system and of Node.js. */
+  /**
+   * PEM file with the authorities to trust. Default: TICKETLOCK_CA, or else those of Node.js together with those of the operating system or
+   * of SSL_CERT_FILE. On Windows, Node.js before 22.15 ignores the authorities of the operating system.
+   */
   ca?: string;
   /** PEM file with the certificate of this client, if the server requires one. Default: TICKETLOCK_CERT. */
   cert?: string;

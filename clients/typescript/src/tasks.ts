@@ -13,10 +13,11 @@ const ENCLOSING_BYTES_MAX = 6 * 1024;
 export class Scope {
   /** In the order in which they were acquired. */
   readonly holds: Hold[] = [];
-  readonly holdsByKey = new Map<string, Hold>();
   /** The stop signal, while the work of the safe form runs. */
   signal: AbortSignal | undefined;
   outer = currentScope();
+  /** Only created if the callback makes a request, by which time the scope has all its locks. */
+  private holdsByKey: Map<string, Hold> | undefined;
 
   constructor(readonly client: object) {
     dropEndedScopes(this);
@@ -28,7 +29,18 @@ export class Scope {
 
   add(hold: Hold): void {
     this.holds.push(hold);
-    this.holdsByKey.set(hold.lock.key, hold);
+  }
+
+  find(key: string): Hold | undefined {
+    this.holdsByKey ??= new Map(
+      this.holds.map((hold) => [hold.lock.key, hold]),
+    );
+    return this.holdsByKey.get(key);
+  }
+
+  clear(): void {
+    this.holds.length = 0;
+    this.holdsByKey = undefined;
   }
 }
 
@@ -41,7 +53,7 @@ export function currentScope(): Scope | undefined {
 /** Returns the innermost hold of this key under which a callback still runs. */
 export function findHold(client: object, key: string): Hold | undefined {
   for (let scope = currentScope(); scope; scope = scope.outer) {
-    const hold = scope.holdsByKey.get(key);
+    const hold = scope.find(key);
     if (scope.client === client && hold && hold.users > 0) {
       return hold;
     }
@@ -51,6 +63,9 @@ export function findHold(client: object, key: string): Hold | undefined {
 
 /** Returns the last keys that are still held through this client in the scope and around it, the innermost last. */
 export function enclosingKeys(client: object, scope: Scope): string[] {
+  if (scope.holds.length === 0 && !scope.outer) {
+    return [];
+  }
   const keys: string[] = [];
   let bytes = 0;
   for (const key of heldKeysOutwards(client, scope)) {
@@ -103,8 +118,7 @@ function dropEndedScopes(scope: Scope): void {
   while (scope.outer) {
     if (scope.outer.hasEnded) {
       // The promises of a lock refer to the scope of its request, which would be a second chain.
-      scope.outer.holds.length = 0;
-      scope.outer.holdsByKey.clear();
+      scope.outer.clear();
       scope.outer = scope.outer.outer;
     } else {
       scope = scope.outer;

@@ -2058,16 +2058,26 @@ var Scope = class {
   client;
   /** In the order in which they were acquired. */
   holds = [];
-  holdsByKey = /* @__PURE__ */ new Map();
   /** The stop signal, while the work of the safe form runs. */
   signal;
   outer = currentScope();
+  /** Only created if the callback makes a request, by which time the scope has all its locks. */
+  holdsByKey;
   get hasEnded() {
     return !this.signal && this.holds.every(({ users }) => users === 0);
   }
   add(hold) {
     this.holds.push(hold);
-    this.holdsByKey.set(hold.lock.key, hold);
+  }
+  find(key) {
+    this.holdsByKey ??= new Map(
+      this.holds.map((hold) => [hold.lock.key, hold])
+    );
+    return this.holdsByKey.get(key);
+  }
+  clear() {
+    this.holds.length = 0;
+    this.holdsByKey = void 0;
   }
 };
 var scopes = new AsyncLocalStorage();
@@ -2076,7 +2086,7 @@ function currentScope() {
 }
 function findHold(client, key) {
   for (let scope = currentScope(); scope; scope = scope.outer) {
-    const hold = scope.holdsByKey.get(key);
+    const hold = scope.find(key);
     if (scope.client === client && hold && hold.users > 0) {
       return hold;
     }
@@ -2084,6 +2094,9 @@ function findHold(client, key) {
   return void 0;
 }
 function enclosingKeys(client, scope) {
+  if (scope.holds.length === 0 && !scope.outer) {
+    return [];
+  }
   const keys = [];
   let bytes2 = 0;
   for (const key of heldKeysOutwards(client, scope)) {
@@ -2126,8 +2139,7 @@ function outsideOfScopes(work) {
 function dropEndedScopes(scope) {
   while (scope.outer) {
     if (scope.outer.hasEnded) {
-      scope.outer.holds.length = 0;
-      scope.outer.holdsByKey.clear();
+      scope.outer.clear();
       scope.outer = scope.outer.outer;
     } else {
       scope = scope.outer;
