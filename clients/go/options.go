@@ -12,6 +12,13 @@ import (
 )
 
 // ClientOptions are the settings of a client. All fields are optional.
+//
+// The HTTP proxy only comes from the environment. The client uses the first of HTTPS_PROXY and https_proxy that is set, except for the
+// servers in the first of NO_PROXY, no_proxy and no_grpc_proxy. It does not bypass that proxy after a failure. If net/http would read the
+// exceptions differently for a server, the client tries both ways.
+//
+// Without these two variables, it uses the first of grpc_proxy and http_proxy, except for the servers in the first of no_grpc_proxy,
+// no_proxy and NO_PROXY. It then also tries a direct connection if the proxy fails or needs more than 1 s.
 type ClientOptions struct {
 	// Endpoints are the servers, such as "http://a:8476,http://b:8476". Default: TICKETLOCK_ENDPOINT, or http://127.0.0.1:8476.
 	Endpoints string
@@ -22,7 +29,8 @@ type ClientOptions struct {
 	// TokenFile contains the token, and can be replaced while the client runs. Default: TICKETLOCK_TOKEN_FILE.
 	TokenFile string
 	// CA is a PEM file with the authorities to trust. Default: TICKETLOCK_CA, or those of the operating system. The client reads it again
-	// for each new connection, and also Cert and CertKey.
+	// for each new connection, and also Cert and CertKey. Go only reads the authorities of the operating system or of SSL_CERT_FILE once,
+	// so restart the program after they have changed.
 	CA string
 	// Cert and CertKey are PEM files for servers that require a certificate. Default: TICKETLOCK_CERT and TICKETLOCK_CERT_KEY.
 	Cert, CertKey string

@@ -85,7 +85,18 @@ class Client:
     `Unavailable`. A new request fails after at most 5 s.
 
     `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM
-    files for servers that require a certificate.
+    files for servers that require a certificate. Without `ca` and TICKETLOCK_CA, the
+    client trusts the authorities of certifi, and those of the system or of
+    SSL_CERT_FILE. If the program uses `truststore.inject_into_ssl()` or
+    `pip-system-certs`, the client trusts those of the system even if `ca` is set.
+
+    The client uses the HTTP proxy of the first of `grpc_proxy`, `https_proxy` and
+    `http_proxy` that is set, if its value begins with `http://`. It does not bypass
+    that proxy after a failure. Otherwise, it uses the first of `grpc_proxy`,
+    `https_proxy`, `HTTPS_PROXY` and `http_proxy`, and also tries a direct connection if
+    that proxy fails or needs more than 1 s. The first of `no_grpc_proxy`, `no_proxy`
+    and `NO_PROXY` lists the servers that need no proxy. If a server is listed in a way
+    that gRPC's own library would not recognise, the client can try both ways.
 
     `token_function` returns the access token, and replaces `token` and `token_file`.
     The client calls it for each new connection, and about once per second while it is
@@ -97,7 +108,8 @@ class Client:
     If the server refuses that token, the client tries again as if no server were
     available. After `timeout`, but at least 5 s, the client gives up a call that hangs,
     and starts another one. It cancels a coroutine. It cannot stop a thread, so a session
-    starts no further call while eight of them hang.
+    starts no further call while eight of them hang. The client hides the function's
+    errors, because they can contain secrets, so log them in the function.
 
     `ssl_context` replaces `ca`, `cert` and `cert_key`. Create it with
     `ssl.create_default_context()`, because a bare `ssl.SSLContext()` accepts any

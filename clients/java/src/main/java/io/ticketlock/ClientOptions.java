@@ -15,7 +15,16 @@ import java.util.Map;
 import java.util.concurrent.Callable;
 import javax.net.ssl.SSLContext;
 
-/** The options of a {@link Client}. */
+/**
+ * The options of a {@link Client}.
+ *
+ * <p>The HTTP proxy is not among them. With the property {@code https.proxyHost} or your own {@link
+ * java.net.ProxySelector}, the client only takes the way that Java chooses. Otherwise, it uses the
+ * first of the variables grpc_proxy, https_proxy, HTTPS_PROXY and http_proxy that is set, and also
+ * tries a direct connection if that proxy fails or needs more than a second. The first of
+ * no_grpc_proxy, no_proxy and NO_PROXY lists the servers that do not need that proxy, and so does
+ * the property {@code http.nonProxyHosts}.
+ */
 public final class ClientOptions {
   /**
    * A program can inherit variables that are meant for the command. If it cannot use them, it logs
@@ -96,8 +105,9 @@ public final class ClientOptions {
   }
 
   /**
-   * PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or those of the
-   * system and of Java.
+   * PEM file with the authorities to trust. Default: the variable TICKETLOCK_CA, or else those of
+   * Java together with those of the system or of SSL_CERT_FILE. The client ignores the authorities
+   * of the system on Windows, and if the property {@code javax.net.ssl.trustStore} is set.
    */
   public ClientOptions ca(Path ca) {
     this.ca = required("ca", ca).toString();
