@@ -378,7 +378,7 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
         print_message(&format!(
             "gRPC's C library, which stubs for Python, Ruby and C++ use, refuses this authority's limit on IP \
              addresses. To lift it, move {AUTHORITY} and {CERTIFICATE} away, and run `init {}` without --renew. \
-             Other clients need no change: see docs/operate/certificates.md",
+             Other clients need no change: see the update to 0.6.0 in CHANGELOG.md",
             hosts.join(" ")
         ));
     }
