@@ -27,7 +27,7 @@ const (
 // session is the state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or goroutine.
 //
 // The layers above call lock, unlock, extend, detach and add. They report onStreamOpened, onMessage, onUnaryResult and onStreamLost,
-// and call tick at nextDeadline. After each of these, they send what nextMessage and nextUnary return. writing-a-client.md in the manual
+// and call tick at nextDeadline. After each of these, they send what nextMessage and nextUnary return. proto/writing-a-client.md
 // explains the rules, and session.proto the protocol.
 //
 // Leases count in real time. The patience with a server counts in runTime, which stands still while the client cannot run.

@@ -1,4 +1,4 @@
-"""Tests the table of calls and the lines for protoc and buf in the gRPC reference, and the guide to stubs."""
+"""Tests the table of services and the lines for protoc and buf in the gRPC reference, and the guide to stubs."""
 
 import json
 import re
@@ -47,13 +47,11 @@ class StubsTest(ManualTest):
         status, output = self.start(script, **variables).finish(COMPILE_SECONDS)
         self.assertEqual(status, 0, output)
 
-    def test_the_page_lists_all_calls(self) -> None:
-        cells = re.findall(
-            r"^\| (`.*?) \|", (ROOT / REFERENCE).read_text(), re.MULTILINE
-        )
+    def test_the_page_lists_all_services(self) -> None:
+        page = (ROOT / REFERENCE).read_text()
         self.assertEqual(
-            set(re.findall(r"\w+", " ".join(cells))),
-            set(re.findall(r"rpc (\w+)\(", API)),
+            set(re.findall(r"`(\w+Service)`", page)),
+            set(re.findall(r"^service (\w+)", API, re.MULTILINE)),
         )
 
     def test_protoc_generates_each_language(self) -> None:

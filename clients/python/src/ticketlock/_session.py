@@ -6,7 +6,7 @@ The layer above calls `lock`, `unlock`, `extend`, `detach`, `call` and `close` o
 session's `requests`. It reports `on_stream_opened`, `on_message`, `on_stream_lost` and the
 end of each unary call to the session, and calls `tick` at `next_deadline`. After each
 of these, it runs the `notifications`, and sends what `next_message` and `next_unary`
-return. writing-a-client.md in the manual explains the rules, and session.proto the protocol.
+return. proto/writing-a-client.md explains the rules, and session.proto the protocol.
 
 `Session` handles the stream and the timers, and has three parts. `Requests` follows
 each ticket and call, and shares the `Outbox` and the `Leases` with the session. No part

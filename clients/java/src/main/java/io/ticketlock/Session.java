@@ -25,7 +25,7 @@ import java.util.concurrent.TimeUnit;
  * {@link #call}. It reports {@link #onStreamOpened}, {@link #onMessage}, {@link #onUnaryResult} and
  * {@link #onStreamLost}, and calls {@link #tick} at {@link #nextDeadline}. After each of these, it
  * runs the {@link #notifications}, and sends what {@link #nextMessage} and the outbox return.
- * writing-a-client.md in the manual explains the rules, and session.proto the protocol.
+ * proto/writing-a-client.md explains the rules, and session.proto the protocol.
  *
  * <p>This class handles the stream and the timers, and has five parts. {@link Responses} interprets
  * the events of the server, and {@link Requests} starts and ends tickets and calls. Both use the
