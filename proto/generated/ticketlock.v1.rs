@@ -2254,16 +2254,16 @@ pub mod lock_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Requests a lock. With generated stubs, set `on_disconnect` = LEASE and a `ttl` that is longer than your work, read the
-        /// stream until `Granted`, do the work, and call `Unlock`. Such a lock needs neither the stream nor the connection. Longer
-        /// work calls `Renew`. Enable keepalive on the channel, or you wait forever for a server that has gone silent.
+        /// Requests a lock. With generated stubs, set a `request_id`, `on_disconnect` = GRACE and `client_renews`, and read the stream
+        /// until `Granted`. Such a lock needs neither the stream nor the connection. Call `Renew` before the work and after each step
+        /// of it, and `Unlock` at the end. Give each call a deadline and repeat it, or you wait forever for a server that has gone silent.
         ///
         /// By default, the lock ends with its stream instead. That can happen unnoticed: when your program leaves the loop that
         /// reads it, when the stream object is collected, or when a blocked event loop does not answer the server's pings.
         ///
         /// The stream has all events of the request, from the queue until the lock is unlocked or lost. It ends after `Lost`
-        /// or `Refused`, or after the lock was unlocked. A gRPC deadline on this call limits the whole time of the lock, not
-        /// only the wait: use `wait_timeout` for the wait. If you send a request with the same key, owner and request_id
+        /// or `Refused`, or after the lock was unlocked. A gRPC deadline on this call closes the stream, so by default it also
+        /// ends a held lock. Use `wait_timeout` to limit only the wait. If you send a request with the same key, owner and request_id
         /// again, it continues with the same ticket or lock, and the earlier stream ends with ABORTED / SUPERSEDED.
         pub async fn lock(
             &mut self,
@@ -2364,7 +2364,7 @@ pub mod lock_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.LockService", "Unlock"));
             self.inner.unary(req, path, codec).await
         }
-        /// Renews the leases of one or more locks, with a result for each. It is always safe to repeat this call.
+        /// Renews the leases of up to 1,000 locks, with a result for each. It is always safe to repeat this call.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -2412,6 +2412,7 @@ pub mod lock_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Explains why a request for a key has to wait: who holds it, for which keys the holders wait themselves, and so on.
+        /// Needs the permission `inspect`.
         pub async fn explain_wait(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainWaitRequest>,
@@ -2539,7 +2540,7 @@ pub mod lock_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.LockService", "WatchLocks"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the version, the store and the limits of this server.
+        /// Returns the version, the store and the limits of this server, and which server is active.
         pub async fn get_server_info(
             &mut self,
             request: impl tonic::IntoRequest<super::GetServerInfoRequest>,
@@ -2586,16 +2587,16 @@ pub mod lock_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Requests a lock. With generated stubs, set `on_disconnect` = LEASE and a `ttl` that is longer than your work, read the
-        /// stream until `Granted`, do the work, and call `Unlock`. Such a lock needs neither the stream nor the connection. Longer
-        /// work calls `Renew`. Enable keepalive on the channel, or you wait forever for a server that has gone silent.
+        /// Requests a lock. With generated stubs, set a `request_id`, `on_disconnect` = GRACE and `client_renews`, and read the stream
+        /// until `Granted`. Such a lock needs neither the stream nor the connection. Call `Renew` before the work and after each step
+        /// of it, and `Unlock` at the end. Give each call a deadline and repeat it, or you wait forever for a server that has gone silent.
         ///
         /// By default, the lock ends with its stream instead. That can happen unnoticed: when your program leaves the loop that
         /// reads it, when the stream object is collected, or when a blocked event loop does not answer the server's pings.
         ///
         /// The stream has all events of the request, from the queue until the lock is unlocked or lost. It ends after `Lost`
-        /// or `Refused`, or after the lock was unlocked. A gRPC deadline on this call limits the whole time of the lock, not
-        /// only the wait: use `wait_timeout` for the wait. If you send a request with the same key, owner and request_id
+        /// or `Refused`, or after the lock was unlocked. A gRPC deadline on this call closes the stream, so by default it also
+        /// ends a held lock. Use `wait_timeout` to limit only the wait. If you send a request with the same key, owner and request_id
         /// again, it continues with the same ticket or lock, and the earlier stream ends with ABORTED / SUPERSEDED.
         async fn lock(
             &self,
@@ -2625,7 +2626,7 @@ pub mod lock_service_server {
             &self,
             request: tonic::Request<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
-        /// Renews the leases of one or more locks, with a result for each. It is always safe to repeat this call.
+        /// Renews the leases of up to 1,000 locks, with a result for each. It is always safe to repeat this call.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
@@ -2636,6 +2637,7 @@ pub mod lock_service_server {
             request: tonic::Request<super::GetLockRequest>,
         ) -> std::result::Result<tonic::Response<super::GetLockResponse>, tonic::Status>;
         /// Explains why a request for a key has to wait: who holds it, for which keys the holders wait themselves, and so on.
+        /// Needs the permission `inspect`.
         async fn explain_wait(
             &self,
             request: tonic::Request<super::ExplainWaitRequest>,
@@ -2681,7 +2683,7 @@ pub mod lock_service_server {
             &self,
             request: tonic::Request<super::WatchLocksRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchLocksStream>, tonic::Status>;
-        /// Returns the version, the store and the limits of this server.
+        /// Returns the version, the store and the limits of this server, and which server is active.
         async fn get_server_info(
             &self,
             request: tonic::Request<super::GetServerInfoRequest>,
