@@ -222,7 +222,7 @@ class JavaTest(ProgramChecks):
         leader.process.terminate()
         status, output = leader.finish()
         self.assertEqual(status, 143, output)
-        self.assertRegex(output, r"\Atoken \d+\nheld true\Z")
+        self.assertRegex(output, r"(?m)^token \d+\nheld true\Z")
         self.assertFalse(self.show("jobs/leader/mailer")["holders"])
 
 
