@@ -122,9 +122,9 @@ class ReadmeTest(LocalTest):
             self.output_of(release)
             curl.expect('^data: {"granted"')
 
-    def test_the_handler_is_that_of_the_tested_example(self) -> None:
+    def test_the_program_is_that_of_the_tested_example(self) -> None:
         (rust,) = blocks("README.md", "rust")
-        self.assertIn(rust, (ROOT / "client-rs/examples/handler.rs").read_text())
+        self.assertIn(rust, (ROOT / "client-rs/examples/first_lock.rs").read_text())
 
     def test_the_programs_take_and_release_a_lock(self) -> None:
         python = blocks("clients/python/README.md", "python")[0]
