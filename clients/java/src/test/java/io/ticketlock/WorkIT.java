@@ -3,6 +3,8 @@ package io.ticketlock;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
@@ -42,6 +44,28 @@ class WorkIT extends WithServers {
       assertInterrupted("UNLOCKED", lock -> other.unlockToken("k", lock.fencingToken()));
       assertFalse(Thread.interrupted());
     }
+  }
+
+  @Test
+  void aLockThatWasGivenUpIsFreeAfterItsLastEntry() throws Exception {
+    Lock[] reentry = new Lock[1];
+    Client.Work<Void, InterruptedException> work =
+        lock -> {
+          reentry[0] = client.lock("k", new LockOptions().reentrant());
+          // The lease of an hour counts as unconfirmed now.
+          client.sessions.loop.post(
+              () -> {
+                Hold hold = client.sessions.holds.iterator().next();
+                hold.connection.expire(hold.ticket);
+              });
+          throw awaitInterrupt();
+        };
+    assertFails("EXPIRED", () -> client.run("k", new LockOptions().ttl(Duration.ofHours(1)), work));
+    // An unlock would precede this request on the stream.
+    assertNull(client.tryLock("k"));
+
+    assertFalse(reentry[0].release());
+    assertNotNull(client.tryLock("k"));
   }
 
   @Test
