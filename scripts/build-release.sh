@@ -13,7 +13,8 @@ case ${1:-} in
   0.3) commit=d2929fd ;;
   0.4) commit=0ca09f7 ;;
   0.5) commit=1b4f745 ;;
-  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5 [--unpack]" >&2; exit 2 ;;
+  0.6) commit=e2b9341 ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5|0.6 [--unpack]" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1

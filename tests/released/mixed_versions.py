@@ -252,6 +252,10 @@ class MixedWith05Test(MixedVersionsTest):
     version = "0.5"
 
 
+class MixedWith06Test(MixedVersionsTest):
+    version = "0.6"
+
+
 class EarlyReleasesTest(unittest.TestCase):
     """Tests of the releases that lack features of this version."""
 
