@@ -180,7 +180,7 @@ DEFECTS = [
      "rules.continue_after(assignment.last_token);", "rules.continue_after(0);", [*PARTITIONS, "in_postgres"]),
     ("store-changed", "a client notices another store", SESSION + "events.rs",
      "if is_new_store && entry.was_sent {", "if false && is_new_store && entry.was_sent {", CLIENT),
-    ("clock-drift", "clocks may differ by 1 %", SESSION + "state.rs",
+    ("clock-drift", "clocks may differ by 1 %", SESSION + "entry.rs",
      "let until = sent + length.saturating_sub(length / 50);", "let until = sent + length;", MODEL),
     ("heartbeat-too-old", "a heartbeat renews only what the server knew", SESSION + "state.rs",
      "entry.granted_as_of = None;", "", CLIENT),

@@ -5,8 +5,9 @@ use std::time::Duration;
 use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
+use super::entry::{LockEntry, LockObserver, Phase};
 use super::margin::MarginStep;
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
+use super::state::{PendingCall, SessionState, ids_in_order};
 use crate::Error;
 use crate::types::{LostReason, OnDisconnect};
 

@@ -8,7 +8,8 @@ use ticketlock_proto::session_codec::reuse_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
-use super::state::{EarlyLoss, LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
+use super::entry::{EarlyLoss, LockEntry, LockObserver, Phase};
+use super::state::{PendingCall, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
 use crate::lock::options::OnQueued;

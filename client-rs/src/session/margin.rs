@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::state::{EarlyLoss, LockEntry, LockObserver, Phase, SessionState, ids_in_order};
+use super::entry::{EarlyLoss, LockEntry, LockObserver, Phase};
+use super::state::{SessionState, ids_in_order};
 use crate::Error;
 use crate::types::{LostReason, SameOwner};
 

@@ -1,12 +1,14 @@
 //! A session contains the locks of a client.
 //!
-//! [`state`] is the state machine. It uses no clock, tasks or sockets, and contains the operations of callers.
+//! [`state`] is the state machine. It uses no clock, tasks or sockets, and contains the operations of callers. It
+//! has an [`entry`] for each lock.
 //! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due,
 //! [`margin`] gives work time to stop, and [`outbox`] encodes the calls. A [`Session`] connects the state machine to the
 //! callers, and [`handle`] starts their requests. [`task`] connects it to the server, over one bidirectional stream, or
 //! over one stream for each lock ([`plain_streams`]).
 
 mod deadlines;
+mod entry;
 mod events;
 pub(crate) mod handle;
 mod margin;
@@ -31,7 +33,8 @@ use crate::lock::status::{Grant, LockStatus, StatusWriter};
 use crate::platform::{Clock, Random};
 use crate::types::{Outcome, Unlocked};
 
-use state::{LockObserver, SessionState};
+use entry::LockObserver;
+use state::SessionState;
 
 /// Counts an unlock as unfinished until this is dropped. [`crate::Client::flush`] waits until the count is zero.
 pub(crate) struct UnfinishedUnlock(Arc<ClientState>);

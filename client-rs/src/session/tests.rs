@@ -11,8 +11,8 @@ use ticketlock_proto::v1::session_call::Call;
 use ticketlock_proto::v1::session_event::Event;
 
 use super::Session;
+use super::entry::LockEntry;
 use super::outbox::{self, Outbox, UnlockCall};
-use super::state::LockEntry;
 use crate::lock::options::LockOptions;
 use crate::lock::status::{self, StatusReader};
 use crate::platform::{Clock, Random};

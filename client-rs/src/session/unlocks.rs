@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ticketlock_proto::v1;
 
+use super::entry::{LockEntry, LockObserver, Phase};
 use super::outbox::UnlockCall;
-use super::state::{LockEntry, LockObserver, PendingCall, Phase, SessionState, ids_in_order};
+use super::state::{PendingCall, SessionState, ids_in_order};
 use crate::error::NO_RESPONSE;
 use crate::types::{LostReason, Outcome};
 use crate::{Error, convert};

@@ -20,7 +20,8 @@ use std::time::Duration;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
 
-use super::state::{LockObserver, SessionState};
+use super::entry::LockObserver;
+use super::state::SessionState;
 use super::tests::{FixedRandom, lock_options};
 use crate::Error;
 use crate::lock::options::LockOptions;
