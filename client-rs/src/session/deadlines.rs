@@ -5,7 +5,7 @@ use std::time::Duration;
 use ticketlock_proto::fields::Fields;
 use ticketlock_proto::v1;
 
-use super::entry::{LockEntry, LockObserver, Phase};
+use super::entry::{Hold, LockEntry, LockObserver};
 use super::margin::MarginStep;
 use super::state::{PendingCall, SessionState, ids_in_order};
 use crate::Error;
@@ -59,7 +59,7 @@ impl<C: LockObserver> SessionState<C> {
     /// Acknowledges the new grants, except for locks that are already being unlocked.
     pub(super) fn acknowledge(&mut self) {
         for id in std::mem::take(&mut self.unacked_grants) {
-            if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking) {
+            if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking()) {
                 self.send_renewal(id);
             }
         }
@@ -98,7 +98,8 @@ impl<C: LockObserver> SessionState<C> {
         }
         for entry in self.locks.values_mut() {
             let has_ended = entry.status.promised_until.is_some_and(|until| until <= now);
-            if has_ended && !entry.is_unanswered && !entry.is_unlocking && !entry.is_last_lease {
+            let is_renewable = entry.hold().is_some_and(|hold| !hold.is_last_lease);
+            if has_ended && is_renewable && entry.is_in_use() {
                 entry.update_status(|status| status.stalled_for = Some(pause));
             }
         }
@@ -107,11 +108,11 @@ impl<C: LockObserver> SessionState<C> {
     /// Sends the `renew` calls that are due. While there is no stream, it postpones them.
     fn send_due_renewals(&mut self, now: Duration) {
         while let Some(lock_id) = self.pop_due_renewal(now) {
-            let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking) else {
+            let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking()) else {
                 continue;
             };
             // Include this deadline, because the next check of all locks may be later.
-            if let Some(deadline) = entry.margin_deadline().or(entry.give_up_at) {
+            if let Some(deadline) = entry.lease_deadline() {
                 keep_minimum(&mut self.next_expiry, deadline);
             }
             if self.is_welcomed {
@@ -132,9 +133,11 @@ impl<C: LockObserver> SessionState<C> {
                 self.send_unlock(id, &unlock);
                 self.pending_calls.insert(id, PendingCall::Unlock(unlock));
             } else if let Some(entry) = self.locks.get_mut(&id)
-                && !entry.is_unlocking
+                && !entry.is_unlocking()
             {
-                entry.is_backing_off = false;
+                if entry.delivery.is_backing_off() {
+                    entry.delivery.forget_attempt();
+                }
                 self.send_lock_request(id);
             }
         }
@@ -165,7 +168,7 @@ impl<C: LockObserver> SessionState<C> {
         let mut to_renew = Vec::new();
         let mut to_give_up = Vec::new();
         for (id, entry) in &mut self.locks {
-            if entry.is_unanswered || entry.is_unlocking {
+            if !entry.is_in_use() {
                 continue;
             }
             match entry.check_margin(now) {
@@ -188,10 +191,10 @@ impl<C: LockObserver> SessionState<C> {
         self.next_expiry = None;
         for (id, entry) in &mut self.locks {
             // A grant that is not reported yet cannot be lost. It is reported once it is confirmed.
-            if entry.is_unanswered || entry.is_unlocking {
+            if !entry.is_in_use() {
                 continue;
             }
-            let Some(deadline) = entry.margin_deadline().or(entry.give_up_at) else {
+            let Some(deadline) = entry.lease_deadline() else {
                 continue;
             };
             if deadline > now {
@@ -199,7 +202,7 @@ impl<C: LockObserver> SessionState<C> {
                 continue;
             }
 
-            entry.has_expired = true;
+            entry.end_causes.has_expired = true;
             expired_ids.push((*id, reason_at_lease_end(entry)));
         }
 
@@ -214,9 +217,9 @@ impl<C: LockObserver> SessionState<C> {
     fn heartbeat_pause(&self) -> Duration {
         let mut pause = self.heartbeat_interval;
         for entry in self.locks.values().filter(|entry| !entry.needs_renew_calls) {
-            if let Phase::Held { ttl, .. } = entry.phase {
-                let usual = (ttl / 3).min(self.heartbeat_interval);
-                pause = pause.min(entry.renewal_pause(ttl, usual));
+            if let Some(hold) = entry.hold() {
+                let usual = (hold.ttl / 3).min(self.heartbeat_interval);
+                pause = pause.min(hold.renewal_pause(usual));
             }
         }
         pause
@@ -244,11 +247,11 @@ impl<C: LockObserver> SessionState<C> {
         let was_reached = !self.store_id.is_empty();
         let can_succeed = |entry: &LockEntry<C>| {
             let has_limit = entry.options.wait.is_some_and(|wait| !wait.is_zero());
-            error.is_retryable() && ((entry.was_sent && was_reached) || has_limit)
+            error.is_retryable() && ((entry.delivery.was_sent() && was_reached) || has_limit)
         };
-        let is_given_up = |entry: &LockEntry<C>| entry.is_unanswered && !can_succeed(entry);
+        let is_given_up = |entry: &LockEntry<C>| entry.is_unanswered() && !can_succeed(entry);
         for id in ids_in_order(&self.locks, is_given_up) {
-            if self.locks.get(&id).is_some_and(|entry| entry.was_sent) {
+            if self.locks.get(&id).is_some_and(|entry| entry.delivery.was_sent()) {
                 self.abandon(id, now);
             }
             self.report_refusal(id, error.clone());
@@ -258,7 +261,7 @@ impl<C: LockObserver> SessionState<C> {
 
 /// Returns why a lock is lost if its current lease runs out.
 pub(super) fn reason_at_lease_end<C>(entry: &LockEntry<C>) -> LostReason {
-    if ends_with_max_hold(entry) {
+    if entry.hold().is_some_and(ends_with_max_hold) {
         LostReason::MaxHold
     } else {
         LostReason::Unconfirmed
@@ -266,12 +269,12 @@ pub(super) fn reason_at_lease_end<C>(entry: &LockEntry<C>) -> LostReason {
 }
 
 /// Returns true if the current lease lasts until the end of `max_hold`, so that no renewal could extend it.
-fn ends_with_max_hold<C>(entry: &LockEntry<C>) -> bool {
-    let Some(max_hold_end) = entry.max_hold_end else {
+fn ends_with_max_hold(hold: &Hold) -> bool {
+    let Some(max_hold_end) = hold.max_hold_end else {
         return false;
     };
-    let is_revoked_before = entry.revoke_at.is_some_and(|revoke_at| revoke_at < max_hold_end);
-    entry.is_last_lease && !is_revoked_before
+    let is_revoked_before = hold.revoke_at.is_some_and(|revoke_at| revoke_at < max_hold_end);
+    hold.is_last_lease && !is_revoked_before
 }
 
 /// Sets `minimum` to `value`, unless it already contains a smaller one.

@@ -1,4 +1,8 @@
 //! What a session knows about one lock request, and what it tells the caller.
+//!
+//! A request has four states that change independently: how far it was sent ([`Delivery`]), what the server has made of
+//! it ([`Phase`]), whether its caller knows that ([`Answer`]), and whether the client still wants the lock ([`Intent`]).
+//! For example, a grant can arrive for a request whose caller has an error, and whose unlock is on its way.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -29,18 +33,95 @@ pub(super) trait LockObserver {
 /// A lock that is requested or held.
 pub(super) struct LockEntry<C> {
     pub options: Arc<LockOptions>,
+    /// Only `renew` calls extend the lease, not heartbeats. This never changes.
+    pub needs_renew_calls: bool,
     /// The status that the guard reads.
     pub status: LockStatus,
     pub observer: C,
-    /// The caller has not received a grant or an error yet.
-    pub is_unanswered: bool,
-    /// The grant, if it is not reported yet because the lease is not guaranteed.
-    pub grant: Option<Grant>,
+    pub delivery: Delivery,
     pub phase: Phase,
-    /// The lock is being unlocked.
-    pub is_unlocking: bool,
-    /// The id of the unlock that cancels this request after it has failed, until the caller drops the request.
-    pub cancellation: Option<u64>,
+    pub answer: Answer,
+    pub intent: Intent,
+    pub end_causes: EndCauses,
+}
+
+/// How far the lock request was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// No server knows the request.
+    Unsent,
+    /// It was sent on one stream.
+    Sent,
+    /// It was sent again on a later stream.
+    Resumed,
+    /// The server has asked for a pause, so the request is not sent before its time in `retries`.
+    BackingOff {
+        /// The server may know the request from an earlier stream.
+        is_resumed: bool,
+    },
+}
+
+/// What the server has reported about the request.
+pub(super) enum Phase {
+    /// It has reported neither a position nor a grant.
+    Requested,
+    /// It has reported a position.
+    Queued {
+        /// That was on the current stream.
+        is_on_this_stream: bool,
+    },
+    /// It has granted the lock, even if the caller does not know this yet.
+    Held(Hold),
+}
+
+/// A lock that the server has granted. All times are on the client's clock.
+pub(super) struct Hold {
+    pub token: u64,
+    pub ttl: Duration,
+    /// The server knows that the client has received the grant.
+    pub is_acked: bool,
+    /// The number of the latest client message that the server had received when it reported the grant on this stream.
+    /// A later heartbeat renews the lock. An earlier one did not include it.
+    pub granted_as_of: Option<u64>,
+    /// The time of the next `renew` call.
+    pub next_renewal: Option<Duration>,
+    /// The client gives up the lock at this time if the server does not confirm it before.
+    pub give_up_at: Duration,
+    /// The time by which the last confirmed lease has certainly ended on the server: its arrival plus its length.
+    pub lease_end: Duration,
+    pub early_loss: EarlyLoss,
+    /// The server has shortened the lease, because it cannot be renewed beyond its end.
+    pub is_last_lease: bool,
+    /// The end of `max_hold`, counted from the arrival of the grant.
+    pub max_hold_end: Option<Duration>,
+    /// The time at which an operator takes the lock away.
+    pub revoke_at: Option<Duration>,
+}
+
+/// What the caller knows about its request.
+pub(super) enum Answer {
+    /// The caller waits, and there is no grant.
+    Awaited,
+    /// The caller does not get this grant before its lease is guaranteed.
+    Withheld(Grant),
+    /// The caller has received a grant or an error.
+    Given,
+}
+
+/// Whether the client still wants the lock.
+pub(super) enum Intent {
+    Keep,
+    Unlock {
+        /// The number of unlocks that were sent.
+        times_sent: u32,
+        /// The id of the unlock if it cancels a request that has failed, until the caller drops the request.
+        cancellation: Option<u64>,
+    },
+}
+
+/// What the unlock tells the server about the end of the work, beside its outcome.
+#[derive(Default)]
+pub(super) struct EndCauses {
     /// The lease has ended without a renewal, so the unlock counts as a loss.
     pub has_expired: bool,
     /// The caller has ended its work because of `max_hold`.
@@ -49,51 +130,6 @@ pub(super) struct LockEntry<C> {
     pub is_stopped: bool,
     /// Whether the request of an operator has stopped the work, if the application has stated that.
     pub is_stopped_by_revoke: Option<bool>,
-    /// The request was sent, so the server may know it.
-    pub was_sent: bool,
-    /// The server has reported a position or a grant.
-    pub has_had_ticket: bool,
-    /// The number of unlocks that were sent.
-    pub unlocks_sent: u32,
-    /// The request was sent again on a later stream.
-    pub is_resumed: bool,
-    /// The server has asked for a pause, so the request is not sent before its time in `retries`.
-    pub is_backing_off: bool,
-    /// The number of the latest client message that the server had received when it reported the grant on this stream.
-    /// A later heartbeat renews the lock. An earlier one did not include it.
-    pub granted_as_of: Option<u64>,
-    /// The client gives up the lock at this time if the server does not confirm it before.
-    pub give_up_at: Option<Duration>,
-    /// The time by which the last confirmed lease has certainly ended on the server: its arrival plus its length.
-    pub lease_end: Duration,
-    pub early_loss: EarlyLoss,
-    /// The server has shortened the lease, because it cannot be renewed beyond its end.
-    pub is_last_lease: bool,
-    /// The end of `max_hold` on the client's clock, counted from the arrival of the grant.
-    pub max_hold_end: Option<Duration>,
-    /// The time at which an operator takes the lock away, on the client's clock.
-    pub revoke_at: Option<Duration>,
-    /// Only `renew` calls extend the lease, not heartbeats.
-    pub needs_renew_calls: bool,
-    /// The time of the next `renew` call.
-    pub next_renewal: Option<Duration>,
-}
-
-/// The phase of a lock request.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Phase {
-    /// The request is in the queue, or has no response yet.
-    Waiting {
-        /// The server has reported a queue position on this stream.
-        is_queued: bool,
-    },
-    /// The lock is held.
-    Held {
-        token: u64,
-        ttl: Duration,
-        /// The server knows that the client has received the grant.
-        is_acked: bool,
-    },
 }
 
 /// Whether an unconfirmed lease is reported as lost before its end: see [`margin`](super::margin).
@@ -115,73 +151,139 @@ pub(super) enum EarlyLoss {
     },
 }
 
-impl<C: LockObserver> LockEntry<C> {
-    pub(super) fn new(options: Arc<LockOptions>, observer: C, is_plain: bool) -> Self {
+impl Delivery {
+    /// Returns true if the server may know the request.
+    pub(super) fn was_sent(self) -> bool {
+        self == Self::Sent || self.is_resumed()
+    }
+
+    pub(super) fn is_resumed(self) -> bool {
+        matches!(self, Self::Resumed | Self::BackingOff { is_resumed: true })
+    }
+
+    pub(super) fn is_backing_off(self) -> bool {
+        matches!(self, Self::BackingOff { .. })
+    }
+
+    /// Forgets the attempt on this stream, which the server has refused. It may still know an earlier one.
+    pub(super) fn forget_attempt(&mut self) {
+        *self = if self.is_resumed() { Self::Resumed } else { Self::Unsent };
+    }
+}
+
+impl Hold {
+    /// Returns a hold for which nothing is guaranteed yet.
+    pub(super) fn new(token: u64, ttl: Duration, early_loss: EarlyLoss) -> Self {
         Self {
-            needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
-            give_up_at: None,
+            token,
+            ttl,
+            is_acked: false,
+            granted_as_of: None,
+            next_renewal: None,
+            give_up_at: Duration::ZERO,
             lease_end: Duration::ZERO,
-            early_loss: if options.is_released_by_work {
-                EarlyLoss::Possible
-            } else {
-                EarlyLoss::Never
-            },
+            early_loss,
             is_last_lease: false,
             max_hold_end: None,
             revoke_at: None,
+        }
+    }
+}
+
+impl<C> LockEntry<C> {
+    pub(super) fn new(options: Arc<LockOptions>, observer: C, is_plain: bool) -> Self {
+        Self {
+            needs_renew_calls: is_plain || options.on_disconnect == Some(OnDisconnect::Lease),
             options,
             status: LockStatus::default(),
             observer,
-            is_unanswered: true,
-            grant: None,
-            phase: Phase::Waiting { is_queued: false },
-            is_unlocking: false,
-            cancellation: None,
-            has_expired: false,
-            is_max_hold_reached: false,
-            is_stopped: false,
-            is_stopped_by_revoke: None,
-            was_sent: false,
-            has_had_ticket: false,
-            unlocks_sent: 0,
-            is_resumed: false,
-            is_backing_off: false,
-            granted_as_of: None,
-            next_renewal: None,
+            delivery: Delivery::Unsent,
+            phase: Phase::Requested,
+            answer: Answer::Awaited,
+            intent: Intent::Keep,
+            end_causes: EndCauses::default(),
+        }
+    }
+
+    pub(super) fn hold(&self) -> Option<&Hold> {
+        match &self.phase {
+            Phase::Held(hold) => Some(hold),
+            Phase::Requested | Phase::Queued { .. } => None,
+        }
+    }
+
+    pub(super) fn hold_mut(&mut self) -> Option<&mut Hold> {
+        match &mut self.phase {
+            Phase::Held(hold) => Some(hold),
+            Phase::Requested | Phase::Queued { .. } => None,
         }
     }
 
     /// Returns true if the server has granted the lock, even if the caller does not know this yet.
     pub(super) fn is_held(&self) -> bool {
-        matches!(self.phase, Phase::Held { .. })
+        self.hold().is_some()
     }
 
+    pub(super) fn has_had_ticket(&self) -> bool {
+        !matches!(self.phase, Phase::Requested)
+    }
+
+    pub(super) fn is_unanswered(&self) -> bool {
+        !matches!(self.answer, Answer::Given)
+    }
+
+    pub(super) fn is_unlocking(&self) -> bool {
+        matches!(self.intent, Intent::Unlock { .. })
+    }
+
+    /// Returns true if the caller has a guard, and has not unlocked it.
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.is_unanswered() && !self.is_unlocking()
+    }
+
+    pub(super) fn begin_unlock(&mut self) {
+        self.intent = Intent::Unlock {
+            times_sent: 0,
+            cancellation: None,
+        };
+    }
+
+    pub(super) fn unlocks_sent(&self) -> u32 {
+        match self.intent {
+            Intent::Keep => 0,
+            Intent::Unlock { times_sent, .. } => times_sent,
+        }
+    }
+}
+
+impl<C: LockObserver> LockEntry<C> {
     /// Records that the server guarantees the lock for `length` after the message that was sent at `sent`. The client
     /// subtracts 2 %, because two clocks may differ by 1 %. This never shortens an earlier guarantee.
     pub(super) fn extend_lease(&mut self, sent: Option<Duration>, length: Duration, now: Duration) {
-        let (Some(sent), Phase::Held { ttl, is_acked, .. }) = (sent, self.phase) else {
+        let (Some(sent), Phase::Held(hold)) = (sent, &mut self.phase) else {
             return;
         };
-        if self.is_given_up() {
+        if hold.is_given_up() {
             return;
         }
 
         let until = sent + length.saturating_sub(length / 50);
-        self.lease_end = self.lease_end.max(now + length);
-        if matches!(self.early_loss, EarlyLoss::InDoubt { .. }) && self.status.promised_until < Some(until) {
-            self.early_loss = EarlyLoss::Possible;
+        let promised_before = self.status.promised_until.unwrap_or_default();
+        hold.lease_end = hold.lease_end.max(now + length);
+        if hold.is_acked {
+            hold.give_up_at = promised_before.max(until);
+        }
+        if matches!(hold.early_loss, EarlyLoss::InDoubt { .. }) && promised_before < until {
+            hold.early_loss = EarlyLoss::Possible;
         }
 
-        let is_confirmed = is_acked && !self.is_in_margin(ttl, until, now);
+        let is_confirmed = hold.is_acked && !hold.is_in_margin(until, now);
         self.update_status(|status| {
             status.lacks_required_stream = false;
             status.is_disconnected = false;
             status.is_confirmed |= is_confirmed;
             status.promised_until = status.promised_until.max(Some(until));
         });
-        if is_acked {
-            self.give_up_at = self.status.promised_until;
-        }
     }
 
     /// Changes the status that the guard reads.
@@ -197,15 +299,15 @@ impl<C: LockObserver> LockEntry<C> {
 
     /// Warns of a loss, unless the caller has never had the lock, or has closed the client.
     fn log_loss(&self, reason: &LostReason) {
-        if let Phase::Held { token, .. } = self.phase
-            && !self.is_unanswered
+        if let Some(hold) = self.hold()
+            && !self.is_unanswered()
             && *reason != LostReason::Closed
         {
             let reason = reason.to_string();
             let stalled_for = self.status.stalled_for.map(tracing::field::debug);
             tracing::warn!(
                 key = self.options.key,
-                fencing_token = token,
+                fencing_token = hold.token,
                 reason,
                 stalled_for,
                 "lock lost"
@@ -222,10 +324,10 @@ impl<C: LockObserver> LockEntry<C> {
 
     /// Answers the request with an error, unless it was answered before.
     pub(super) fn report_error(&mut self, error: Error) {
-        if !self.is_unanswered {
+        if !self.is_unanswered() {
             return;
         }
-        self.is_unanswered = false;
+        self.answer = Answer::Given;
         if let Some(caller) = self.observer.on_answer(Err(error)) {
             caller.wake();
         }
@@ -242,13 +344,9 @@ impl<C: LockObserver> LockEntry<C> {
     /// Reports the grant to the caller, unless the request was answered before. If the caller waits, it is added to
     /// `callers`, who are woken after the state is released.
     pub(super) fn report_grant(&mut self, callers: &mut Vec<Waker>) {
-        if let Some(grant) = self.grant.take()
-            && self.is_unanswered
-        {
-            self.is_unanswered = false;
-            if let Some(caller) = self.observer.on_answer(Ok(grant)) {
-                callers.push(caller);
-            }
+        match std::mem::replace(&mut self.answer, Answer::Given) {
+            Answer::Withheld(grant) => callers.extend(self.observer.on_answer(Ok(grant))),
+            unchanged => self.answer = unchanged,
         }
     }
 }

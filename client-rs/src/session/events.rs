@@ -8,7 +8,7 @@ use ticketlock_proto::session_codec::reuse_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
-use super::entry::{EarlyLoss, LockEntry, LockObserver, Phase};
+use super::entry::{Answer, Delivery, EarlyLoss, Hold, Intent, LockEntry, LockObserver, Phase};
 use super::state::{PendingCall, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
 use crate::error::Recovery;
@@ -93,7 +93,7 @@ impl<C: LockObserver> SessionState<C> {
         self.is_heartbeat_due = true;
 
         // Order: as the application has made the calls. Otherwise, a request would meet a lock that it has released.
-        let mut ids = ids_in_order(&self.locks, |entry| !entry.is_unlocking);
+        let mut ids = ids_in_order(&self.locks, |entry| !entry.is_unlocking());
         ids.extend(self.pending_calls.keys());
         ids.sort_unstable();
 
@@ -105,13 +105,15 @@ impl<C: LockObserver> SessionState<C> {
             }
 
             let Some(entry) = self.locks.get_mut(&id) else { continue };
-            if is_new_store && entry.was_sent {
+            if is_new_store && entry.delivery.was_sent() {
                 self.report_loss(id, LostReason::StoreChanged);
                 continue;
             }
-            entry.is_resumed = entry.was_sent;
-            if let Phase::Waiting { is_queued } = &mut entry.phase {
-                *is_queued = false;
+            if entry.delivery == Delivery::Sent {
+                entry.delivery = Delivery::Resumed;
+            }
+            if let Phase::Queued { is_on_this_stream } = &mut entry.phase {
+                *is_on_this_stream = false;
             }
             self.send_lock_request(id);
         }
@@ -128,10 +130,10 @@ impl<C: LockObserver> SessionState<C> {
             }
             Event::RevokeRequested(wire) => self.on_revoke_requested(id, wire, now),
             Event::Lost(wire) => self.report_loss(id, convert::lost(wire)),
-            Event::Refused(wire) => match self.locks.get(&id).map(|entry| entry.phase) {
-                Some(Phase::Held { .. }) => self.report_loss(id, LostReason::Disconnected),
+            Event::Refused(wire) => match self.locks.get(&id).map(|entry| &entry.phase) {
+                Some(Phase::Held(_)) => self.report_loss(id, LostReason::Disconnected),
                 // The request was only allowed to continue with its ticket.
-                _ if wire.reason() == v1::RefusedReason::NotHeld && self.has_had_ticket(id) => {
+                Some(Phase::Queued { .. }) if wire.reason() == v1::RefusedReason::NotHeld => {
                     self.report_loss(id, LostReason::Disconnected);
                 }
                 _ => self.on_refused(id, wire),
@@ -139,7 +141,7 @@ impl<C: LockObserver> SessionState<C> {
             Event::Unlock(answer) => self.on_unlock_response(id, answer),
             Event::Renew(answer) => self.on_renewed(id, as_of, answer, now),
             Event::Error(wire) => self.on_error(id, Error::from(wire), now),
-            Event::Unlocked(_) if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking) => {
+            Event::Unlocked(_) if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking()) => {
                 self.report_loss(id, LostReason::Unlocked);
             }
             // The response to an unlock of this client contains more information than `Unlocked`. The client does not
@@ -155,7 +157,9 @@ impl<C: LockObserver> SessionState<C> {
             message: wire.reason,
             within: wire.time_left.map(convert::duration).unwrap_or_default(),
         };
-        entry.revoke_at = Some(now.saturating_add(request.within));
+        if let Some(hold) = entry.hold_mut() {
+            hold.revoke_at = Some(now.saturating_add(request.within));
+        }
         entry.update_status(|status| status.release_request = Some(request));
     }
 
@@ -170,10 +174,6 @@ impl<C: LockObserver> SessionState<C> {
         self.report_refusal(id, convert::refused(wire));
     }
 
-    pub(super) fn has_had_ticket(&self, id: u64) -> bool {
-        self.locks.get(&id).is_some_and(|entry| entry.has_had_ticket)
-    }
-
     /// Handles a queue position. Returns the callback that reports it, if the caller has set one.
     fn on_queued(
         &mut self,
@@ -182,20 +182,24 @@ impl<C: LockObserver> SessionState<C> {
         details: Option<Box<v1::WaitDetails>>,
         now: Duration,
     ) -> Option<QueuedCallback> {
-        let entry = self.locks.get_mut(&id)?;
-        if !entry.is_unanswered && !entry.is_unlocking {
+        if self.locks.get(&id)?.is_in_use() {
             // The grant was withdrawn while the stream was lost, but the caller already has a guard.
             self.abandon(id, now);
             self.report_loss(id, LostReason::NotAcked);
             return None;
         }
 
+        self.cancel_renewal(id);
+        let entry = self.locks.get_mut(&id)?;
         if entry.status.is_disconnected {
             entry.update_status(|status| status.is_disconnected = false);
         }
-        entry.grant = None;
-        entry.has_had_ticket = true;
-        entry.phase = Phase::Waiting { is_queued: true };
+        if entry.is_unanswered() {
+            entry.answer = Answer::Awaited;
+        }
+        entry.phase = Phase::Queued {
+            is_on_this_stream: true,
+        };
 
         let details = details.map(|wire| WaitDetails::new(*wire)).unwrap_or_default();
         let callback = entry.options.on_queued.clone()?;
@@ -208,10 +212,10 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Unlocks a lock on the server that no caller needs any more.
     pub(super) fn abandon(&mut self, id: u64, now: Duration) {
-        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) else {
+        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking()) else {
             return;
         };
-        entry.is_unlocking = true;
+        entry.begin_unlock();
         let call_id = self.start_unlock(PendingUnlock {
             lock_id: id,
             outcome: Outcome::default(),
@@ -219,8 +223,10 @@ impl<C: LockObserver> SessionState<C> {
             started: now,
             is_overdue: false,
         });
-        if let Some(entry) = self.locks.get_mut(&id).filter(|entry| entry.is_unanswered) {
-            entry.cancellation = Some(call_id);
+        if let Some(entry) = self.locks.get_mut(&id).filter(|entry| entry.is_unanswered())
+            && let Intent::Unlock { cancellation, .. } = &mut entry.intent
+        {
+            *cancellation = Some(call_id);
         }
     }
 
@@ -229,9 +235,7 @@ impl<C: LockObserver> SessionState<C> {
     fn on_granted(&mut self, id: u64, as_of: u64, is_final: bool, wire: v1::Granted, now: Duration) {
         let sent = self.sent_at(as_of);
         let ack_timeout = self.ack_timeout;
-        if wire.hold_count > 1 {
-            self.inherit_margin(id, wire.fencing_token);
-        }
+        let early_loss = self.early_loss_of_grant(id, &wire);
         let Some(entry) = self.locks.get_mut(&id) else { return };
         let ttl = wire
             .ttl
@@ -239,49 +243,54 @@ impl<C: LockObserver> SessionState<C> {
             .or(entry.options.ttl)
             .unwrap_or(Duration::from_secs(30));
 
-        if let Phase::Held { token, .. } = &mut entry.phase
-            && *token != wire.fencing_token
-        {
+        // A grant that is the first response to its request needs no acknowledgement. Others may need one: after a
+        // wait, or if the request was sent again.
+        let is_first_response = matches!(
+            entry.phase,
+            Phase::Requested
+                | Phase::Queued {
+                    is_on_this_stream: false
+                }
+        );
+        let is_immediate = is_first_response && !entry.delivery.is_resumed();
+        let is_unlocking = entry.is_unlocking();
+        if !entry.is_held() {
+            entry.phase = Phase::Held(Hold::new(wire.fencing_token, ttl, early_loss));
+        }
+        let Some(hold) = entry.hold_mut() else { return };
+        if hold.token != wire.fencing_token {
             // The lock was lost and granted again in the meantime. No caller knows about the new grant.
-            *token = wire.fencing_token;
+            hold.token = wire.fencing_token;
             self.abandon(id, now);
             self.report_loss(id, LostReason::Disconnected);
             return;
         }
-
-        if entry.is_given_up() {
+        if hold.is_given_up() {
             return;
         }
 
-        entry.granted_as_of = Some(as_of);
-        entry.has_had_ticket = true;
-        // A grant that is the first response to its request needs no acknowledgement. Others may need one: after a
-        // wait, or if the request was sent again.
-        let is_immediate = matches!(entry.phase, Phase::Waiting { is_queued: false }) && !entry.is_resumed;
+        hold.ttl = ttl;
+        hold.granted_as_of = Some(as_of);
         // A request that was repeated on another connection may have been granted earlier, so the lease does not count
         // from this message.
         let sent = if self.is_plain && !is_immediate { None } else { sent };
         // Work must not begin with the rest of a lease, so a final grant whose renewal is due counts for nothing.
-        let sent = sent.filter(|sent| !is_final || now < *sent + entry.renewal_pause(ttl, ttl / 3));
+        let sent = sent.filter(|sent| !is_final || now < *sent + hold.renewal_pause(ttl / 3));
         let has_whole_lease = if is_final { sent.is_some() } else { is_immediate };
-        entry.phase = Phase::Held {
-            token: wire.fencing_token,
-            ttl,
-            is_acked: has_whole_lease || self.is_plain,
-        };
-        if entry.is_unlocking {
+        hold.is_acked = has_whole_lease || self.is_plain;
+        if is_unlocking {
             return;
         }
 
-        entry.give_up_at = entry.give_up_at.max(Some(now + ttl));
+        hold.give_up_at = hold.give_up_at.max(now + ttl);
         let guaranteed = if has_whole_lease { ttl } else { ttl.min(ack_timeout) };
         let max_hold_left = wire.max_hold_left.map(convert::duration);
-        entry.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
-        entry.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
+        hold.is_last_lease = max_hold_left.is_some_and(|left| left <= guaranteed);
+        hold.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
         entry.extend_lease(sent, guaranteed, now);
 
-        if entry.is_unanswered {
-            entry.grant = Some(Grant::new(wire, ttl));
+        if entry.is_unanswered() {
+            entry.answer = Answer::Withheld(Grant::new(wire, ttl));
         }
         if self.is_plain {
             entry.update_status(|status| {
@@ -306,12 +315,12 @@ impl<C: LockObserver> SessionState<C> {
     /// Schedules the renewal of a lease of this length that has begun at `start`.
     fn renew_lease_from(&mut self, id: u64, start: Duration, length: Duration) {
         let Some(entry) = self.locks.get(&id) else { return };
-        let Phase::Held { ttl, .. } = entry.phase else { return };
+        let Some(hold) = entry.hold() else { return };
         let mut usual = length / 3;
         if !entry.needs_renew_calls {
             usual = usual.min(self.heartbeat_interval);
         }
-        self.schedule_lease_renewal(id, start + entry.renewal_pause(ttl, usual));
+        self.schedule_lease_renewal(id, start + hold.renewal_pause(usual));
     }
 
     /// Makes sure that the lease is renewed by the time `at`, with a `renew` call or a heartbeat.
@@ -336,13 +345,13 @@ impl<C: LockObserver> SessionState<C> {
 
         match convert::renew(Some(answer)) {
             Ok(RenewResult::Renewed { ttl: left }) => {
-                if let Phase::Held { is_acked, ttl, .. } = &mut entry.phase {
-                    entry.is_last_lease = left < *ttl;
-                    *is_acked = true;
+                if let Some(hold) = entry.hold_mut() {
+                    hold.is_last_lease = left < hold.ttl;
+                    hold.is_acked = true;
                 }
                 entry.extend_lease(sent, left, now);
                 entry.report_grant_if_held(now, &mut self.answered_callers);
-                if entry.early_loss != EarlyLoss::Never {
+                if entry.hold().is_some_and(|hold| hold.early_loss != EarlyLoss::Never) {
                     // A late answer must not put off the next renewal into the margin.
                     self.renew_lease_from(lock_id, sent.unwrap_or(now), left);
                 } else if entry.needs_renew_calls {
@@ -351,7 +360,7 @@ impl<C: LockObserver> SessionState<C> {
             }
             // The reason is in an event of the lock. If there was no such event before this response, the lease has
             // expired.
-            Ok(RenewResult::NotHeld | RenewResult::InvalidTtl) if !entry.is_unlocking => {
+            Ok(RenewResult::NotHeld | RenewResult::InvalidTtl) if !entry.is_unlocking() => {
                 self.report_loss(lock_id, LostReason::Expired);
             }
             _ => {}
@@ -367,16 +376,12 @@ impl<C: LockObserver> SessionState<C> {
         }
         let not_renewed: BTreeSet<u64> = heartbeat.not_renewed.iter().copied().collect();
         for (id, entry) in &mut self.locks {
-            let Phase::Held {
-                ttl, is_acked: true, ..
-            } = entry.phase
-            else {
-                continue;
-            };
-            let was_included = entry.granted_as_of.is_some_and(|granted| granted < heartbeat.as_of);
+            let Phase::Held(hold) = &mut entry.phase else { continue };
+            let ttl = hold.ttl;
+            let was_included = hold.is_acked && hold.granted_as_of.is_some_and(|granted| granted < heartbeat.as_of);
             if was_included && !entry.needs_renew_calls && !not_renewed.contains(id) {
                 let left = shorter.get(id).map_or(ttl, |left| ttl.min(*left));
-                entry.is_last_lease = left < ttl;
+                hold.is_last_lease = left < ttl;
                 entry.extend_lease(sent, left, now);
                 // The response to the acknowledgement may have arrived too late, so that the grant is not reported yet.
                 entry.report_grant_if_held(now, &mut self.answered_callers);
@@ -401,9 +406,9 @@ impl<C: LockObserver> SessionState<C> {
 
         // The lock was held when the unlock was first sent, even if the lease has ended since.
         let was_held = entry.status.promised_until > Some(unlock.started);
-        let was_waiting = matches!(entry.phase, Phase::Waiting { .. });
+        let was_waiting = !entry.is_held();
         // The call of a plain stream repeats itself.
-        let is_repeated = entry.unlocks_sent > 1 || self.is_plain;
+        let is_repeated = entry.unlocks_sent() > 1 || self.is_plain;
         let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
         let answer = answer.and_then(|response| match convert::own_unlock(response)? {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
@@ -481,7 +486,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Handles an error in response to a lock request, or to an attempt to resume one.
     fn on_lock_error(&mut self, id: u64, error: Error, now: Duration) {
-        let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_unlocking) else {
+        let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_unlocking()) else {
             return;
         };
 
@@ -495,10 +500,12 @@ impl<C: LockObserver> SessionState<C> {
             Recovery::RetryElsewhere => return self.schedule_retry(id, &error, now),
             Recovery::GiveUp => return self.report_refusal_or_loss(id, error, LostReason::Superseded),
             // The current lease continues, and the request keeps its position in the queue.
-            _ if is_held && !entry.is_unanswered => return self.schedule_retry(id, &error, now),
+            _ if is_held && !entry.is_unanswered() => return self.schedule_retry(id, &error, now),
             Recovery::BackOff if !is_held => return self.back_off(id, error, now),
             Recovery::BackOff => return self.schedule_retry(id, &error, now),
-            Recovery::RetryLater if is_held || entry.is_resumed => return self.schedule_retry(id, &error, now),
+            Recovery::RetryLater if is_held || entry.delivery.is_resumed() => {
+                return self.schedule_retry(id, &error, now);
+            }
             Recovery::RetryLater | Recovery::Report => {}
         }
 
@@ -515,15 +522,16 @@ impl<C: LockObserver> SessionState<C> {
         let jitter = (delay / 2).mul_f64(self.random_fraction());
         let at = now.saturating_add(delay.saturating_add(jitter));
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        // The refused attempt has changed nothing, but the server may know an earlier one.
-        entry.was_sent = entry.is_resumed;
+        entry.delivery.forget_attempt();
         if entry.options.wait == Some(Duration::ZERO) || entry.options.deadline.is_some_and(|end| end <= at) {
-            if entry.was_sent {
+            if entry.delivery.was_sent() {
                 self.abandon(id, now);
             }
             return self.report_refusal(id, error);
         }
-        entry.is_backing_off = true;
+        entry.delivery = Delivery::BackingOff {
+            is_resumed: entry.delivery.is_resumed(),
+        };
         Arc::make_mut(&mut entry.options).set_wait_from(at);
         self.retries.insert((at, id));
         self.has_earlier_deadline = true;
@@ -538,7 +546,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Reports `error` to a caller that still waits, or `reason` to one that has a guard.
     fn report_refusal_or_loss(&mut self, id: u64, error: Error, reason: LostReason) {
-        if self.locks.get(&id).is_some_and(|entry| entry.is_unanswered) {
+        if self.locks.get(&id).is_some_and(|entry| entry.is_unanswered()) {
             self.report_refusal(id, error);
         } else {
             self.report_loss(id, reason);

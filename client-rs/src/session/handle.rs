@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::deadlines::reason_at_lease_end;
+use super::entry::LockEntry;
 use super::{Session, UnfinishedUnlock, task};
 use crate::client::state::ClientState;
 use crate::lock::options::LockOptions;
@@ -36,14 +37,15 @@ impl LockHandle {
 
     /// Returns true if a server has put the request into its queue.
     pub(crate) fn has_had_ticket(&self) -> bool {
-        self.session.update(|state| state.has_had_ticket(self.id))
+        let state = &self.session.shared().state;
+        state.locks.get(&self.id).is_some_and(LockEntry::has_had_ticket)
     }
 
     /// Lets the next unlock report that `max_hold` has ended the work.
     pub(crate) fn set_max_hold_reached(&self) {
         self.session.update(|state| {
             if let Some(entry) = state.locks.get_mut(&self.id) {
-                entry.is_max_hold_reached = true;
+                entry.end_causes.is_max_hold_reached = true;
             }
         });
     }
@@ -52,7 +54,7 @@ impl LockHandle {
     pub(crate) fn set_stopped_by_revoke(&self, is_stopped: bool) {
         self.session.update(|state| {
             if let Some(entry) = state.locks.get_mut(&self.id) {
-                entry.is_stopped_by_revoke = Some(is_stopped);
+                entry.end_causes.is_stopped_by_revoke = Some(is_stopped);
             }
         });
     }
@@ -61,7 +63,7 @@ impl LockHandle {
     pub(crate) fn set_stopped(&self) {
         self.session.update(|state| {
             if let Some(entry) = state.locks.get_mut(&self.id) {
-                entry.is_stopped = true;
+                entry.end_causes.is_stopped = true;
             }
         });
     }

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::entry::{EarlyLoss, LockEntry, LockObserver, Phase};
+use ticketlock_proto::v1;
+
+use super::entry::{EarlyLoss, Hold, LockEntry, LockObserver, Phase};
 use super::state::{SessionState, ids_in_order};
 use crate::Error;
 use crate::types::{LostReason, SameOwner};
@@ -31,14 +33,14 @@ pub(super) enum MarginStep {
     GiveUp,
 }
 
-impl<C: LockObserver> LockEntry<C> {
-    /// Returns the margin for a hold with this `ttl`, or zero if it has none.
-    pub(super) fn margin(&self, ttl: Duration) -> Duration {
+impl Hold {
+    /// Returns zero if the hold has no margin.
+    fn margin(&self) -> Duration {
         let is_watched = matches!(self.early_loss, EarlyLoss::Possible | EarlyLoss::InDoubt { .. });
-        if !is_watched || ttl < TTL_MIN || self.lease_reaches_deadline() {
+        if !is_watched || self.ttl < TTL_MIN || self.lease_reaches_deadline() {
             return Duration::ZERO;
         }
-        MARGIN_MAX.min(ttl / 6)
+        MARGIN_MAX.min(self.ttl / 6)
     }
 
     /// Returns true if no renewal could extend the lease, because of `max_hold` or a revoke.
@@ -48,33 +50,43 @@ impl<C: LockObserver> LockEntry<C> {
     }
 
     /// Shortens the usual pause before a renewal by the margin.
-    pub(super) fn renewal_pause(&self, ttl: Duration, usual: Duration) -> Duration {
-        usual - self.margin(ttl).min(usual / 2)
+    pub(super) fn renewal_pause(&self, usual: Duration) -> Duration {
+        usual - self.margin().min(usual / 2)
     }
 
     /// Returns true if a lease that lasts `until` is too short for work to begin.
-    pub(super) fn is_in_margin(&self, ttl: Duration, until: Duration, now: Duration) -> bool {
-        let margin = self.margin(ttl);
+    pub(super) fn is_in_margin(&self, until: Duration, now: Duration) -> bool {
+        let margin = self.margin();
         !margin.is_zero() && until <= now + margin + patience(margin)
     }
 
     pub(super) fn is_given_up(&self) -> bool {
         matches!(self.early_loss, EarlyLoss::Reported { .. })
     }
+}
+
+impl<C> LockEntry<C> {
+    pub(super) fn is_given_up(&self) -> bool {
+        self.hold().is_some_and(Hold::is_given_up)
+    }
+
+    /// Returns the time at which the client has to act if the lease is not renewed before.
+    pub(super) fn lease_deadline(&self) -> Option<Duration> {
+        let give_up_at = self.hold()?.give_up_at;
+        Some(self.margin_deadline().unwrap_or(give_up_at))
+    }
 
     /// Returns the time at which the doubt begins or ends, unless the lease has no margin or is not confirmed yet.
-    pub(super) fn margin_deadline(&self) -> Option<Duration> {
-        let Phase::Held { ttl, .. } = self.phase else {
-            return None;
-        };
-        let margin = self.margin(ttl);
+    fn margin_deadline(&self) -> Option<Duration> {
+        let hold = self.hold()?;
+        let margin = hold.margin();
         if margin.is_zero() || !self.status.is_confirmed {
             return None;
         }
 
         let until = self.status.promised_until?;
         let margin_start = until.saturating_sub(margin);
-        Some(match self.early_loss {
+        Some(match hold.early_loss {
             EarlyLoss::InDoubt { since, .. } => (since + patience(margin)).clamp(margin_start, until),
             _ => margin_start.saturating_sub(patience(margin)),
         })
@@ -89,13 +101,16 @@ impl<C: LockObserver> LockEntry<C> {
             return MarginStep::GiveUp;
         }
 
-        let is_repeated = match self.early_loss {
+        let Some(hold) = self.hold_mut() else {
+            return MarginStep::Wait;
+        };
+        let is_repeated = match hold.early_loss {
             // The answer may be in the socket. Work that stalls all the time only gets one more attempt.
             EarlyLoss::InDoubt { is_repeated: false, .. } if now > deadline + LATENESS_MAX => true,
             EarlyLoss::InDoubt { .. } => return MarginStep::GiveUp,
             _ => false,
         };
-        self.early_loss = EarlyLoss::InDoubt {
+        hold.early_loss = EarlyLoss::InDoubt {
             since: now,
             is_repeated,
         };
@@ -107,11 +122,8 @@ impl<C: LockObserver> LockEntry<C> {
     }
 
     /// Returns the key and the fencing token, which the re-entries of a hold share.
-    fn hold(&self) -> Option<(&str, u64)> {
-        match self.phase {
-            Phase::Held { token, .. } => Some((&self.options.key, token)),
-            Phase::Waiting { .. } => None,
-        }
+    fn hold_id(&self) -> Option<(&str, u64)> {
+        Some((&self.options.key, self.hold()?.token))
     }
 }
 
@@ -121,26 +133,27 @@ impl<C: LockObserver> SessionState<C> {
         if ids.is_empty() {
             return;
         }
-        let holds = BTreeSet::from_iter(ids.iter().filter_map(|id| self.locks.get(id)?.hold()));
-        let is_affected = |entry: &LockEntry<C>| match entry.hold() {
+        let holds = BTreeSet::from_iter(ids.iter().filter_map(|id| self.locks.get(id)?.hold_id()));
+        let is_affected = |entry: &LockEntry<C>| match entry.hold_id() {
             Some(hold) => holds.contains(&hold),
             None => entry.may_reenter() && holds.iter().any(|(key, _)| *key == entry.options.key),
         };
 
-        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking && is_affected(entry)) {
+        for id in ids_in_order(&self.locks, |entry| !entry.is_unlocking() && is_affected(entry)) {
             let Some(entry) = self.locks.get_mut(&id) else { continue };
-            if entry.is_unanswered {
+            if entry.is_unanswered() {
                 self.abandon(id, now);
                 self.report_refusal(id, Error::Lost(LostReason::Unconfirmed));
                 continue;
             }
 
             let is_attached = self.is_welcomed && !entry.needs_renew_calls;
-            entry.early_loss = EarlyLoss::Reported {
+            let Phase::Held(hold) = &mut entry.phase else { continue };
+            hold.early_loss = EarlyLoss::Reported {
                 heartbeat_stream: is_attached.then_some(self.stream_number),
             };
-            entry.has_expired = true;
-            entry.give_up_at = Some(entry.lease_end);
+            hold.give_up_at = hold.lease_end;
+            entry.end_causes.has_expired = true;
             entry.mark_lost(LostReason::Unconfirmed);
         }
     }
@@ -148,23 +161,29 @@ impl<C: LockObserver> SessionState<C> {
     /// Returns true if this new request would join a hold that was given up, which would renew it.
     pub(super) fn reenters_given_up_lock(&self, request: &LockEntry<C>) -> bool {
         let key = &request.options.key;
-        let is_joined = |entry: &LockEntry<C>| entry.is_given_up() && !entry.is_unlocking && entry.options.key == *key;
+        let is_joined =
+            |entry: &LockEntry<C>| entry.is_given_up() && !entry.is_unlocking() && entry.options.key == *key;
         request.may_reenter() && self.locks.values().any(is_joined)
     }
 
-    /// Lets a request that has joined the hold with this token follow the rule of the first request.
-    pub(super) fn inherit_margin(&mut self, id: u64, token: u64) {
-        let Some(reentry) = self.locks.get(&id).filter(|entry| !entry.is_held()) else {
-            return;
+    /// Decides whether a new hold has a margin. A re-entry follows the rule of the first request.
+    pub(super) fn early_loss_of_grant(&self, id: u64, grant: &v1::Granted) -> EarlyLoss {
+        let Some(entry) = self.locks.get(&id).filter(|entry| !entry.is_held()) else {
+            return EarlyLoss::Never;
         };
-        let hold = Some((reentry.options.key.as_str(), token));
-        let first = self.locks.values().find(|entry| entry.hold() == hold);
-        let early_loss = match first.map(|entry| entry.early_loss) {
-            None | Some(EarlyLoss::Never) => EarlyLoss::Never,
-            Some(_) => EarlyLoss::Possible,
+        let has_margin = if grant.hold_count > 1 {
+            let hold_id = Some((entry.options.key.as_str(), grant.fencing_token));
+            let first = self.locks.values().find(|other| other.hold_id() == hold_id);
+            first
+                .and_then(LockEntry::hold)
+                .is_some_and(|hold| hold.early_loss != EarlyLoss::Never)
+        } else {
+            entry.options.is_released_by_work
         };
-        if let Some(reentry) = self.locks.get_mut(&id) {
-            reentry.early_loss = early_loss;
+        if has_margin {
+            EarlyLoss::Possible
+        } else {
+            EarlyLoss::Never
         }
     }
 
@@ -173,14 +192,15 @@ impl<C: LockObserver> SessionState<C> {
         let on_this_stream = EarlyLoss::Reported {
             heartbeat_stream: Some(self.stream_number),
         };
-        self.locks.values().any(|entry| entry.early_loss == on_this_stream)
+        let mut holds = self.locks.values().filter_map(LockEntry::hold);
+        holds.any(|hold| hold.early_loss == on_this_stream)
     }
 
     /// Returns the locks that need a `renew` call in place of a heartbeat.
     pub(super) fn locks_without_heartbeat(&self) -> Vec<u64> {
         ids_in_order(&self.locks, |entry| {
-            let is_attached = entry.granted_as_of.is_some() && !entry.needs_renew_calls;
-            is_attached && !entry.is_unlocking && !entry.is_given_up()
+            let is_attached = entry.hold().is_some_and(|hold| hold.granted_as_of.is_some());
+            is_attached && !entry.needs_renew_calls && !entry.is_unlocking() && !entry.is_given_up()
         })
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use ticketlock_proto::v1;
 
-use super::entry::{LockEntry, LockObserver, Phase};
+use super::entry::{Delivery, Hold, LockEntry, LockObserver};
 use super::outbox::Outbox;
 use super::unlocks::PendingUnlock;
 use crate::Error;
@@ -163,7 +163,7 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Unlocks, or leaves the queue. Returns false if the lock has ended already, or is being unlocked.
     pub(super) fn unlock(&mut self, id: u64, outcome: Outcome, unfinished: C::Unlock, now: Duration) -> bool {
-        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking) else {
+        let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking()) else {
             self.finish_with_cancellation(id, unfinished);
             return false;
         };
@@ -172,13 +172,13 @@ impl<C: LockObserver> SessionState<C> {
             self.finished_unlocks.push(unfinished);
             return false;
         }
-        if entry.is_backing_off && !entry.was_sent {
+        if entry.delivery.is_backing_off() && !entry.delivery.was_sent() {
             // The server does not know the request, and has enough to do.
             self.locks.remove(&id);
             self.finished_unlocks.push(unfinished);
             return false;
         }
-        entry.is_unlocking = true;
+        entry.begin_unlock();
         self.start_unlock(PendingUnlock {
             lock_id: id,
             outcome,
@@ -193,7 +193,7 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn unlock_all(&mut self, unfinished: impl Fn() -> C::Unlock, now: Duration) {
         self.rejects_locks = true;
         for id in ids_in_order(&self.locks, |entry| {
-            !entry.is_unlocking && !entry.options.is_released_by_work && !entry.is_given_up()
+            !entry.is_unlocking() && !entry.options.is_released_by_work && !entry.is_given_up()
         }) {
             if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
@@ -207,7 +207,7 @@ impl<C: LockObserver> SessionState<C> {
     /// ended.
     pub(super) fn detach(&mut self, id: u64) -> bool {
         let Some(entry) = self.locks.get(&id) else { return false };
-        if entry.is_unlocking || entry.status.lost_reason.is_some() {
+        if entry.is_unlocking() || entry.status.lost_reason.is_some() {
             return false;
         }
         self.locks.remove(&id);
@@ -221,12 +221,21 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Schedules the next `renew` call of a lock, and cancels the one that was scheduled before.
     pub(super) fn schedule_renewal(&mut self, id: u64, at: Duration) {
-        let Some(entry) = self.locks.get_mut(&id) else { return };
-        if let Some(before) = entry.next_renewal.replace(at) {
-            self.renewals.remove(&(before, id));
-        }
+        self.cancel_renewal(id);
+        let Some(hold) = self.hold_mut(id) else { return };
+        hold.next_renewal = Some(at);
         self.renewals.insert((at, id));
         self.has_earlier_deadline = true;
+    }
+
+    pub(super) fn cancel_renewal(&mut self, id: u64) {
+        if let Some(at) = self.hold_mut(id).and_then(|hold| hold.next_renewal.take()) {
+            self.renewals.remove(&(at, id));
+        }
+    }
+
+    fn hold_mut(&mut self, id: u64) -> Option<&mut Hold> {
+        self.locks.get_mut(&id)?.hold_mut()
     }
 
     /// The time of the next scheduled `renew` call, and the id of its lock.
@@ -241,8 +250,8 @@ impl<C: LockObserver> SessionState<C> {
             return None;
         }
         self.renewals.remove(&(at, id));
-        if let Some(entry) = self.locks.get_mut(&id) {
-            entry.next_renewal = None;
+        if let Some(hold) = self.hold_mut(id) {
+            hold.next_renewal = None;
         }
         Some(id)
     }
@@ -276,11 +285,13 @@ impl<C: LockObserver> SessionState<C> {
             return;
         }
         let Some(entry) = self.locks.get_mut(&id) else { return };
-        if entry.is_backing_off || entry.is_given_up() {
+        if entry.delivery.is_backing_off() || entry.is_given_up() {
             return;
         }
-        entry.was_sent = true;
-        let must_exist = entry.is_held() || (entry.has_had_ticket && entry.options.depends_on_arrival());
+        if entry.delivery == Delivery::Unsent {
+            entry.delivery = Delivery::Sent;
+        }
+        let must_exist = entry.is_held() || (entry.has_had_ticket() && entry.options.depends_on_arrival());
         let mode = if must_exist {
             v1::AttachMode::Only
         } else {
@@ -294,10 +305,10 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_given_up()) else {
             return;
         };
-        let Phase::Held { token, .. } = entry.phase else { return };
+        let Some(hold) = entry.hold() else { return };
         self.last_id += 1;
         let id = self.last_id;
-        self.outbox.renew(id, &entry.options.key, token);
+        self.outbox.renew(id, &entry.options.key, hold.token);
         self.pending_calls.insert(id, PendingCall::Renew(lock_id));
     }
 
@@ -333,7 +344,7 @@ impl<C: LockObserver> SessionState<C> {
         self.unacked_grants.clear();
         // All other requests are sent again as soon as the new stream is open.
         self.retries
-            .retain(|(_, id)| self.locks.get(id).is_some_and(|entry| entry.is_backing_off));
+            .retain(|(_, id)| self.locks.get(id).is_some_and(|entry| entry.delivery.is_backing_off()));
         self.is_heartbeat_due = false;
         self.stream_number
     }
@@ -358,10 +369,12 @@ impl<C: LockObserver> SessionState<C> {
 
         let mut callbacks = Vec::new();
         for entry in self.locks.values_mut() {
-            entry.granted_as_of = None;
-            let is_waiting = matches!(entry.phase, Phase::Waiting { .. });
+            if let Some(hold) = entry.hold_mut() {
+                hold.granted_as_of = None;
+            }
+            let is_waiting = !entry.is_held();
             if is_waiting
-                && !entry.is_unlocking
+                && !entry.is_unlocking()
                 && !entry.status.is_disconnected
                 && let Some(callback) = &entry.options.on_suspended
             {
@@ -398,7 +411,7 @@ impl<C: LockObserver> SessionState<C> {
             reason: refused,
             obstacle: None,
         });
-        if !entry.is_unlocking {
+        if !entry.is_unlocking() {
             self.locks.remove(&id);
         }
     }
@@ -412,7 +425,7 @@ impl<C: LockObserver> SessionState<C> {
             _ => error,
         };
         entry.report_error(error);
-        if !entry.is_unlocking {
+        if !entry.is_unlocking() {
             self.locks.remove(&id);
         }
     }

@@ -127,7 +127,7 @@ impl SessionTask {
     fn log_lost_connection(&mut self, error: Option<&Error>) {
         let is_done = {
             let state = &self.session.shared().state;
-            state.ends_when_idle && state.locks.values().all(|entry| entry.is_unlocking)
+            state.ends_when_idle && state.locks.values().all(|entry| entry.is_unlocking())
         };
         if is_done || self.is_reconnecting {
             return;
@@ -314,7 +314,7 @@ impl Drop for SessionTask {
 
         for entry in state.locks.values_mut() {
             entry.mark_lost(LostReason::Closed);
-            if entry.was_sent {
+            if entry.delivery.was_sent() {
                 let call = unlock_call(entry, &Outcome::default());
                 requests.push(v1::UnlockRequest {
                     stopped: call.stopped,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ticketlock_proto::v1;
 
-use super::entry::{LockEntry, LockObserver, Phase};
+use super::entry::{Intent, LockEntry, LockObserver};
 use super::outbox::UnlockCall;
 use super::state::{PendingCall, SessionState, ids_in_order};
 use crate::error::NO_RESPONSE;
@@ -40,7 +40,10 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Keeps `flush` waiting while a failed request is being cancelled, because the server may have carried it out.
     pub(super) fn finish_with_cancellation(&mut self, lock_id: u64, unfinished: C::Unlock) {
-        let call_id = self.locks.get_mut(&lock_id).and_then(|entry| entry.cancellation.take());
+        let call_id = match self.locks.get_mut(&lock_id).map(|entry| &mut entry.intent) {
+            Some(Intent::Unlock { cancellation, .. }) => cancellation.take(),
+            Some(Intent::Keep) | None => None,
+        };
         match call_id.and_then(|id| self.pending_calls.get_mut(&id)) {
             Some(PendingCall::Unlock(unlock)) if !unlock.is_overdue => unlock.unfinished = Some(unfinished),
             _ => self.finished_unlocks.push(unfinished),
@@ -56,7 +59,9 @@ impl<C: LockObserver> SessionState<C> {
         if !self.is_welcomed {
             return;
         }
-        entry.unlocks_sent = entry.unlocks_sent.saturating_add(1);
+        if let Intent::Unlock { times_sent, .. } = &mut entry.intent {
+            *times_sent = times_sent.saturating_add(1);
+        }
         let call = unlock_call(entry, &unlock.outcome);
         self.outbox.unlock(id, &entry.options, &call);
     }
@@ -116,17 +121,14 @@ impl<C: LockObserver> SessionState<C> {
             && self
                 .locks
                 .get(&unlock.lock_id)
-                .is_some_and(|entry| entry.unlocks_sent == 1)
+                .is_some_and(|entry| entry.unlocks_sent() == 1)
     }
 }
 
 /// Returns the fields that tell the server which lock ends, and how.
 pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockCall {
-    let fencing_token = match entry.phase {
-        Phase::Held { token, .. } => token,
-        Phase::Waiting { .. } => 0,
-    };
-    let outcome = if entry.has_expired && !entry.options.lock_delay.is_zero() {
+    let fencing_token = entry.hold().map_or(0, |hold| hold.token);
+    let outcome = if entry.end_causes.has_expired && !entry.options.lock_delay.is_zero() {
         // Servers up to version 0.2 ignore `abandoned`, and would skip the lock delay. They refuse this outcome.
         Some(v1::Outcome {
             status: v1::OutcomeStatus::Lost.into(),
@@ -140,9 +142,9 @@ pub(super) fn unlock_call<C>(entry: &LockEntry<C>, outcome: &Outcome) -> UnlockC
     UnlockCall {
         fencing_token,
         outcome,
-        abandoned: entry.has_expired,
-        max_hold_reached: entry.is_max_hold_reached,
-        stopped: entry.is_stopped,
-        stopped_by_revoke: entry.is_stopped_by_revoke,
+        abandoned: entry.end_causes.has_expired,
+        max_hold_reached: entry.end_causes.is_max_hold_reached,
+        stopped: entry.end_causes.is_stopped,
+        stopped_by_revoke: entry.end_causes.is_stopped_by_revoke,
     }
 }
