@@ -1,5 +1,7 @@
 //! Goal: the blocking client runs work on its caller's thread, and a program that ends leaves no lock behind.
 
+#![expect(clippy::result_large_err, reason = "the work passes on the errors of the client")]
+
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
