@@ -6,7 +6,7 @@
 //!
 //! # fn write_page(_page: u32, _token: u64) -> std::io::Result<()> { Ok(()) }
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let client = blocking::Client::build(ticketlock_client::Client::builder().use_environment())?;
+//!     let client = blocking::Client::build_lazy(ticketlock_client::Client::builder().use_environment())?;
 //!     let result = client.run("jobs/nightly", |lock| lock.wait(Duration::from_secs(60)), |lock, stop| {
 //!         for page in 0..100 {
 //!             if stop.is_requested() {
@@ -76,10 +76,22 @@ impl Client {
     /// # Errors
     /// The same errors as [`ClientBuilder::connect`].
     pub fn build(builder: ClientBuilder) -> Result<Self, Error> {
-        let failed = |error: std::io::Error| Error::Argument(format!("cannot start the client's runtime: {error}"));
-        let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let runtime = new_runtime()?;
         let client = runtime.block_on(builder.connect())?;
         let shared = Arc::new(SharedClient { client, runtime });
+        Ok(Self { shared })
+    }
+
+    /// As [`build`](Self::build), but it only connects with the first call. So a request with a time limit also waits
+    /// for a server that is away when the program starts.
+    ///
+    /// # Errors
+    /// The same errors as [`ClientBuilder::connect_lazy`].
+    pub fn build_lazy(builder: ClientBuilder) -> Result<Self, Error> {
+        let shared = Arc::new(SharedClient {
+            client: builder.connect_lazy()?,
+            runtime: new_runtime()?,
+        });
         Ok(Self { shared })
     }
 
@@ -141,6 +153,11 @@ impl Client {
         let shared = Arc::clone(&self.shared);
         Guard { guard, shared }
     }
+}
+
+fn new_runtime() -> Result<Runtime, Error> {
+    let failed = |error: std::io::Error| Error::Argument(format!("cannot start the client's runtime: {error}"));
+    Builder::new_current_thread().enable_all().build().map_err(failed)
 }
 
 impl Deref for Guard {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
+use test_support::PATIENCE;
 use test_support::blocked_runtime::runtime_with;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve};
@@ -43,6 +44,19 @@ fn work_can_borrow_and_lock_further_keys() {
         "{result:?}"
     );
     assert_eq!(keys, ["a", "b"]);
+}
+
+#[test]
+fn a_lazy_client_starts_during_an_outage() {
+    let (server, address, _) = start();
+    let (proxy, link) = server.block_on(start_proxy(address));
+    link.send_replace(Link::Reset);
+    let builder = ticketlock_client::Client::builder().endpoint(proxy.to_string());
+    let client = Client::build_lazy(builder).expect("valid");
+
+    link.send_replace(Link::Open);
+    let result = client.run("k", |lock| lock.wait(PATIENCE), |_, _| Ok::<_, Error>(()));
+    result.expect("a success");
 }
 
 #[test]

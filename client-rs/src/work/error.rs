@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::types::LostReason;
+use crate::types::refusal::RefusedReason;
 
 /// The reason that a [`Run`](crate::Run) has not succeeded. `E` and `T` are the error and the value of its work.
 ///
@@ -36,8 +37,8 @@ pub enum RunError<E, T = ()> {
 ///
 /// #[derive(Debug, thiserror::Error)]
 /// enum ShipError {
-///     #[error("cannot lock the order")]
-///     Lock(#[from] RunError<std::io::Error>),
+///     #[error("the run has ended early: {0:?}")] // This form includes the causes of interrupted work.
+///     Run(#[from] RunError<std::io::Error>),
 ///     #[error("cannot save the order")]
 ///     Save(#[from] std::io::Error),
 /// }
@@ -51,7 +52,7 @@ pub enum RunError<E, T = ()> {
 /// ```
 ///
 /// The same line works with `anyhow::Result` and `Box<dyn Error>`. If the work returns `ShipError` itself, the variant
-/// is `Lock(#[from] Box<RunError<ShipError>>)`, and the line ends with `.split_errors().map_err(Box::new)??`. For work
+/// is `Run(#[from] Box<RunError<ShipError>>)`, and the line ends with `.split_errors().map_err(Box::new)??`. For work
 /// with a value, name its type, too, as in `RunError<std::io::Error, Receipt>`.
 pub trait SplitErrors<T, E>: sealed::Sealed {
     /// Returns what the work has returned, if it has finished under its lock.
@@ -59,7 +60,8 @@ pub trait SplitErrors<T, E>: sealed::Sealed {
     /// # Errors
     /// Each [`RunError`] except [`Failed`](RunError::Failed). It is always about this run: if a run within the work
     /// never began, that is an error of the work. So look for [`NotBegun`](RunError::NotBegun) here, and not by a
-    /// downcast after `??`.
+    /// downcast after `??`. Work that has failed after it was told to stop is [`Interrupted`](RunError::Interrupted),
+    /// and its error is whole in the field `result`.
     fn split_errors(self) -> Result<Result<T, E>, RunError<E, T>>;
 }
 
@@ -137,6 +139,9 @@ impl fmt::Display for Interruption {
 impl<E: fmt::Display, T> fmt::Display for RunError<E, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::NotBegun(error) if error.reason() == RefusedReason::WaitTimeout.as_str() => {
+                write!(f, "the work has not begun, because its key was busy: {error}")
+            }
             Self::NotBegun(error) => write!(f, "the work has not begun: {error}"),
             Self::Interrupted { cause, result } => {
                 write!(f, "the work was interrupted, because {cause}")?;
