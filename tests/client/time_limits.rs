@@ -35,7 +35,11 @@ async fn a_busy_key_is_named_even_if_the_last_answer_is_late() {
         let error = refusal_of(request).await;
         assert_eq!(error.reason(), "WAIT_TIMEOUT", "{error}");
         assert!(error.is_retryable());
-        assert!(RunError::<Error>::NotBegun(error).to_string().contains("its key was busy"));
+        assert!(
+            RunError::<Error>::NotBegun(error)
+                .to_string()
+                .contains("its key was busy")
+        );
     }
 }
 
