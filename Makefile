@@ -55,7 +55,7 @@
 #   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
-#   bench-waiting    is the part of `bench` in which 16 clients wait for one lock. ARGUMENTS=--help lists the options.
+#   bench-waiting    is the part of `bench` in which 16 workers wait for one lock. ARGUMENTS=--help lists the options.
 #   bench-clients    compares the client libraries with Redis locks, and puts them under load. ARGUMENTS=--help lists the options.
 #
 # A target names the system packages that it lacks. As root, INSTALL_PACKAGES=1 lets it install them.

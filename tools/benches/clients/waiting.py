@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares lock services while 16 clients wait for the same lock.
+"""Compares lock services while 16 workers in three replicas wait for the same lock.
 
 The services take turns in each round. The program in `waiters/` makes the load, and explains the figures.
 """
@@ -50,12 +50,22 @@ class Service(NamedTuple):
     label: str
     library: str
     address: str
+    # Further options of the load. The chart leaves out the rows that have some.
+    options: tuple[str, ...] = ()
+
+
+# A client with a single worker is silent while it waits, so the length of its lease decides whether its grants are final.
+SINGLE_WORKERS = {
+    "16 clients": ("-clients=16",),
+    "16 clients, lease of 5 s": ("-clients=16", "-ttl=5s"),
+}
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3, help="of each round")
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     parser.add_argument(
         "--plot", type=Path, help="draw the load over the network to this SVG file"
     )
@@ -70,12 +80,14 @@ def main() -> None:
     source = compare.ROOT / "tools/benches/delay.c"
     subprocess.check_call(["cc", "-O2", "-pthread", "-o", DELAY, source])
 
-    for name, load in LOADS.items():
+    for name in arguments.loads:
         with contextlib.ExitStack() as servers:
-            results = measure(start_services(servers, load, arguments), name, arguments)
+            services = start_services(servers, LOADS[name], arguments)
+            results = measure(services, name, arguments)
         print(f"\nThe load {name}:\n\n{table(results)}", flush=True)
         if arguments.plot and name == "network":
-            arguments.plot.write_text(waiting_chart.draw(medians(results)))
+            drawn = {it.label: results[it.label] for it in services if not it.options}
+            arguments.plot.write_text(waiting_chart.draw(medians(drawn)))
 
 
 def start_services(
@@ -99,8 +111,12 @@ def start_services(
     postgres_address = start(postgres(arguments.servers))
     etcd_address = start(etcd(arguments.servers))
     redis_address = start(compare.redis(arguments))
+    in_memory = ticketlock("memory store (not stored)")
+    postgres_url = f"postgres://postgres@{postgres_address}/postgres"
+    on_postgres = on_database("on PostgreSQL (stored)", postgres_url)
     return [
-        ticketlock("memory store (not stored)"),
+        in_memory,
+        *with_single_workers(in_memory),
         ticketlock("background sync (stored later)", durability=compare.BACKGROUND),
         ticketlock("default store (stored)", durability=compare.SYNCED),
         ticketlock(
@@ -108,9 +124,8 @@ def start_services(
             durability=compare.SYNCED,
             slow_disk=True,
         ),
-        on_database(
-            "on PostgreSQL (stored)", f"postgres://postgres@{postgres_address}/postgres"
-        ),
+        on_postgres,
+        *with_single_workers(on_postgres),
         on_database("on etcd (stored)", f"etcd://{etcd_address}"),
         Service("PostgreSQL, advisory lock (not stored)", "pgx", postgres_address),
         Service("Redis, rueidislock (not stored)", "rueidislock", redis_address),
@@ -123,6 +138,13 @@ def start_services(
             redis_address,
         ),
         Service("etcd, one node (stored)", "etcd", etcd_address),
+    ]
+
+
+def with_single_workers(service: Service) -> list[Service]:
+    return [
+        service._replace(label=f"{service.label}, {name}", options=options)
+        for name, options in SINGLE_WORKERS.items()
     ]
 
 
@@ -186,6 +208,7 @@ def run_round(service: Service, load: str, seconds: float) -> Figures:
         f"-library={service.library}",
         f"-address={service.address}",
         f"-duration={seconds}s",
+        *service.options,
     ]
     # Without variables, no library finds settings for another server.
     done = subprocess.run(

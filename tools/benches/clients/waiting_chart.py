@@ -7,7 +7,7 @@ PANELS = {
     "wait_p99_ms": "wait in ms, 99th percentile",
     "overtaken_percent": "overtaken requests in %",
 }
-TITLE = "16 clients share one lock, hold it for 2 ms, and rest for 10 ms on average. Each round trip has 1 ms added."
+TITLE = "16 workers in three replicas share one lock, hold it for 2 ms, and rest for 10 ms. Each round trip has 1 ms added."
 TICKETLOCK_COLOUR = "#1f6feb"
 OTHER_COLOUR = "#8c959f"
 # All sizes are in pixels.

@@ -1,6 +1,6 @@
 package main
 
-// This file calculates the figures of a round from the times that the clients have seen.
+// This file calculates the figures of a round from the times that the workers have seen.
 
 import (
 	"log"
@@ -11,12 +11,12 @@ import (
 // Requests that begin within this time can reach the server in either order, so neither overtakes the other.
 const simultaneous = time.Millisecond
 
-// turn is one request of a client. It has finished when the client begins to unlock.
+// turn is one request of a worker. It has finished when the worker begins to unlock.
 type turn struct{ requested, granted, finished time.Time }
 
 type figures struct {
 	GrantsPerSecond float64 `json:"grants_per_second"`
-	// The median time from the end of one client's work to the start of the next one's.
+	// The median time from the end of one worker's work to the start of the next one's.
 	HandOverMs float64 `json:"hand_over_ms"`
 	WaitP99Ms  float64 `json:"wait_p99_ms"`
 	// The share of the requests that were granted after a later one.

@@ -19,76 +19,92 @@ import (
 	"ticketlock"
 )
 
-const (
-	key = "waiting"
-	ttl = 30 * time.Second
-)
+const key = "waiting"
 
 var ctx = context.Background()
 
-// lock waits until its client holds the lock.
+// settings are the same for all replicas.
+type settings struct {
+	address string
+	ttl     time.Duration
+}
+
+// replica is one instance of a service. It returns the lock of a further worker, which shares what the library allows.
+type replica func() lock
+
+// lock waits until its worker holds the lock.
 type lock func() (unlock func())
 
-// Each function creates one client.
-var libraries = map[string]func(address string) lock{
+// Each function creates one replica.
+var libraries = map[string]func(settings) replica{
 	"ticketlock":  withTicketlock,
 	"pgx":         withAdvisoryLock,
 	"etcd":        withEtcd,
 	"rueidislock": withRueidislock,
-	"redsync":     func(address string) lock { return withRedsync(address) },
-	"redsync-5ms": func(address string) lock { return withRedsync(address, redsync.WithRetryDelay(5*time.Millisecond)) },
+	"redsync":     func(s settings) replica { return withRedsync(s) },
+	"redsync-5ms": func(s settings) replica { return withRedsync(s, redsync.WithRetryDelay(5*time.Millisecond)) },
 }
 
-func withTicketlock(address string) lock {
-	client := must(ticketlock.NewClient(ticketlock.ClientOptions{Endpoints: address}))
-	return func() func() {
-		held := must(client.Lock(ctx, key, ticketlock.LockOptions{TTL: ttl}))
+func withTicketlock(s settings) replica {
+	client := must(ticketlock.NewClient(ticketlock.ClientOptions{Endpoints: s.address}))
+	acquire := func() func() {
+		held := must(client.Lock(ctx, key, ticketlock.LockOptions{TTL: s.ttl}))
 		return func() { check(held.Unlock()) }
 	}
+	return func() lock { return acquire }
 }
 
-func withAdvisoryLock(address string) lock {
-	connection := must(pgx.Connect(ctx, "postgres://postgres@"+address+"/postgres?sslmode=disable"))
-	return func() func() {
-		// With an argument, pgx prepares the statement.
-		must(connection.Exec(ctx, "select pg_advisory_lock($1)", 1))
-		return func() { must(connection.Exec(ctx, "select pg_advisory_unlock($1)", 1)) }
+// withAdvisoryLock gives each worker a connection, because a session of PostgreSQL would re-enter its own lock.
+func withAdvisoryLock(s settings) replica {
+	return func() lock {
+		connection := must(pgx.Connect(ctx, "postgres://postgres@"+s.address+"/postgres?sslmode=disable"))
+		return func() func() {
+			// With an argument, pgx prepares the statement.
+			must(connection.Exec(ctx, "select pg_advisory_lock($1)", 1))
+			return func() { must(connection.Exec(ctx, "select pg_advisory_unlock($1)", 1)) }
+		}
 	}
 }
 
-func withEtcd(address string) lock {
-	client := must(etcd.New(etcd.Config{Endpoints: []string{address}}))
-	session := must(concurrency.NewSession(client, concurrency.WithTTL(int(ttl.Seconds()))))
-	mutex := concurrency.NewMutex(session, key)
-	return func() func() {
-		check(mutex.Lock(ctx))
-		return func() { check(mutex.Unlock(ctx)) }
+// withEtcd shares the connection, but gives each worker a session, because a session would re-enter its own lock.
+func withEtcd(s settings) replica {
+	client := must(etcd.New(etcd.Config{Endpoints: []string{s.address}}))
+	return func() lock {
+		session := must(concurrency.NewSession(client, concurrency.WithTTL(int(s.ttl.Seconds()))))
+		mutex := concurrency.NewMutex(session, key)
+		return func() func() {
+			check(mutex.Lock(ctx))
+			return func() { check(mutex.Unlock(ctx)) }
+		}
 	}
 }
 
 // withRueidislock keeps the default KeyMajority, although one server needs only one key. With 1, the cleanup of a failed attempt can
 // run before the failure is counted. It then removes the waiter from the notifications, so the waiter never returns.
-func withRueidislock(address string) lock {
+func withRueidislock(s settings) replica {
 	locker := must(rueidislock.NewLocker(rueidislock.LockerOption{
-		ClientOption:   rueidis.ClientOption{InitAddress: []string{address}},
-		KeyValidity:    ttl,
+		ClientOption:   rueidis.ClientOption{InitAddress: []string{s.address}},
+		KeyValidity:    s.ttl,
 		NoLoopTracking: true,
 		// After an attempt has timed out, by default after 20 ms, a waiter waits for a notification that may never come.
-		TryNextAfter: ttl,
+		TryNextAfter: s.ttl,
 	}))
-	return func() func() {
+	acquire := func() func() {
 		_, unlock, err := locker.WithContext(ctx, key)
 		check(err)
 		return unlock
 	}
+	return func() lock { return acquire }
 }
 
-func withRedsync(address string, options ...redsync.Option) lock {
-	pool := goredis.NewPool(redis.NewClient(&redis.Options{Addr: address}))
-	options = append(options, redsync.WithExpiry(ttl), redsync.WithTries(math.MaxInt))
-	mutex := redsync.New(pool).NewMutex(key, options...)
-	return func() func() {
-		check(mutex.Lock())
-		return func() { must(mutex.Unlock()) }
+func withRedsync(s settings, options ...redsync.Option) replica {
+	mutexes := redsync.New(goredis.NewPool(redis.NewClient(&redis.Options{Addr: s.address})))
+	options = append(options, redsync.WithExpiry(s.ttl), redsync.WithTries(math.MaxInt))
+	return func() lock {
+		mutex := mutexes.NewMutex(key, options...)
+		return func() func() {
+			check(mutex.Lock())
+			return func() { must(mutex.Unlock()) }
+		}
 	}
 }

@@ -1,6 +1,6 @@
-// The load for waiting.py: clients with their own connections take turns with one lock.
+// The load for waiting.py: the workers of several replicas take turns with one lock.
 //
-// It prints one line of JSON. It fails if the lock has two holders, or if a client never gets its turn.
+// It prints one line of JSON. It fails if the lock has two holders, or if a worker never gets its turn.
 package main
 
 import (
@@ -23,31 +23,41 @@ const (
 
 type load struct {
 	work, meanPause time.Duration
-	// The measured time. No client makes a request after its end.
+	// The measured time. No worker makes a request after its end.
 	start, end time.Time
 	holders    atomic.Int32
 }
 
 func main() {
 	var l load
+	var s settings
 	library := flag.String("library", "ticketlock", "the lock library")
-	address := flag.String("address", "", "the server, as HOST:PORT")
-	clients := flag.Int("clients", 16, "the number of clients")
+	flag.StringVar(&s.address, "address", "", "the server, as HOST:PORT")
+	flag.DurationVar(&s.ttl, "ttl", 30*time.Second, "the length of a lease")
+	workers := flag.Int("workers", 16, "the number of workers")
+	clients := flag.Int("clients", 3, "the number of replicas, each with a client of the library, among which the workers are divided")
 	duration := flag.Duration("duration", 3*time.Second, "the measured time")
-	flag.DurationVar(&l.work, "work", 0, "the time for which a client holds the lock")
+	flag.DurationVar(&l.work, "work", 0, "the time for which a worker holds the lock")
 	flag.DurationVar(&l.meanPause, "pause", 0, "the mean time between an unlock and the next request")
 	flag.Parse()
 
 	connect := libraries[*library]
 	if connect == nil {
 		log.Fatalf("-library: %q is unknown; libraries.go has the names", *library)
-	} else if *address == "" {
+	} else if s.address == "" {
 		log.Fatal("-address: name the server, as HOST:PORT")
+	} else if *clients < 1 {
+		log.Fatal("-clients: use at least 1")
 	}
 
-	locks := make([]lock, *clients)
+	replicas := make([]replica, *clients)
+	for number := range replicas {
+		replicas[number] = connect(s)
+	}
+	locks := make([]lock, *workers)
 	for number := range locks {
-		locks[number] = connect(*address)
+		newLock := replicas[number%len(replicas)]
+		locks[number] = newLock()
 		// Some libraries only connect for their first request.
 		unlock := locks[number]()
 		unlock()
@@ -55,26 +65,26 @@ func main() {
 
 	l.start = time.Now().Add(warmUp)
 	l.end = l.start.Add(*duration)
-	time.AfterFunc(time.Until(l.end)+patience, func() { log.Fatal("a client still waits, long after the load has ended") })
+	time.AfterFunc(time.Until(l.end)+patience, func() { log.Fatal("a worker still waits, long after the load has ended") })
 	result := summarise(l.run(locks), l.start, l.end)
 	fmt.Println(string(must(json.Marshal(result))))
 }
 
-// run returns the turns of all clients, in the order of their grants.
+// run returns the turns of all workers, in the order of their grants.
 func (l *load) run(locks []lock) []turn {
-	byClient := make([][]turn, len(locks))
+	byWorker := make([][]turn, len(locks))
 	var running sync.WaitGroup
 	for number, acquire := range locks {
 		running.Go(func() {
 			for time.Now().Before(l.end) {
-				byClient[number] = append(byClient[number], l.takeTurn(acquire))
+				byWorker[number] = append(byWorker[number], l.takeTurn(acquire))
 				time.Sleep(rand.N(2*l.meanPause + 1))
 			}
 		})
 	}
 	running.Wait()
 
-	turns := slices.Concat(byClient...)
+	turns := slices.Concat(byWorker...)
 	slices.SortFunc(turns, func(one, other turn) int { return one.granted.Compare(other.granted) })
 	return turns
 }
