@@ -1080,7 +1080,7 @@ function namesOtherServer(file) {
 }
 
 // ../../clients/typescript/src/settings.ts
-var USER_AGENT = "ticketlock-typescript/0.6.0";
+var USER_AGENT = "ticketlock-typescript/0.7.0";
 var SYSTEM_FILES = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
