@@ -250,7 +250,7 @@ package: release
 bench:
 	scripts/prepare.sh bench
 	scripts/bench.sh
-	$(ISOLATED) scripts/compare.sh --plot docs/performance.svg
+	$(ISOLATED) scripts/compare.sh --plot tools/benches/performance.svg
 	$(MAKE) bench-waiting ARGUMENTS='--plot docs/waiting.svg'
 
 bench-waiting:

@@ -32,7 +32,8 @@ WORK = ["-work=2ms", "-pause=10ms"]
 LOADS = {
     "network": Load(WORK, 1000),
     "loopback": Load(WORK, 0),
-    "no-work": Load([], 0),
+    # Under this load, workers that share a locker of rueidislock can wait for ever.
+    "no-work": Load(["-clients=16"], 0),
 }
 # The title and the format of each figure.
 COLUMNS = {
