@@ -133,6 +133,18 @@ class ProgramChecks(ManualTest):
         self.assertEqual(self.status_of_request(first), "503")
         self.assertEqual(log.read_text(), steps)
 
+    def check_handler_after_sigterm(self, command: str) -> None:
+        """A replica that is replaced during its work leaves no lock behind."""
+        log = self.folder / "steps"
+        port = PORTS[0]
+        replica = self.start(f"exec {command} >>steps", PORT=str(port))
+        self.retry(port)
+        self.begin_work(port, log)
+        replica.process.terminate()
+        status, output = replica.finish()
+        self.assertEqual(status, 0, output)
+        self.assertFalse(self.show("jobs/orders/7")["holders"])
+
     def begin_work(self, port: int, log: Path) -> Terminal:
         before = log.read_text()
         call = self.start(f"{post(port)} && exec sleep infinity")
@@ -191,6 +203,10 @@ class TypeScriptTest(ProgramChecks):
     def test_handler(self) -> None:
         self.check_handler(self.save(TYPESCRIPT, TYPESCRIPT.program(HANDLER)))
 
+    def test_handler_after_sigterm(self) -> None:
+        command = self.save(TYPESCRIPT, TYPESCRIPT.program(HANDLER))
+        self.check_handler_after_sigterm(command)
+
     def test_job(self) -> None:
         program = replaced(TYPESCRIPT.program("Jobs"), "new Date()", "new Date(0)")
         self.check_job(self.save(TYPESCRIPT, program))
@@ -234,6 +250,9 @@ class GoTest(ProgramChecks):
 
     def test_handler(self) -> None:
         self.check_handler(built("clients/go/example-handler"))
+
+    def test_handler_after_sigterm(self) -> None:
+        self.check_handler_after_sigterm(built("clients/go/example-handler"))
 
 
 class RustTest(ProgramChecks):
