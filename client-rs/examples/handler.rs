@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::{Router, http::StatusCode, routing::post};
 use ticketlock_client::{Client, RunError};
+use tokio::signal::unix::{SignalKind, signal};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -29,11 +30,20 @@ async fn ship(State(client): State<Client>, Path(id): Path<u64>) -> StatusCode {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::builder().use_environment().connect_lazy()?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let shutdown = async move {
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+
     let routes = Router::new().route("/orders/{id}", post(ship));
     let port = std::env::var("PORT").unwrap_or("8080".to_owned());
     let listener = tokio::net::TcpListener::bind(format!("127.0.0.1:{port}")).await?;
     let server = axum::serve(listener, routes.with_state(client.clone()));
-    let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
-    server.with_graceful_shutdown(ctrl_c).await?;
+    server.with_graceful_shutdown(shutdown).await?;
     Ok(client.close(30 * SECOND).await?) // Awaits the work whose callers have hung up.
 }

@@ -268,6 +268,9 @@ class RustTest(ProgramChecks):
     def test_handler(self) -> None:
         self.check_handler(self.example("handler", HANDLER))
 
+    def test_handler_after_sigterm(self) -> None:
+        self.check_handler_after_sigterm(self.example("handler", HANDLER))
+
     def test_the_further_examples_of_the_crate_reach_the_server(self) -> None:
         (self.folder / "source.txt").touch()
         self.output_of(built("debug/examples/data_sync"))
