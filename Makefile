@@ -52,6 +52,7 @@
 #
 # Others:
 #   release          builds all files of a release, with their checksums, into target/package. ARCHITECTURES=x86_64 leaves out arm64.
+#   build            builds the program without optimisations.
 #   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
@@ -74,12 +75,15 @@ ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
 SUITES = $(addprefix test-,integration long chart pipelines crates outside kubernetes stubs python typescript java go rust \
   oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
-.PHONY: help run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
+.PHONY: help build run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
+
+build:
+	cargo build --locked
 
 run:
 	cargo run --release --locked -p ticketlock -- serve
@@ -95,6 +99,7 @@ test-programs:
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
 test-integration test-long test-chart test-pipelines test-stubs: test-programs
+test-kubernetes: build
 $(SUITES): test-%:
 	$(RUN_SUITE) $*
 	@echo "make $@: passed"
@@ -226,8 +231,7 @@ generate: action
 	UPDATE_GENERATED=1 clients/go/generate.sh "$(TARGET)"/clients/go
 	$(MAKE) reference
 
-reference:
-	cargo build --locked
+reference: build
 	$(ISOLATED) scripts/reference.py "$(TARGET)"/debug/ticketlock
 
 fix:
