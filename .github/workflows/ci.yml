@@ -83,9 +83,29 @@ jobs:
           target/debug/ticketlock drain
       - run: cargo test --workspace --no-fail-fast
 
-  release:
+  tag:
     if: github.ref_type == 'tag'
-    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      checks: ${{ steps.list.outputs.checks }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # This fails at once if the tag, the version and the changelog do not agree.
+      - run: scripts/publish.py notes
+      - id: list
+        run: echo "checks=$(scripts/checks.py release --list)" >>"$GITHUB_OUTPUT"
+
+  # Together, the checks of the gate would exceed the 14 GB of disk that a runner has.
+  release:
+    name: ${{ matrix.check }}
+    needs: [tag, test]
+    strategy:
+      fail-fast: false
+      matrix:
+        check: ${{ fromJSON(needs.tag.outputs.checks) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
@@ -100,13 +120,13 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # This fails at once if the tag, the version and the changelog do not agree.
-      - run: scripts/publish.py notes
-      # The check `package` builds the files of the release.
-      - run: make release-checks
+      - run: scripts/checks.py release "$CHECK"
         env:
+          CHECK: ${{ matrix.check }}
           INSTALL_PACKAGES: 1
+      # This check has built the files of the release.
       - uses: actions/upload-artifact@v4
+        if: matrix.check == 'package'
         with:
           name: ticketlock-${{ github.ref_name }}
           path: target/package/
