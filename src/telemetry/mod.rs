@@ -100,7 +100,7 @@ pub struct Telemetry {
     requests: DashMap<(Rpc, i32), Histogram>,
     /// In the order of [`SessionCall::ALL`].
     session_calls: [Histogram; SessionCall::ALL.len()],
-    /// Bound: log lines about lost locks.
+    /// Bound: log lines about lost locks and withdrawn grants.
     losses_log: LogLimit,
     /// Bound: log lines about forgotten successes, so that they do not hide lost locks.
     forgetting_log: LogLimit,

@@ -43,6 +43,7 @@ impl Observer for Telemetry {
             KeyEventKind::Lost { reason, .. } => {
                 matches!(reason, LostReason::Revoked { .. }) || self.losses_log.admits(self.clock.now())
             }
+            KeyEventKind::Withdrawn => self.losses_log.admits(self.clock.now()),
             _ => tracing::enabled!(tracing::Level::DEBUG),
         };
         if is_logged {
@@ -292,7 +293,13 @@ fn log_key_event(key_event: &KeyEvent, cause: Option<&Cause>) {
                 "waiter left"
             );
         }
-        KeyEventKind::Withdrawn => debug!(key, owner, mode, ticket, token, waiters, "grant withdrawn"),
+        KeyEventKind::Withdrawn => {
+            let (client, metadata) = client_and_metadata(&key_event.spec);
+            info!(
+                key,
+                owner, client, metadata, mode, ticket, token, waiters, "grant withdrawn"
+            );
+        }
     }
 }
 

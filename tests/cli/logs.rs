@@ -6,11 +6,15 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{ChildStderr, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::programs::{serve_command, ticketlock_command};
+use test_support::proxy::{Link, start_proxy};
+use test_support::server::{connect, wait_for_lock};
+use ticketlock_client::Outcome;
 
 /// A server process that writes all log messages as JSON.
 struct LoggingServer {
@@ -107,6 +111,32 @@ fn each_change_of_a_lock_is_one_log_line() {
             .count(),
         0
     );
+}
+
+/// Goal: at its default level, the log names a waiter that has blocked a key without acknowledging its grant.
+#[tokio::test]
+async fn a_withdrawn_grant_is_logged() {
+    let mut server = LoggingServer::start_with("memory:", &[]);
+    let address = server.process.endpoint.trim_start_matches("http://");
+    let address = address.parse().expect("an address");
+    let (proxy, link) = start_proxy(address).await;
+    let holder = connect(address, "holder").await;
+    let waiter = connect(proxy, "waiter").await;
+    let guard = holder.lock("k").await.expect("free");
+    // With such a long lease, a grant always needs an acknowledgement.
+    tokio::spawn(waiter.lock("k").ttl(Duration::from_secs(120)).into_future());
+    wait_for_lock(&holder, "k", |lock| !lock.waiters.is_empty()).await;
+
+    link.send_replace(Link::NoResponses);
+    guard.unlock(Outcome::success()).await.expect("held");
+    link.send_replace(Link::Reset);
+    wait_for_lock(&holder, "k", |lock| lock.holders.is_empty()).await;
+    kill_process(Pid::from_child(&server.process.child), Signal::TERM).expect("it runs");
+
+    let line = server.wait_for("grant withdrawn");
+    assert_eq!(line["key"], "k");
+    assert_eq!(line["owner"], "waiter");
+    assert!(line["client"].is_string(), "{line}");
 }
 
 /// Goal: a refusal is logged once, with its client and its call, whichever interface it has used.
