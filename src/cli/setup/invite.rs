@@ -100,6 +100,7 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     if destination.authorities.is_empty() {
         print_message("the client will trust the authorities of its system; to send it a private one, use --ca");
     }
+    print_message("a running server applies this within 10 s");
     print_message("keep the line secret, and give it to `ticketlock join`, or put it into TICKETLOCK_INVITATION");
 
     protect_output();
