@@ -26,7 +26,9 @@
 #   test-outside     builds and runs an application outside of the workspace.
 #   package          runs `release`, uses each kind of its files, and follows docs/operate/standby.md with them.
 #   image            builds the container image without Docker, and tests it.
-#   compatibility    builds the releases from the history, and tests their crates, clients and servers with this version.
+#   compatibility    builds the releases from the history, and tests their clients and servers with this version.
+#   test-earlier-crates
+#                    does the same as test-crates for the releases before the latest one.
 #   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
 #
 # Each week:
@@ -72,7 +74,7 @@ CARGO_TEST = cargo test --locked --workspace
 RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
 # Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
 ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
-SUITES = $(addprefix test-,integration long chart pipelines crates outside kubernetes stubs python typescript java go rust \
+SUITES = $(addprefix test-,integration long chart pipelines crates earlier-crates outside kubernetes stubs python typescript java go rust \
   oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
 .PHONY: help build run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
@@ -113,7 +115,9 @@ models:
 torture: test-programs
 	$(RUN_SUITE) long:full
 
-compatibility: test-programs
+# `test-programs` would need 2 GB more of the disk.
+compatibility:
+	cargo build --locked --workspace --bin ticketlock --bin ticketlock-migrate
 	$(RUN_SUITE) compatibility
 
 release-checks scheduled-checks: %-checks:

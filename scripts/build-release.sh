@@ -38,3 +38,5 @@ if [ "${2:-}" = --unpack ]; then
 fi
 cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
 cp "$releases/build/debug/ticketlock" "$folder"
+# The releases only share their dependencies. Their own crates would fill the disk of a runner on GitHub.
+cargo clean --workspace --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build"

@@ -31,6 +31,7 @@ LEVELS = {
         "package",
         "image",
         "compatibility",
+        "test-earlier-crates",
         "test-kubernetes",
     ],
     # Those that have found the most faults come first, and those that test the tests come last.

@@ -213,12 +213,14 @@ SUITES = {
         # Continuous integration runs it with the lowest priority.
         timeout_hours=3,
     ),
+    "earlier-crates": Suite(
+        needs=["crates"],
+        python=["tests/released/public_items.py::EarlierReleasesTest"],
+        timeout_hours=3,
+    ),
     "compatibility": Suite(
-        needs=["crates", "compatibility"],
-        python=[
-            "tests/released/public_items.py::EarlierReleasesTest",
-            "tests/released/mixed_versions.py",
-        ],
+        needs=["check", "test", "compatibility"],
+        python=["tests/released/mixed_versions.py"],
         timeout_hours=3,
     ),
     "outside": Suite(cargo={"outside": "--test long outside::"}),
