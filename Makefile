@@ -251,7 +251,11 @@ image:
 release:
 	$(ISOLATED) scripts/release.sh $(ARCHITECTURES)
 
+# On GitHub, the hosts of the tests need the disk space of the builds.
 package: release
+ifdef GITHUB_ACTIONS
+	rm -rf "$(TARGET)"/{arm64,dist,x86_64-unknown-linux-gnu}
+endif
 	$(RUN_SUITE) package
 	@echo "make package: passed"
 
