@@ -28,6 +28,27 @@ async fn a_short_lease_is_renewed() {
     }
 }
 
+/// Goal: `ticketlock lock` learns of each renewal at once. If it did so later, its supervisor could end a command whose lease
+/// has just been renewed.
+#[tokio::test(start_paused = true)]
+async fn each_renewal_is_reported_at_once() {
+    for plain_streams in [false, true] {
+        let client = client_with_own_server(plain_streams).await;
+        let ttl = Duration::from_secs(3);
+        let guard = client.lock("k").ttl(ttl).await.expect("granted");
+        guard.confirmed().await.expect("confirmed");
+
+        let started = Instant::now();
+        for _ in 0..5 {
+            timeout(ttl / 2, guard.next_change()).await.expect("a renewal");
+            let left = guard.promised_for();
+            assert!(left > ttl.mul_f64(0.97), "plain_streams={plain_streams}: {left:?}");
+        }
+        // Earlier changes do not count again.
+        assert!(started.elapsed() > ttl, "plain_streams={plain_streams}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn valid_for_never_exceeds_max_hold() {
     for plain_streams in [false, true] {

@@ -231,6 +231,18 @@ impl Guard {
         }
     }
 
+    /// Completes at the first change of the lock's status after this call, which includes each confirmed renewal. This
+    /// is only for the `ticketlock` command, which passes the lease on to another process.
+    #[doc(hidden)]
+    pub fn next_change(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut status = self.handle.status.up_to_date();
+        async move {
+            if status.changed().await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+
     /// Returns the events of the lock while it is held. They do not borrow the guard. If events occur faster than they
     /// are read, only the latest state is reported.
     #[must_use]

@@ -267,6 +267,14 @@ impl StatusReader {
         Ok(())
     }
 
+    /// Returns a reader whose [`changed`](Self::changed) ignores the changes until now.
+    pub(crate) fn up_to_date(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            seen_version: self.shared.slots().version,
+        }
+    }
+
     /// Calls `find` at once and after each change of the status, until it returns a value.
     async fn watch<T>(&self, find: impl Fn(&StatusSlots) -> Option<T>) -> Result<T, WriterDropped> {
         loop {

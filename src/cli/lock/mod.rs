@@ -34,8 +34,6 @@ use release::Ending;
 use shared_connection::ConnectionTracker;
 use supervised_command::{CommandEvent, SupervisedCommand};
 
-/// Interval at which the supervisor receives the new end of the lease. It is shorter if the TTL is short.
-const LEASE_UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// Before the program exits, it waits up to this time until the server has released its lock or cancelled its request.
 /// After that, the supervisor tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -284,7 +282,6 @@ async fn wait_for_command(
     connections: &ConnectionTracker,
 ) -> CommandEnd {
     let needs_lock = args.on_lost != OnLost::Ignore;
-    let update_every = LEASE_UPDATE_EVERY.min(guard.ttl() / 10);
     let mut new_connections = connections.subscribe();
     let mut has_new_connection = false;
     let mut events = guard.events();
@@ -298,8 +295,13 @@ async fn wait_for_command(
 
     let mut lost_reason = None;
     loop {
-        if needs_lock && lost_reason.is_none() {
-            command.set_lease_end(BootClock.now() + guard.promised_for());
+        // Order: subscribe before reading the lease, so that the supervisor misses no renewal.
+        let changed = guard.next_change();
+        let now = BootClock.now();
+        let lease_left = guard.promised_for();
+        // A lost lock has no lease left. If the supervisor learned that, it would kill the command without its grace.
+        if needs_lock && lost_reason.is_none() && !lease_left.is_zero() {
+            command.set_lease_end(now + lease_left);
         }
         // Order: keep the old connection until the server has confirmed the lock on the new one. A server that did not
         // respond for a while would first notice that the old one was closed, and release the lock.
@@ -347,7 +349,7 @@ async fn wait_for_command(
                 command.end_after_loss();
             }
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
-            () = sleep(update_every) => {}
+            () = changed => {}
         }
     }
 }
