@@ -69,6 +69,8 @@ pub enum Command {
     /// Explain why a lock is not free, and for what its holders wait.
     Why(WhyArgs),
     /// Show how earlier requests have ended.
+    ///
+    /// The column AFTER says how long the lock was held, or how long a request has waited that was never granted.
     History(HistoryArgs),
     /// Print the current locks, then an event for each change, until interrupted.
     Watch(WatchArgs),
