@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import ctypes
 import socket
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,11 +12,10 @@ from proxies.stream_relay import HEADER_BYTES, HEADERS, PREFACE
 from support.certificates import create_certificate
 from support.clocks import with_wall_clock
 from support.commands import run
+from support.dns import enter_network_with_own_names
 
 from settings.user_files import SAVED
 
-CLONE_NEWNS = 0x20000
-CLONE_NEWNET = 0x40000000
 CONTINUATION = 9
 END_HEADERS = 0x04
 PRIORITY = 0x20
@@ -60,19 +58,9 @@ SERVER_OPTIONS = {
 
 def enter_own_network(folder: Path) -> None:
     """Moves this thread and its future children into a network that reaches nothing else, and has its own names."""
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET | CLONE_NEWNS) != 0:
-        raise OSError(ctypes.get_errno(), "only root can create the namespaces")
-    hosts = [
-        f"127.0.0.1 localhost {socket.gethostname()}",
-        f"{PROXY_ADDRESS} proxy.test",
-    ]
+    hosts = [f"{PROXY_ADDRESS} proxy.test"]
     hosts += [f"{SERVER_ADDRESSES[0]} {name}" for name in NAMES]
-    (folder / "hosts").write_text("\n".join(hosts) + "\n")
-    (folder / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    run("mount", "--make-rprivate", "/")
-    run("mount", "--bind", folder / "hosts", "/etc/hosts")
-    run("mount", "--bind", folder / "resolv.conf", "/etc/resolv.conf")
-    run("ip", "link", "set", "lo", "up")
+    enter_network_with_own_names(folder, hosts)
     for address in [*SERVER_ADDRESSES, PROXY_ADDRESS]:
         run("ip", "address", "add", address, "dev", "lo")
 
