@@ -5,6 +5,8 @@ package io.ticketlock;
  * must not run again. The reason is {@code ALREADY_DONE}.
  */
 public final class AlreadyDoneException extends NotAcquiredException {
+  private static final long serialVersionUID = -1578531654970825770L;
+
   AlreadyDoneException(String reason, String message) {
     super(reason, message);
   }

@@ -2,6 +2,8 @@ package io.ticketlock;
 
 /** The lock has ended before it was released, so somebody else may hold it now. */
 public final class LockLostException extends TicketlockException {
+  private static final long serialVersionUID = 1235494782737878389L;
+
   LockLostException(String reason, String message) {
     super(reason, message);
   }

@@ -16,6 +16,8 @@ import java.util.function.BiFunction;
 
 /** A failed request. */
 public class TicketlockException extends RuntimeException {
+  private static final long serialVersionUID = 434457325278094130L;
+
   private static final Metadata.Key<String> REASON =
       Metadata.Key.of("ticketlock-reason", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<byte[]> DETAILS =

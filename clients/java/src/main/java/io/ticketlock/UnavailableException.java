@@ -5,6 +5,8 @@ package io.ticketlock;
  * before the work of {@link Client#run}, {@link Client#runMany} or {@link Client#lead} began.
  */
 public final class UnavailableException extends TicketlockException {
+  private static final long serialVersionUID = -2899731936653468007L;
+
   UnavailableException(String reason, String message) {
     super(reason, message);
   }

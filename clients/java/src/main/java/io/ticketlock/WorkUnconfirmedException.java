@@ -5,6 +5,8 @@ package io.ticketlock;
  * job may run again. The reason is {@code UNCONFIRMED}.
  */
 public final class WorkUnconfirmedException extends TicketlockException {
+  private static final long serialVersionUID = 5176748597709627620L;
+
   private final transient Object value;
 
   WorkUnconfirmedException(String key, Object value) {
