@@ -94,6 +94,9 @@ class _LazyEvent(threading.Event):
     def __init__(self) -> None:
         pass
 
+    def __repr__(self) -> str:
+        return repr(self._real())
+
     def is_set(self) -> bool:
         return self._event is not None and self._event.is_set()
 
