@@ -10,7 +10,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
 from ticketlock import LockLost, NotAcquired, _api, _grpc  # noqa: E402
-from ticketlock._client import closed  # noqa: E402
+from ticketlock._client import closed_during_wait  # noqa: E402
 from ticketlock._ending import (  # noqa: E402
     Cause,
     Ending,
@@ -60,7 +60,7 @@ def refusal_and_error(work: str) -> tuple[Exception | None, BaseException | None
         case ["lost" | "reentry", reason]:
             return LockLost(reason, "text"), None
         case ["closed"]:
-            return closed(), None
+            return closed_during_wait(), None
     raise ValueError(work)
 
 
@@ -74,6 +74,10 @@ def release(lock: str) -> Release:
             return judge_release("k", LockLost(reason, "text"), None)
         case ["late", reason]:
             return judge_release("k", None, LockLost(reason, "text"))
+        case ["forgotten"]:
+            loss = LockLost("DISCONNECTED", "text")
+            loss._is_forgotten = True
+            return judge_release("k", None, loss)
     raise ValueError(lock)
 
 

@@ -12,8 +12,10 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 import ticketlock  # noqa: E402
 from google.protobuf.message import Message  # noqa: E402
 from ticketlock import _api  # noqa: E402
+from ticketlock._ending import judge_release  # noqa: E402
 from ticketlock._options import Options, outcome  # noqa: E402
 from ticketlock._session import Session  # noqa: E402
+from ticketlock._stalls import Stalls  # noqa: E402
 from ticketlock._ticket import Ticket  # noqa: E402
 
 Response = _api.method("Session")[1]
@@ -373,6 +375,37 @@ class SessionTest(SessionCase):
         }
         self.answer(call, unlock=response)
         self.assertEqual(self.events(ticket), ["on_unlocked DISCONNECTED"])
+
+    def test_only_a_reason_from_the_server_puts_a_loss_after_the_work(self) -> None:
+        ended = {"result": _api.ALREADY_RELEASED}
+        for response, interrupts in (
+            (ended | {"ended_by": "LOST_REASON_DISCONNECTED"}, False),
+            (ended | {"released_by": _api.RELEASED_BY_UNKNOWN}, True),
+            ({"result": "UNLOCK_RESULT_NOT_FOUND"}, True),
+        ):
+            with self.subTest(response):
+                ticket, _ = self.hold()
+                self.session.requests.unlock(ticket, None, self.now)
+                (call,) = self.calls()
+                self.answer(call, unlock=response)
+                _, loss = self.session.notifications.pop()
+                stalls = Stalls()
+                stalls.expect_turn(self.now, self.now)
+                after_stall = stalls.explain(ticket, loss, self.now + 20)
+                for answer in loss, after_stall:
+                    release = judge_release("k", None, answer)
+                    self.assertEqual(bool(release.loss), interrupts)
+
+    def test_a_loss_during_an_unlock_outlasts_its_stream(self) -> None:
+        ticket, request = self.hold()
+        self.session.requests.unlock(ticket, None, self.now)
+        self.calls()
+        self.answer(request, lost={"reason": "LOST_REASON_REVOKED"})
+        self.session.on_stream_lost(BROKEN, self.now)
+        self.open()
+        (call,) = self.calls()
+        self.answer(call, unlock={"result": _api.ALREADY_RELEASED})
+        self.assertEqual(ticket.loss_before_unlock.reason, "REVOKED")
 
     def test_an_idle_session_has_no_deadline(self) -> None:
         ticket, call = self.hold()

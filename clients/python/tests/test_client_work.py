@@ -85,6 +85,24 @@ class BlockingTest(WorkCase):
 
         self.client.run("k", work)
 
+    def test_the_signal_can_be_printed(self) -> None:
+        self.assertIn("Event", self.client.run("k", lambda _, stop: f"{stop}"))
+
+    def test_close_ends_a_wait_with_an_error_of_the_library(self) -> None:
+        self.other.lock("k")
+        for name, keys in ("run", "k"), ("run_many", ["a", "k"]), ("lead", "k"):
+            client = self.enterContext(ticketlock.Client(self.server.grpc))
+            call = getattr(client, name)
+            with self.assertRaises(ticketlock.Error) as waiting:
+                call(keys, never, on_queued=lambda _, client=client: client.close())
+            copy = pickle.loads(pickle.dumps(waiting.exception))
+            self.assertIsInstance(copy, RuntimeError)
+            self.assertEqual(copy.reason, "CLOSED")
+
+            with self.assertRaises(RuntimeError) as later:
+                call(keys, never)
+            self.assertIs(type(later.exception), RuntimeError)
+
     def test_no_work_begins_after_its_deadline(self) -> None:
         with self.assertRaisesRegex(NotAcquired, "^WAIT_TIMEOUT"):
             self.client.run("k", never, timeout=-1)
@@ -483,5 +501,14 @@ class LeaderTest(WorkCase):
         with self.assertRaises(asyncio.CancelledError):
             await cancelled
         await self.aio.close()
-        with self.assertRaisesRegex(RuntimeError, "closed"):
+        with self.assertRaisesRegex(ticketlock.Error, "^CLOSED"):
             await closed
+
+    def test_close_between_two_terms_counts_as_during_the_wait(self) -> None:
+        def close(*_: object) -> float:
+            self.client.close()
+            return 1.0
+
+        self.enterContext(mock.patch("ticketlock._leader._random.uniform", close))
+        with self.assertRaisesRegex(ticketlock.Error, "^CLOSED"):
+            self.client.lead("k", lambda lock, _: self.take_away(lock))

@@ -169,7 +169,8 @@ def _ending(
     if refusal is None:
         for claim in plan.claims:
             lapse = claim.not_held() if claim in working.lapsed else None
-            answer = claim.reason or unlocks.answers.get(claim)
+            reported = claim.hold.ticket.loss_before_unlock if claim.hold else None
+            answer = reported or claim.reason or unlocks.answers.get(claim)
             releases.append(judge_release(claim.options.key, lapse, answer))
 
     first = plan.claims[0]

@@ -24,7 +24,7 @@ from ticketlock._requests import invalid_ttl
 from ticketlock._session import Session
 from ticketlock._settings import File, Settings, Token, TokenFunction
 from ticketlock._ticket import UNLOCKING, Done
-from ticketlock.errors import Error, LockLost, Unavailable
+from ticketlock.errors import Error, LockLost, Unavailable, _Closed
 from ticketlock.info import Holder, LockInfo, Waiter
 
 if TYPE_CHECKING:
@@ -291,7 +291,17 @@ class Sessions:
 
 
 def closed() -> RuntimeError:
+    """This is no `Error`, so that it ends a loop that retries after those."""
     return RuntimeError("the client is closed")
+
+
+def is_closed_error(error: BaseException | None) -> bool:
+    """True for a result of `closed`."""
+    return type(error) is RuntimeError and error.args == closed().args
+
+
+def closed_during_wait() -> Error:
+    return _Closed("CLOSED", "the client is closed")
 
 
 def _lock_info(response: _messages.GetLockResponse) -> LockInfo:

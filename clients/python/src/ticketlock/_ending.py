@@ -10,7 +10,7 @@ import asyncio
 import enum
 from typing import Any, NamedTuple
 
-from ticketlock._client import closed
+from ticketlock._client import is_closed_error
 from ticketlock.errors import (
     Error,
     LockLost,
@@ -20,7 +20,8 @@ from ticketlock.errors import (
 )
 
 # If the lock was certainly held at the end of the work, these losses have come later.
-_LATER_LOSSES = ("EXPIRED", "MAX_HOLD", "CLOSED")
+# With the policy of this client, a disconnect does not end a lock before its lease.
+_LATER_LOSSES = ("EXPIRED", "MAX_HOLD", "DISCONNECTED", "CLOSED")
 
 
 class Cause(enum.Enum):
@@ -80,7 +81,7 @@ def judge_release(key: str, lapse: LockLost | None, answer: object) -> Release:
     """
     if lapse:
         return Release(key, loss=lapse)
-    if isinstance(answer, LockLost) and answer.reason not in _LATER_LOSSES:
+    if isinstance(answer, LockLost) and not _is_after_work(answer):
         return Release(key, loss=answer)
     if isinstance(answer, Exception):
         return Release(key, problem=answer)
@@ -111,6 +112,10 @@ def queues_again(ending: Ending) -> bool:
     return any(release.loss for release in ending.releases)
 
 
+def _is_after_work(loss: LockLost) -> bool:
+    return loss.reason in _LATER_LOSSES and not loss._is_forgotten
+
+
 def _interruption(ending: Ending) -> WorkInterrupted | None:
     error = ending.error
     for release in ending.releases:
@@ -130,7 +135,7 @@ def _interruption(ending: Ending) -> WorkInterrupted | None:
     # The caller would take the error of a nested request for that of its own.
     if isinstance(error, Error):
         return _interrupted(key, error.reason, f"it has raised {error!r}", error)
-    if type(error) is RuntimeError and error.args == closed().args:
+    if is_closed_error(error):
         return _interrupted(key, "CLOSED", f"it has raised {error!r}", error)
     return None
 

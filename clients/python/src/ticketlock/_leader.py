@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ticketlock import _options
+from ticketlock._client import closed_during_wait, is_closed_error
 from ticketlock._ending import Ending
 from ticketlock._plan import Plan
 from ticketlock.errors import Error
@@ -36,6 +37,14 @@ class Candidate:
         self._pause_seconds = 0.0
         self._backoff_seconds = _PAUSE_MIN_SECONDS
         self._has_logged_refusal = False
+
+    def __enter__(self) -> Candidate:
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        """A later term that finds the client closed is no new call for the application."""
+        if self._pause_seconds and is_closed_error(error):
+            raise closed_during_wait() from None
 
     def next_term(self, plan: Plan) -> Plan:
         return plan._replace(is_leader=True, pause_seconds=self._pause_seconds)

@@ -390,6 +390,10 @@ class Requests:
             ticket.granted_as_of = math.inf
             if ticket.phase is not UNLOCKING:
                 self._on_last_event(ticket, call, kind, event, now)
+            elif kind == "lost":
+                ticket.loss_before_unlock = ticket.loss(event.lost)
+            elif kind == "refused":
+                ticket.loss_before_unlock = ticket.forgotten("DISCONNECTED")
         elif ticket.phase not in (WAITING, GRANTED, HELD):
             return
         elif kind == "granted":
@@ -497,7 +501,9 @@ class Requests:
             self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
         else:
             text = f"the lock {ticket.key} has ended while the connection was lost"
-            self._lose(ticket, LockLost("EXPIRED", text))
+            loss = LockLost("EXPIRED", text)
+            loss._is_forgotten = True
+            self._lose(ticket, loss)
 
     def _on_lock_error(
         self, ticket: Ticket, was_new: bool, error: Error, now: float
@@ -548,7 +554,10 @@ class Requests:
         if kind == "error":
             self.on_call_error(call, self._error(event), now)
         elif kind == "unlock":
-            error = call.refusal or ticket.unlock_result(call, event.unlock)
+            response = event.unlock
+            if response.ended_by or response.released_by == _api.RELEASED_BY_OTHER:
+                ticket.loss_before_unlock = None
+            error = call.refusal or ticket.unlock_result(call, response)
             self._end(ticket, ticket.observer.on_unlocked, error)
         elif kind == "renew":
             self._on_renewed(ticket, call, event.renew, now)

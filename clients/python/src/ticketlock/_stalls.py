@@ -42,8 +42,10 @@ class Stalls:
         seconds = max(end - max(start, lease_start) for start, end in stalls)
         if seconds < ticket.lease * _CAUSE_PART:
             return loss
-        return LockLost(
+        explained = LockLost(
             loss.reason,
             f"the lock {ticket.key} could not be renewed: "
             f"this program has stalled for {seconds:.2f} s or more",
         )
+        explained._is_forgotten = loss._is_forgotten
+        return explained

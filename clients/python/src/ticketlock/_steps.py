@@ -12,7 +12,7 @@ import logging
 import sys
 
 from ticketlock import _exits, _options
-from ticketlock._client import closed
+from ticketlock._client import closed, closed_during_wait
 from ticketlock._ending import Cause
 from ticketlock._lock import Claim
 from ticketlock._loops import Timer
@@ -48,7 +48,7 @@ class Acquisition:
         self._done = done
         self._stop.on_give_up = self._on_give_up
         if plan.sessions.is_closed:
-            self._stop.give_up(Cause.CLOSED)
+            self._fail(closed())
             return
         terms = plan.claims[0].options.terms
         # Order: a re-entry reports a loss, and not the cancellation that it has caused.
@@ -270,7 +270,7 @@ def _refusal(cause: Cause, claim: Claim) -> Exception:
     """Returns the error for a caller that has given up before the work began."""
     key = claim.options.key
     if cause is Cause.CLOSED:
-        return closed()
+        return closed_during_wait()
     if cause is Cause.TIMED_OUT:
         return _timeout(claim)
     text = f"the wait for {key} was cancelled"

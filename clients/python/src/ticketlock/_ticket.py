@@ -142,6 +142,9 @@ class Ticket:
     # An automatic `renew` call has no response yet.
     is_renewing: bool = False
     expiry_reason: str = "EXPIRED"
+    # An event has reported this while the unlock was pending. It decides the result of
+    # work, unless the response to the unlock says how the lock has ended.
+    loss_before_unlock: LockLost | None = None
     # Until the grant: the other locks of the caller, the innermost first.
     enclosing: Sequence[Ticket] = ()
 
@@ -265,11 +268,15 @@ class Ticket:
             )
         if response.released_by == _api.RELEASED_BY_OTHER:
             return self.unlocked_by_other()
-        if response.result != _api.ALREADY_RELEASED or call.started >= self.deadline:
-            return LockLost(self.expiry_reason, f"the lock {self.key} was lost")
+        if response.result != _api.ALREADY_RELEASED:
+            return self.forgotten(self.expiry_reason)
+        if call.started >= self.deadline:
+            loss = LockLost(self.expiry_reason, f"the lock {self.key} was lost")
+            # Otherwise, an earlier attempt may have released it.
+            loss._is_forgotten = call.attempts <= 1
+            return loss
         if call.attempts <= 1 and response.released_by == _api.RELEASED_BY_UNKNOWN:
-            text = f"the server does not know the lock {self.key} any more"
-            return LockLost("DISCONNECTED", text)
+            return self.forgotten("DISCONNECTED")
         if call.attempts <= 1:
             # Servers up to version 0.4 do not say who has released a lock.
             return self.unlocked_by_other()
@@ -286,6 +293,12 @@ class Ticket:
 
     def unlocked_by_other(self) -> LockLost:
         return LockLost("UNLOCKED", f"another program has released the lock {self.key}")
+
+    def forgotten(self, reason: str) -> LockLost:
+        text = f"the server does not know the lock {self.key} any more"
+        loss = LockLost(reason, text)
+        loss._is_forgotten = True
+        return loss
 
 
 @dataclass(eq=False, slots=True)

@@ -205,7 +205,10 @@ class Client:
                 exceptions pass unchanged.
             WorkUnconfirmed: The work of a job has finished, but no server has confirmed
                 its success.
-            Error: After any other error of this library, the work never began.
+            Error: After any other error of this library, the work never began. If the
+                client is closed during the wait, the reason is `CLOSED`, and the error is
+                also a `RuntimeError`.
+            RuntimeError: The client was closed before the call.
         """
         check_work(work, is_blocking=False)
         plan = self._plan([key], timeout, options)
@@ -253,13 +256,13 @@ class Client:
         the call.
         """
         check_work(work, is_blocking=False)
-        candidate = Candidate(key, options)
-        while True:
-            plan = candidate.next_term(self._plan([key], None, options))
-            ending = await attempt_in_task(plan, for_one_key(work, Lock))
-            if not queues_again(ending):
-                return cast(_T, conclude(ending))
-            candidate.queue_again(ending)
+        with Candidate(key, options) as candidate:
+            while True:
+                plan = candidate.next_term(self._plan([key], None, options))
+                ending = await attempt_in_task(plan, for_one_key(work, Lock))
+                if not queues_again(ending):
+                    return cast(_T, conclude(ending))
+                candidate.queue_again(ending)
 
     def lock(
         self,
@@ -304,7 +307,9 @@ class Client:
                 which ends with the last unlock. A shared request also joins an exclusive
                 lock. If that lock was lost, the request raises `LockLost` until its block
                 has ended. Without a block, it does so until the lock is unlocked, or this
-                task has read the loss, for example from `is_held`.
+                task has read the loss, for example from `is_held`. In the blocking client,
+                the lock belongs to the thread, so re-entry is unsafe if a thread returns
+                to its pool with the lock.
             shared: Other shared requests can hold the key at the same time.
             permits: The part of `capacity` to take. Default: 1. Without `capacity`,
                 each permit takes a member of the key's pool.

@@ -132,13 +132,13 @@ class Client:
         See `ticketlock.aio.Client.lead`. Set `cancel` to end the call.
         """
         check_work(work, is_blocking=True)
-        candidate = Candidate(key, options)
-        while True:
-            plan = candidate.next_term(self._plan([key], None, cancel, options))
-            ending = attempt_in_thread(plan, for_one_key(work, Lock))
-            if not queues_again(ending):
-                return cast(_T, conclude(ending))
-            candidate.queue_again(ending)
+        with Candidate(key, options) as candidate:
+            while True:
+                plan = candidate.next_term(self._plan([key], None, cancel, options))
+                ending = attempt_in_thread(plan, for_one_key(work, Lock))
+                if not queues_again(ending):
+                    return cast(_T, conclude(ending))
+                candidate.queue_again(ending)
 
     def lock(
         self,
@@ -172,6 +172,10 @@ class Client:
 
         If another thread sets `cancel`, the wait ends with `NotAcquired`. Callbacks are
         called in another thread, one after the other.
+
+        `reentrant` is unsafe if a thread returns to its pool with the lock, as in a
+        dependency of FastAPI that yields. The next request in that thread would re-enter
+        the lock, so two requests would hold it.
         """
         _check_cancel(cancel)
         options = Options(

@@ -62,6 +62,9 @@ class AlreadyDone(NotAcquired):
 class LockLost(Error):
     """The lock has ended before it was released, so somebody else may hold it now."""
 
+    # The server no longer knows how the lock has ended, so `reason` is only a guess.
+    _is_forgotten = False
+
     def _is_retryable(self) -> bool:
         return True
 
@@ -75,6 +78,10 @@ class WorkUnconfirmed(Error):
 
     # What the work has returned.
     value: Any = None
+
+
+class _Closed(Error, RuntimeError):
+    """The client was closed while `run`, `run_many` or `lead` waited."""
 
 
 def _from_status(code: int, message: str, details: _api.ErrorDetails) -> Error:
