@@ -32,12 +32,24 @@ PROGRAMS: dict[str, list] = {
     ],
 }
 CLIENTS = [COMMAND, *PROGRAMS]
+# The agents for `run` and `lead`: see tests/client_scenarios/services/mod.rs.
+WORK_PROGRAMS: dict[str, list] = {
+    "Rust": [CLIENTS_TARGET / "debug/examples/rust_work_agent"],
+    "Python": [
+        sys.executable,
+        CLIENTS_ROOT / "clients/python/tests/work_agent.py",
+        "blocking",
+    ],
+    "TypeScript": ["node", CLIENTS_ROOT / "clients/typescript/test/work-agent.js"],
+    "Java": ["java", f"@{CLIENTS_TARGET}/clients/java/options", "WorkAgent"],
+    "Go": [CLIENTS_TARGET / "clients/go/work-agent"],
+}
 
 
 class Agent:
     """A client library in its agent program, which starts with the first request. Each request needs a new name."""
 
-    def __init__(self, client: str, endpoint: str) -> None:
+    def __init__(self, client: str, endpoint: str, **variables: str) -> None:
         self.client = client
         # All lines of standard output and standard error.
         self.output: list[str] = []
@@ -45,6 +57,7 @@ class Agent:
             **os.environ,
             "TICKETLOCK_ENDPOINT": endpoint,
             "PYTHONPATH": str(PYTHON_CLIENT),
+            **variables,
         }
         self._processes: dict[str, subprocess.Popen] = {}
 
@@ -54,6 +67,12 @@ class Agent:
             arguments = ["patient"] if self.client.startswith("Rust") else []
             self._start(self.client, [*PROGRAMS[self.client], *arguments])
         self._send(self.client, f"lock {name} {key} {ttl_seconds * 1000} -")
+
+    def send(self, line: str, programs: dict[str, list] = PROGRAMS) -> None:
+        """Sends any command. If that starts the agent, its client has the default limits, also in Rust."""
+        if not self._processes:
+            self._start(self.client, programs[self.client])
+        self._send(self.client, line)
 
     def unlock(self, name: str) -> None:
         self._send(self.client, f"unlock {name}")
@@ -136,14 +155,12 @@ class Agent:
 class Commands(Agent):
     """Runs `ticketlock lock` for each request. A lock counts as held while its command runs."""
 
-    def lock(self, name: str, key: str, ttl_seconds: int) -> None:
+    def lock(self, name: str, key: str, ttl_seconds: int, *options: str) -> None:
         script = f"echo {name} pid $$; echo {name} granted $TICKETLOCK_FENCING_TOKEN; read line"
         # The ratio of the defaults: 5 s of 30 s.
         times = ["--ttl", f"{ttl_seconds}s", "--grace", f"{ttl_seconds * 1000 // 6}ms"]
-        self._start(
-            name,
-            [binary("TICKETLOCK_BIN"), "lock", key, *times, "--", "sh", "-c", script],
-        )
+        command = [binary("TICKETLOCK_BIN"), "lock", key, *times, *options]
+        self._start(name, [*command, "--", "sh", "-c", script])
 
     def unlock(self, name: str) -> None:
         self._send(name, "")

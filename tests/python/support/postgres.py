@@ -45,11 +45,11 @@ def running_postgres(data: Path, *options: str) -> Iterator[int]:
 
 
 @contextlib.contextmanager
-def empty_postgres() -> Iterator[str]:
+def empty_postgres(*options: str) -> Iterator[str]:
     """Runs a new server, and returns its URL."""
     with tempfile.TemporaryDirectory() as data:
         create_postgres_data(Path(data), "--username=postgres")
-        with running_postgres(Path(data)) as port:
+        with running_postgres(Path(data), *options) as port:
             yield f"postgres://postgres@127.0.0.1:{port}/postgres"
 
 

@@ -1,0 +1,294 @@
+"""Goal: in all clients and the command, a slow lookup only delays the first connection, and a remembered address makes no second holder.
+
+`CASES=REGEX` selects cases by their names, such as `Go:no_such_name`. `AGENTS_CHECKOUT=FOLDER` uses the clients of another checkout.
+"""
+
+import os
+import re
+import tempfile
+import time
+import unittest
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from agents.clients import COMMAND, WORK_PROGRAMS, Agent
+from processes import Server
+from support.certificates import create_certificate
+from support.dns import NameServer, enter_network_with_own_names
+from support.pauses import pause, wait_for
+from support.postgres import empty_postgres
+
+from faults.lookup_scene import (
+    PORT,
+    TTL_SECONDS,
+    Scene,
+    holders,
+    is_connected,
+    request,
+    url,
+)
+
+CLIENTS = ["Python", "TypeScript", "Java", "Go", "Rust", COMMAND]
+# The cases mostly wait, but the start of many programs at once would stall the others.
+CASES_AT_ONCE = 14
+# With the usual settings, a lookup takes this long if the first of two DNS servers is down.
+SLOW_SECONDS = 5
+# Without DNS, a new request fails within this time.
+GIVE_UP_SECONDS = 15
+# For a busy machine.
+MARGIN_SECONDS = 5
+# Enough for several attempts to connect.
+ATTEMPTS_SECONDS = 3
+
+
+def expect_return(holder: Agent, server: Server) -> None:
+    """Waits until the holder continues the lock `held` on this server, and does so before a silent lookup would end."""
+    wait_for(
+        "the return of the holder",
+        lambda: is_connected(server, "held"),
+        pause_seconds=0.25,
+        timeout_seconds=25,
+    )
+    assert holder.is_held("held"), "the lock is lost"
+
+
+def expect_failed_lookup(program: Agent, *names: str) -> None:
+    failures = ["failed", "not_begun"]
+    results = [*failures, "refused", "granted", "began"]
+    wait_for("a result", lambda: program.events("new", *results))
+    assert program.events("new", *failures), "the request has not failed"
+    output = "\n".join(program.output).lower()
+    assert any(f"lookup of {name}" in output for name in names), (
+        "the error lacks `lookup of NAME`"
+    )
+
+
+def a_new_program_makes_each_kind_of_call(scene: Scene) -> None:
+    scene.serve(scene.address)
+    scene.delay_lookups(SLOW_SECONDS)
+    program = scene.program()
+
+    request(program, "new")
+    if scene.client == COMMAND:
+        program.lock("try", "try", TTL_SECONDS, "--no-wait")
+    else:
+        program.send("lock try try 30000 0")
+        program.send("lock short short 30000 500")
+        program.send("get read read")
+        program.expect("short", "granted")
+        program.expect("read", "state")
+    program.expect("try", "granted")
+    program.expect("new", "granted")
+
+
+def a_new_program_uses_tls(scene: Scene) -> None:
+    certificate = scene.folder / "server.pem"
+    key = scene.folder / "server.key"
+    create_certificate(certificate, key, hosts=f"DNS:{scene.name}")
+    scene.serve(scene.address, f"--tls-cert={certificate}", f"--tls-key={key}")
+    scene.delay_lookups(SLOW_SECONDS)
+
+    endpoint = f"https://{scene.name}:{PORT}"
+    program = scene.program(endpoint, TICKETLOCK_CA=str(certificate))
+    request(program, "new")
+    program.expect("new", "granted")
+
+
+def a_new_program_follows_a_referral(scene: Scene) -> None:
+    scene.serve_with_standby()
+    scene.delay_lookups(SLOW_SECONDS)
+    scene.holder("new", url(scene.other_name))
+
+
+def a_silent_name_does_not_hide_the_next_endpoint(scene: Scene) -> None:
+    scene.serve(scene.other_address)
+    scene.dns.silence(scene.name)
+    program = scene.program(url(scene.name), url(scene.other_name))
+
+    request(program, "new")
+    scene.wait_for_lookups(1)
+    started = time.monotonic()
+    program.expect("new", "granted")
+    assert time.monotonic() - started < ATTEMPTS_SECONDS + MARGIN_SECONDS
+
+
+def a_holder_survives_restarts_without_dns(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    for break_dns in (scene.dns.fail, scene.dns.silence):
+        break_dns(scene.name)
+        server.stop()
+        server = scene.serve(scene.address)
+        expect_return(holder, server)
+    holder.unlock("held")
+
+
+def a_holder_survives_a_take_over(scene: Scene) -> None:
+    active, standby = scene.serve_with_standby()
+    holder = scene.holder("held", url(scene.name), url(scene.other_name))
+
+    scene.delay_lookups(SLOW_SECONDS)
+    active.process.kill()
+    expect_return(holder, standby)
+
+
+def another_store_gets_no_lock_and_a_late_answer_wins(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    scene.dns.fail(scene.name)
+    server.stop()
+    stranger = scene.serve(scene.address, store="memory:")
+    moved = scene.serve(scene.other_address)
+    request(holder, "new")
+    if scene.client != COMMAND:
+        holder.send("get read held")
+    pause(ATTEMPTS_SECONDS)
+    assert not holder.events("new", "granted"), "the other store has granted a lock"
+    assert not holder.events("read", "state"), "the other store has answered a call"
+
+    scene.dns.answer(scene.name, scene.other_address, delay_seconds=SLOW_SECONDS)
+    expect_return(holder, moved)
+    assert not holders(stranger, "held")
+    assert not holders(stranger, "new")
+
+
+def a_slow_answer_leads_to_a_new_store(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    scene.delay_lookups(SLOW_SECONDS)
+    server.stop()
+    scene.serve(scene.address, store="memory:")
+    if scene.client == COMMAND:
+        holder.expect("held", "failed")
+    else:
+        assert holder.expect("held", "lost") == "STORE_CHANGED"
+        request(holder, "new")
+        holder.expect("new", "granted")
+
+
+def no_such_name_discards_the_address(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    scene.dns.remove(scene.name)
+    earlier = scene.dns.lookups[scene.name]
+    server.stop()
+    # The later questions show that the client has had the first reply.
+    scene.wait_for_lookups(earlier + 3)
+    scene.dns.fail(scene.name)
+    server = scene.serve(scene.address)
+    pause(ATTEMPTS_SECONDS)
+    assert not is_connected(server, "held"), "the client has kept the address"
+
+    scene.delay_lookups(0)
+    expect_return(holder, server)
+
+
+def a_lookup_that_hangs_is_replaced(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held")
+
+    scene.dns.silence(scene.name)
+    earlier = scene.dns.lookups[scene.name]
+    server.stop()
+    scene.wait_for_lookups(earlier + 1)
+    pause(ATTEMPTS_SECONDS)
+    assert scene.dns.lookups[scene.name] == earlier + 1, "attempts share no lookup"
+
+    scene.dns.answer(scene.name, scene.other_address)
+    expect_return(holder, scene.serve(scene.other_address))
+
+
+def a_stated_limit_holds(scene: Scene) -> None:
+    scene.serve(scene.address)
+    scene.delay_lookups(8)
+    program = scene.program(AGENT_TIMEOUT_MS="2000")
+
+    if scene.client == COMMAND:
+        program.lock("new", "new", TTL_SECONDS, "--wait=2s")
+    elif scene.client == "Rust":
+        # As in the command, this limit includes the time to reach a server.
+        program.send("run new new wait=2000", WORK_PROGRAMS)
+    else:
+        request(program, "new")
+    expect_failed_lookup(program, scene.name)
+
+
+def a_new_request_fails_without_dns(scene: Scene) -> None:
+    scene.dns.silence(scene.name)
+    scene.dns.silence(scene.other_name)
+    program = scene.program(url(scene.name), url(scene.other_name))
+
+    request(program, "new")
+    scene.wait_for_lookups(1)
+    started = time.monotonic()
+    expect_failed_lookup(program, scene.name, scene.other_name)
+    assert time.monotonic() - started < GIVE_UP_SECONDS + MARGIN_SECONDS
+
+
+def a_leader_waits_for_dns(scene: Scene) -> None:
+    if scene.client == COMMAND:
+        return
+    scene.serve(scene.address)
+    scene.dns.fail(scene.name, delay_seconds=SLOW_SECONDS)
+    leader = scene.program()
+
+    leader.send("lead leader leader", WORK_PROGRAMS)
+    scene.wait_for_lookups(1)
+    pause(GIVE_UP_SECONDS + 1)
+    scene.delay_lookups(0)
+    leader.expect("leader", "began")
+
+
+# The longest ones come first.
+CASES = [
+    a_leader_waits_for_dns,
+    a_new_request_fails_without_dns,
+    a_lookup_that_hangs_is_replaced,
+    a_new_program_follows_a_referral,
+    another_store_gets_no_lock_and_a_late_answer_wins,
+    a_holder_survives_a_take_over,
+    a_slow_answer_leads_to_a_new_store,
+    no_such_name_discards_the_address,
+    a_new_program_makes_each_kind_of_call,
+    a_new_program_uses_tls,
+    a_holder_survives_restarts_without_dns,
+    a_silent_name_does_not_hide_the_next_endpoint,
+    a_stated_limit_holds,
+]
+
+
+def play(case: Callable[[Scene], None], scene: Scene) -> None:
+    with scene:
+        try:
+            case(scene)
+        except AssertionError as error:
+            for program in scene.programs:
+                error.add_note("\n".join(["last output:", *program.output[-8:]]))
+            raise
+
+
+class LookupTest(unittest.TestCase):
+    def test_all_cases(self) -> None:
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        enter_network_with_own_names(folder)
+        dns = self.enterContext(NameServer())
+        postgres = self.enterContext(empty_postgres("--fsync=off"))
+        threads = self.enterContext(ThreadPoolExecutor(CASES_AT_ONCE))
+
+        selected = re.compile(os.environ.get("CASES", ""), re.IGNORECASE)
+        runs = {}
+        for case in CASES:
+            for client in CLIENTS:
+                name = f"{client}:{case.__name__}"
+                if selected.search(name):
+                    scene = Scene(client, len(runs), dns, folder, postgres)
+                    runs[name] = threads.submit(play, case, scene)
+
+        for name, run in runs.items():
+            with self.subTest(name):
+                run.result()
