@@ -11,6 +11,8 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.ReentrantLock;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 
@@ -144,7 +146,7 @@ final class TaskLease {
       return;
     }
     Boolean isLost =
-        wasLost.copy().completeOnTimeout(null, RELEASE_WAIT_MS, TimeUnit.MILLISECONDS).join();
+        await(wasLost.copy().completeOnTimeout(null, RELEASE_WAIT_MS, TimeUnit.MILLISECONDS));
     if (isLost == null) {
       warn(
           "has ended, but no server has confirmed the release; the provider tries until the client"
@@ -152,6 +154,31 @@ final class TaskLease {
     } else if (isLost) {
       warn("has ended, and its lock had ended before");
     }
+  }
+
+  /**
+   * In a ForkJoinPool, a future's own wait runs other tasks. A condition lets the pool add a thread
+   * instead.
+   */
+  private static <T> T await(CompletableFuture<T> future) {
+    ReentrantLock guard = new ReentrantLock();
+    Condition done = guard.newCondition();
+    future.thenRun(
+        () -> {
+          guard.lock();
+          done.signal();
+          guard.unlock();
+        });
+
+    guard.lock();
+    try {
+      while (!future.isDone()) {
+        done.awaitUninterruptibly();
+      }
+    } finally {
+      guard.unlock();
+    }
+    return future.join();
   }
 
   private void keep() {

@@ -13,8 +13,12 @@ import io.ticketlock.NotAcquiredException;
 import io.ticketlock.TicketlockException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockAssert;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -66,6 +70,31 @@ class TicketlockLockProviderIT {
     assertEquals(
         7, elsewhere.executeWithLock(() -> 7, task("skipped", HOUR, Duration.ZERO)).getResult());
     thread.shutdown();
+  }
+
+  @Test
+  void noWaitRunsAnotherTaskOrFailsInAFullPool() throws Exception {
+    ForkJoinPool oneThread =
+        new ForkJoinPool(
+            1,
+            ForkJoinPool.defaultForkJoinWorkerThreadFactory,
+            null,
+            false,
+            1,
+            1,
+            1,
+            null,
+            1,
+            TimeUnit.MINUTES);
+    Future<Boolean> hasRunNext =
+        oneThread.submit(
+            () -> {
+              Future<Void> next = CompletableFuture.runAsync(() -> {}, oneThread);
+              provider.lock(task("pooled", HOUR, Duration.ZERO)).orElseThrow().unlock();
+              return next.isDone();
+            });
+    assertFalse(hasRunNext.get());
+    oneThread.shutdown();
   }
 
   @Test
