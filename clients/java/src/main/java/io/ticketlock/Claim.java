@@ -124,6 +124,31 @@ final class Claim {
     return reason;
   }
 
+  /** The application's threads call this after the grant. */
+  boolean isStopRequested() {
+    boolean isLost = findLoss() != null;
+    if (isLost) {
+      noteEndSeen(hold.ticket.deadline);
+    }
+    if (listener == null) {
+      return isLost;
+    }
+
+    if (isLost && !listener.isStopRequested()) {
+      // The loop is about to tell the listener, which has to know before the work does.
+      sessions.ask(result -> result.complete(null));
+    }
+    return listener.isStopRequested();
+  }
+
+  /**
+   * Returns the loss that the unlock or an event has reported, or null. Any thread may call this
+   * after the grant.
+   */
+  LockLostException lossAfterUnlock() {
+    return reason == null ? hold.ticket.lossDuringUnlock : reason;
+  }
+
   void acquire() {
     if (sessions.isClosing) {
       end(null, Sessions.closedError());

@@ -24,7 +24,8 @@ import java.util.concurrent.ExecutionException;
 
 /**
  * Connects to the active one of several servers. Threads should share a client, because it sends
- * their requests together. A wait does not pin a virtual thread.
+ * their requests together. A wait does not pin a virtual thread. In a {@link
+ * java.util.concurrent.ForkJoinPool}, it runs no other tasks, and lets the pool add a thread.
  *
  * <pre>{@code
  * try (var client = new Client()) {
@@ -102,7 +103,8 @@ public final class Client implements AutoCloseable {
    * <p>The client interrupts the work once if the lock is lost, the client is closed, or the work
    * of an enclosing call in this thread has to stop. It clears its own interrupt before this call
    * ends. A loop that catches exceptions can miss the interrupt, so it has to check {@link
-   * Lock#isStopRequested}.
+   * Lock#isStopRequested}. If the work then throws {@link InterruptedException} itself, that is no
+   * cancellation.
    *
    * <p>If no server confirms a lease of at least 3 s, the lock counts as lost a sixth of the lease
    * before its end, but at most 5 s. So the work has time to stop before the next holder begins.
@@ -216,7 +218,7 @@ public final class Client implements AutoCloseable {
     }
     Claim claim = request(key, options);
     try {
-      return claim.answer.get();
+      return Waits.get(claim.answer);
     } catch (InterruptedException error) {
       sessions.loop.post(() -> claim.unlock(null, new CompletableFuture<>()));
       throw error;
@@ -381,7 +383,7 @@ public final class Client implements AutoCloseable {
           result.complete(null);
         });
     sessions.callbacks.runPendingIfInCallback();
-    sessions.closed.join();
+    Waits.join(sessions.closed);
   }
 
   Lock lockUninterruptibly(String key, LockOptions options) {

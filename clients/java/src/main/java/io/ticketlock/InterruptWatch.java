@@ -5,6 +5,7 @@ import java.nio.channels.Selector;
 import java.nio.channels.spi.AbstractSelectableChannel;
 import java.nio.channels.spi.AbstractSelector;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * Tells the interrupts of the application from those of this library, although a thread has only
@@ -16,13 +17,16 @@ import java.util.Set;
  * observation, so {@link Interrupter} also reads the status of the thread.
  */
 final class InterruptWatch extends AbstractSelector {
-  /** Another thread of the application has interrupted this one, at any time. */
-  volatile boolean hasSeenApplication;
+  /** How often other threads of the application have interrupted this one. */
+  final AtomicLong interrupts = new AtomicLong();
 
   /** This library has interrupted the thread, and the work that has to stop has not ended yet. */
   volatile boolean hasSent;
 
-  /** An interrupt of the application was pending at that time, or has followed. */
+  /**
+   * An interrupt of the application was pending at that time, or a nested call has passed one on
+   * since.
+   */
   volatile boolean hasOverlap;
 
   final Thread thread = Thread.currentThread();
@@ -30,17 +34,27 @@ final class InterruptWatch extends AbstractSelector {
   /** The thread that is inside {@link #send}, or null. */
   private volatile Thread sender;
 
+  /** The calls of {@link #start} that have had no {@link #stop} yet. */
+  private int depth;
+
   InterruptWatch() {
     super(null);
   }
 
   /** Only the watched thread may call this and {@link #stop}. */
   void start() {
+    depth++;
     begin();
   }
 
+  /** On Java 17, this also waits until an interrupt that has woken the thread is counted. */
   void stop() {
-    end();
+    depth--;
+    if (depth == 0) {
+      end();
+    } else {
+      begin();
+    }
   }
 
   /** Interrupts the thread for this library. Calls must not overlap. */
@@ -69,10 +83,7 @@ final class InterruptWatch extends AbstractSelector {
     // Work that interrupts itself usually restores a status that it has cleared.
     Thread source = Thread.currentThread();
     if (source != sender && source != thread) {
-      hasSeenApplication = true;
-      if (hasSent) {
-        hasOverlap = true;
-      }
+      interrupts.incrementAndGet();
     }
     return this;
   }

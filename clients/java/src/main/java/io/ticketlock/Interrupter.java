@@ -11,7 +11,7 @@ import java.util.stream.Stream;
 /**
  * Tells the work of one {@link Run} to stop, by interrupting its thread. Nested calls share the
  * thread, so they get the interrupt, too. Only that thread may use the methods, except for {@link
- * #fire}, {@link #isRequested} and {@link #isWorking()}.
+ * #fire}, {@link #readSignal} and {@link #isWorking()}.
  *
  * <p>The application cancels a call with an interrupt of its own. If the work has cleared that
  * before this library has interrupted it, the work has handled it, as it does for a timeout.
@@ -38,7 +38,7 @@ final class Interrupter {
   /** The signal of the work that makes this call, or null. */
   private final Interrupter enclosing = WORKING.get();
 
-  private final InterruptWatch watch = enclosing == null ? new InterruptWatch() : enclosing.watch;
+  final InterruptWatch watch = enclosing == null ? new InterruptWatch() : enclosing.watch;
 
   /** Protects {@link #isWorking} and {@link #hasInterrupted} of all signals of the thread. */
   private final ReentrantLock guard = enclosing == null ? new ReentrantLock() : enclosing.guard;
@@ -47,20 +47,44 @@ final class Interrupter {
   private boolean hasInterrupted;
   private volatile boolean isFired;
 
+  /** The {@link InterruptWatch#interrupts} when the signal fired. */
+  private volatile long interruptsAtSignal;
+
   /** The application has interrupted a wait of this call, or work that has not handled it. */
   private boolean isInterruptedByCaller;
 
   /** Only the client's loop calls this. It never blocks. */
   void fire() {
     if (!isFired) {
+      interruptsAtSignal = watch.interrupts.get();
       isFired = true;
       SENDERS.execute(this::interrupt);
     }
   }
 
   /** True if this signal or that of an enclosing work has fired. */
-  boolean isRequested() {
+  private boolean isRequested() {
     return isFired || isEnclosingStopped();
+  }
+
+  /**
+   * Like {@link #isRequested}, for the application. Work that sees the signal has had its
+   * interrupt, so what it does next does not race with the sender.
+   */
+  boolean readSignal() {
+    boolean isRequested = isRequested();
+    if (isRequested && Thread.currentThread() == watch.thread) {
+      sendPending();
+    }
+    return isRequested;
+  }
+
+  /** True if the application has interrupted the thread after this or an enclosing signal. */
+  boolean isInterruptedSinceSignal() {
+    if (isFired && watch.interrupts.get() > interruptsAtSignal) {
+      return true;
+    }
+    return enclosing != null && enclosing.isInterruptedSinceSignal();
   }
 
   /** True if the application has cancelled the call, or an enclosing work has to stop. */
@@ -113,14 +137,16 @@ final class Interrupter {
     guard.lock();
     try {
       isWorking = false;
-      boolean wasInterrupted = Thread.interrupted() || isCausedByInterrupt(error);
-      isInterruptedByCaller = watch.hasSent ? watch.hasOverlap : wasInterrupted;
+      // Order: an interrupt is only cleared while the watch can still count it.
+      boolean hadStatus = Thread.interrupted();
+      watch.stop();
+
+      boolean wasInterrupted = hadStatus || isCausedByInterrupt(error);
+      boolean hasOverlap = watch.hasOverlap || isInterruptedSinceSignal();
+      isInterruptedByCaller = watch.hasSent ? hasOverlap : wasInterrupted;
+
       if (!hasEnclosingInterrupted()) {
         watch.forgetSent();
-      }
-
-      if (enclosing == null) {
-        watch.stop();
       }
       WORKING.set(enclosing);
     } finally {
@@ -132,12 +158,7 @@ final class Interrupter {
   void passOn() {
     guard.lock();
     try {
-      // The sender of an enclosing signal may not have run yet.
-      for (Interrupter outer = enclosing; outer != null; outer = outer.enclosing) {
-        if (outer.isFired) {
-          outer.interrupt();
-        }
-      }
+      sendPending();
       if (isInterruptedByCaller && watch.hasSent) {
         // The enclosing work was interrupted while this call had cleared the status.
         watch.hasOverlap = true;
@@ -147,6 +168,15 @@ final class Interrupter {
       }
     } finally {
       guard.unlock();
+    }
+  }
+
+  /** The sender of this or an enclosing signal may not have run yet. */
+  private void sendPending() {
+    for (Interrupter signal = this; signal != null; signal = signal.enclosing) {
+      if (signal.isFired) {
+        signal.interrupt();
+      }
     }
   }
 
@@ -172,13 +202,13 @@ final class Interrupter {
 
   /** Work that only wraps the exception has not handled the interrupt. */
   private boolean isCausedByInterrupt(Throwable error) {
-    if (error instanceof InterruptedException) {
-      return true;
+    if (watch.interrupts.get() == 0) {
+      // A cause then comes from another thread, as in an ExecutionException. After the signal, the
+      // work may have thrown the exception itself.
+      return error instanceof InterruptedException && !isRequested();
     }
-    // Otherwise, a cause comes from another thread, as in an ExecutionException.
-    return watch.hasSeenApplication
-        && Stream.iterate(error, Objects::nonNull, Throwable::getCause)
-            .limit(CAUSES_MAX)
-            .anyMatch(InterruptedException.class::isInstance);
+    return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+        .limit(CAUSES_MAX)
+        .anyMatch(InterruptedException.class::isInstance);
   }
 }

@@ -35,15 +35,29 @@ final class Leader {
   /** Returns the ending of the last term. */
   <T> Ending<T> lead(Run.Body<T> work) throws InterruptedException {
     while (true) {
-      Ending<T> ending = Run.forLeader(sessions, options).attempt(List.of(key), work);
-      if (!ending.queuesAgain()) {
-        return ending;
+      Run run = Run.forLeader(sessions, options);
+      Interrupter interrupter = run.interrupter();
+      // Java can report an interrupt after the work has ended by it, so the watch includes the
+      // pause.
+      interrupter.watch.start();
+      try {
+        Ending<T> ending = run.attempt(List.of(key), work);
+        if (!ending.queuesAgain()) {
+          return ending;
+        }
+
+        if (ending.refusal() == null) {
+          pauseAfterTerm(ending);
+        } else {
+          pauseAfterRefusal((TicketlockException) ending.refusal().error());
+        }
+      } finally {
+        interrupter.watch.stop();
       }
 
-      if (ending.refusal() == null) {
-        pauseAfterTerm(ending);
-      } else {
-        pauseAfterRefusal((TicketlockException) ending.refusal().error());
+      if (interrupter.isInterruptedSinceSignal()) {
+        // This ends the next run before its request.
+        Thread.currentThread().interrupt();
       }
     }
   }
@@ -78,8 +92,9 @@ final class Leader {
     // The random part keeps the candidates from coming back together.
     long nanos = ThreadLocalRandom.current().nextLong(pauseNanos * 3 / 4, pauseNanos);
     pauseNanos = Math.min(2 * pauseNanos, PAUSE_MAX_NANOS);
+    long end = Clock.after(Clock.now(), Math.max(nanos, Clock.nanos(minimum)));
     try {
-      if (sessions.closing.await(Math.max(nanos, Clock.nanos(minimum)), TimeUnit.NANOSECONDS)) {
+      if (Waits.await(sessions.closing, end)) {
         throw Sessions.closedBeforeWork();
       }
     } catch (InterruptedException error) {

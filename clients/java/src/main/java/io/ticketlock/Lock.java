@@ -92,11 +92,7 @@ public final class Lock implements AutoCloseable {
    * locks with {@link Client#withLock}, after {@link Thread#interrupted} has cleared the status.
    */
   public boolean isStopRequested() {
-    if (claim.findLoss() != null) {
-      claim.noteEndSeen(ticket.deadline);
-      return true;
-    }
-    return claim.listener != null && claim.listener.isStopRequested();
+    return claim.isStopRequested();
   }
 
   /** The time for which the lock is certainly held without another renewal. */

@@ -99,6 +99,10 @@ public final class LockOptions {
    * that runs under that lock, it does so each time. Otherwise, the thread gets a new lock once all
    * entries are unlocked, or once it has itself learned of the loss from a method of its lock, such
    * as {@link Lock#isHeld}. Callbacks and failed re-entries do not count for that.
+   *
+   * <p>Re-entry is unsafe if a thread returns to its pool with the lock, for example because a
+   * later stage of a {@code CompletableFuture} releases it. The thread's next task would then join
+   * that lock.
    */
   public LockOptions reentrant() {
     isReentrant = true;

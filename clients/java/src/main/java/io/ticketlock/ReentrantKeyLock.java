@@ -16,6 +16,9 @@ import java.util.concurrent.locks.Condition;
  * for the same key and mode stand for the same lock. Threads and processes get it in the order of
  * their requests.
  *
+ * <p>Unlock it before the thread returns to its pool. Otherwise, the thread's next task re-enters
+ * the lock instead of waiting for it.
+ *
  * <p>With {@link LockOptions#shared}, the object is the key's read lock. A writer can also take
  * that, and the key stays exclusive until its last unlock. A reader cannot take the write lock:
  * {@code tryLock} returns false at once, and {@code lock} fails with {@code MODE_MISMATCH}.

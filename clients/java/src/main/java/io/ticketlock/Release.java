@@ -17,8 +17,12 @@ record Release(String key, Status status, LockLostException loss) {
     LOST
   }
 
-  /** If the lease was certain at the end of the work, these losses have come later. */
-  private static final Set<String> LATER_LOSSES = Set.of("EXPIRED", "MAX_HOLD", "CLOSED");
+  /**
+   * If the lease was certain at the end of the work, these losses have come later. The server keeps
+   * the lock of a disconnected client for its lease.
+   */
+  private static final Set<String> LATER_LOSSES =
+      Set.of("EXPIRED", "MAX_HOLD", "DISCONNECTED", "CLOSED");
 
   /**
    * {@code lapse} is the loss that was known at the end of the work, and {@code answer} that after
@@ -29,7 +33,7 @@ record Release(String key, Status status, LockLostException loss) {
     if (lapse != null) {
       return new Release(key, Status.LAPSED, lapse);
     }
-    if (answer != null && !LATER_LOSSES.contains(answer.reason())) {
+    if (answer != null && (answer.isForgotten || !LATER_LOSSES.contains(answer.reason()))) {
       return new Release(key, Status.LOST, answer);
     }
     boolean isSuccess =

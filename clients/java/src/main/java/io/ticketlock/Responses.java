@@ -79,6 +79,10 @@ final class Responses {
         requests.leaveStream(ticket);
         if (ticket.phase != Phase.UNLOCKING) {
           onLastEvent(ticket, call, event, now);
+        } else if (event.hasLost()) {
+          ticket.lossDuringUnlock = ticket.loss(event.getLost());
+        } else if (event.hasRefused()) {
+          ticket.lossDuringUnlock = ticket.forgotten();
         }
       }
       default -> {
@@ -179,7 +183,7 @@ final class Responses {
     } else if (ticket.phase == Phase.WAITING) {
       requests.endRequest(ticket, ticket.refusal(event.getRefused()));
     } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {
-      requests.lose(ticket, ticket.loss("EXPIRED", "has ended while the connection was lost"));
+      requests.lose(ticket, ticket.forgotten("EXPIRED", "has ended while the connection was lost"));
     }
   }
 

@@ -5,7 +5,6 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
@@ -42,6 +41,10 @@ final class Run {
 
   static Run forLeader(Sessions sessions, LockOptions options) {
     return new Run(sessions, options, Clock.NEVER, true);
+  }
+
+  Interrupter interrupter() {
+    return stop.interrupter;
   }
 
   /** Acquires the keys in their order, runs the work, and releases them. */
@@ -107,7 +110,7 @@ final class Run {
     sessions.loop.post(claim::acquire);
 
     try {
-      return await(claim.answer, stop.deadline);
+      return Waits.get(claim.answer, stop.deadline);
     } catch (ExecutionException error) {
       if (isOneOfSeveral && error.getCause() instanceof TicketlockException known) {
         throw known.withKey(key);
@@ -201,7 +204,7 @@ final class Run {
     for (int index = 0; index < unlocks.length; index++) {
       unlocks[index] = unlock(claims.get(index), outcome);
     }
-    Future<?> all = unlocks.length == 1 ? unlocks[0] : CompletableFuture.allOf(unlocks);
+    CompletableFuture<?> all = unlocks.length == 1 ? unlocks[0] : CompletableFuture.allOf(unlocks);
 
     if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
       awaitUnlocks(all, Clock.now() + LEAVE_NANOS);
@@ -217,9 +220,9 @@ final class Run {
   }
 
   /** Returns false at the deadline, or after an interrupt. */
-  private boolean awaitUnlocks(Future<?> unlocks, long deadline) {
+  private boolean awaitUnlocks(CompletableFuture<?> unlocks, long deadline) {
     try {
-      await(unlocks, deadline);
+      Waits.get(unlocks, deadline);
       return true;
     } catch (ExecutionException error) {
       if (!(error.getCause() instanceof LockLostException)) {
@@ -239,17 +242,9 @@ final class Run {
     for (int index = 0; index < claims.size(); index++) {
       Claim claim = claims.get(index);
       releases.add(
-          Release.judge(claim.key(), lapses.get(index), claim.reason, claim.confirmedOutcome));
+          Release.judge(
+              claim.key(), lapses.get(index), claim.lossAfterUnlock(), claim.confirmedOutcome));
     }
     return releases;
-  }
-
-  /** A wait with a limit costs a timer in the kernel. */
-  private static <V> V await(Future<V> future, long deadline)
-      throws InterruptedException, ExecutionException, TimeoutException {
-    if (deadline == Clock.NEVER) {
-      return future.get();
-    }
-    return future.get(deadline - Clock.now(), TimeUnit.NANOSECONDS);
   }
 }

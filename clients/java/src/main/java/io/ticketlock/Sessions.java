@@ -82,7 +82,7 @@ final class Sessions {
 
   static <T> T join(CompletableFuture<T> result) {
     try {
-      return result.join();
+      return Waits.join(result);
     } catch (CompletionException error) {
       throw forCaller(error.getCause());
     }

@@ -83,7 +83,7 @@ final class Stop implements Claim.Listener {
 
   @Override
   public boolean isStopRequested() {
-    return interrupter.isRequested();
+    return interrupter.readSignal();
   }
 
   @Override

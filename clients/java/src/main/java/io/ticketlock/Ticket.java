@@ -140,6 +140,12 @@ final class Ticket {
 
   String expiryReason = "EXPIRED";
 
+  /**
+   * The loss that an event has reported while the unlock had no response, or null. The threads of
+   * the application read it.
+   */
+  volatile LockLostException lossDuringUnlock;
+
   /** The longest stall of this program since it has sent the last successful renewal. */
   long stall;
 
@@ -229,6 +235,17 @@ final class Ticket {
             + (lost.getBy().isEmpty() ? "" : ": " + lost.getBy() + ": " + lost.getMessage()));
   }
 
+  LockLostException forgotten() {
+    return forgotten("DISCONNECTED", "is not known to the server any more");
+  }
+
+  /** Returns a loss for which the server has no reason, so it can have come at any time. */
+  LockLostException forgotten(String reason, String problem) {
+    LockLostException loss = loss(reason, problem);
+    loss.isForgotten = true;
+    return loss;
+  }
+
   LockLostException unlockedByOther() {
     return new LockLostException("UNLOCKED", "another program has released the lock " + key);
   }
@@ -278,10 +295,10 @@ final class Ticket {
     }
     if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED
         || call.started >= deadline) {
-      return loss(expiryReason, "was lost");
+      return forgotten(expiryReason, "was lost");
     }
     if (call.attempts <= 1 && response.getReleasedBy() == ReleasedBy.RELEASED_BY_UNKNOWN) {
-      return loss("DISCONNECTED", "is not known to the server any more");
+      return forgotten();
     }
     if (call.attempts <= 1) {
       // Servers up to version 0.4 do not say who has released a lock.

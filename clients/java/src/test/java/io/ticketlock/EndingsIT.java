@@ -108,7 +108,11 @@ class EndingsIT {
     String name = reason.equals("DISCONNECTED") ? "NOT_HELD" : reason;
     Refused refused =
         Refused.newBuilder().setReason(RefusedReason.valueOf("REFUSED_REASON_" + name)).build();
-    return new Ticket(null, "k", new LockOptions().terms, true, Clock.NEVER).refusal(refused);
+    return ticket().refusal(refused);
+  }
+
+  private static Ticket ticket() {
+    return new Ticket(null, "k", new LockOptions().terms, true, Clock.NEVER);
   }
 
   private static SessionError.Builder status(String code, String reason) {
@@ -122,6 +126,7 @@ class EndingsIT {
       case "released" -> Release.judge("k", null, null, Messages.FAILURE);
       case "unconfirmed" -> Release.judge("k", null, null, null);
       case "lost" -> Release.judge("k", loss, loss, null);
+      case "forgotten" -> Release.judge("k", null, ticket().forgotten(), null);
       case "late" -> Release.judge("k", null, loss, null);
       default -> throw new IllegalArgumentException(words[0]);
     };

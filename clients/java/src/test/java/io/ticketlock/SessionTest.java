@@ -310,6 +310,31 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void onlyAnEndThatTheServerRemembersCanHaveComeAfterTheWork() {
+    String ended = "result: UNLOCK_RESULT_ALREADY_RELEASED ";
+    assertEquals(
+        Release.Status.UNCONFIRMED, judgeUnlock(ended + "ended_by: LOST_REASON_DISCONNECTED"));
+    assertEquals(Release.Status.LOST, judgeUnlock(ended + "released_by: RELEASED_BY_UNKNOWN"));
+    assertEquals(Release.Status.LOST, judgeUnlock("result: UNLOCK_RESULT_NOT_FOUND"));
+  }
+
+  private Release.Status judgeUnlock(String response) {
+    session.unlock(hold("k", new LockOptions()), null, now);
+    answer(onlyCall(), "unlock { " + response + " }");
+    events();
+    return Release.judge("k", null, (LockLostException) lastError, null).status();
+  }
+
+  @Test
+  void aLossDuringAnUnlockIsKept() {
+    Ticket ticket = hold("k", new LockOptions());
+    session.unlock(ticket, null, now);
+    receive("events { id: %d lost { reason: LOST_REASON_REVOKED } }", ticket.callId);
+    assertEquals(List.of(), events());
+    assertEquals("REVOKED", ticket.lossDuringUnlock.reason());
+  }
+
+  @Test
   void anEndlessLeaseDoesNotOverflow() {
     Ticket ticket = request("k", new LockOptions().ttl(ChronoUnit.FOREVER.getDuration()));
     pause(Duration.ofDays(10 * 365).toNanos());

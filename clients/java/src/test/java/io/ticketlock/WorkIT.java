@@ -16,6 +16,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -88,6 +90,48 @@ class WorkIT extends WithServers {
     assertInstanceOf(InterruptedException.class, cause);
     assertThrows(InterruptedException.class, () -> client.run("k", lock -> fail()));
     assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void workThatThrowsAtItsSignalLeavesNoInterrupt() {
+    for (int turn = 0; turn < 30; turn++) {
+      boolean setsStatus = turn % 2 == 1;
+      assertInterrupted(
+          "UNLOCKED",
+          lock -> {
+            inThread(() -> other.unlockToken("k", lock.fencingToken()));
+            while (!lock.isStopRequested()) {
+              Thread.yield();
+            }
+            if (setsStatus) {
+              Thread.currentThread().interrupt();
+            }
+            throw new InterruptedException();
+          });
+      assertFalse(Thread.interrupted());
+    }
+  }
+
+  @Test
+  void anInterruptThatEndsTheCleanUpEndsALeader() {
+    Thread leader = Thread.currentThread();
+    for (int turn = 0; turn < 30; turn++) {
+      AtomicBoolean hasLed = new AtomicBoolean();
+      assertThrows(
+          Exception.class,
+          () ->
+              client.lead(
+                  "k",
+                  lock -> {
+                    assertFalse(hasLed.getAndSet(true), "the leader has queued again");
+                    other.unlockToken("k", lock.fencingToken());
+                    awaitInterrupt();
+                    CompletableFuture.delayedExecutor(5, TimeUnit.MILLISECONDS, Runnable::run)
+                        .execute(leader::interrupt);
+                    throw awaitInterrupt();
+                  }));
+      Thread.interrupted();
+    }
   }
 
   @Test
