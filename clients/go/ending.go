@@ -67,10 +67,14 @@ func judgeRelease(key string, lapse, answer error) release {
 
 func isLoss(lapse error) bool { return errors.Is(lapse, ErrLockLost) || lapse == ErrClosed }
 
-// isEndOfLease returns true for the losses that have come after the work, because time cannot end a lock within its lease.
+// isEndOfLease returns true for the losses that have come after the work, because time cannot end a lock within its lease. Nor can a
+// disconnect, because all requests have the policy GRACE. A lock that the server has forgotten may have had another holder.
 func isEndOfLease(loss error) bool {
-	reason := reasonFor(loss)
-	return reason == "EXPIRED" || reason == "MAX_HOLD"
+	var details *Error
+	if !errors.As(loss, &details) || details.isForgotten {
+		return false
+	}
+	return details.Reason == "EXPIRED" || details.Reason == "MAX_HOLD" || details.Reason == "DISCONNECTED"
 }
 
 // conclude returns the error for the caller.

@@ -35,6 +35,44 @@ func TestEndingsOfTheTable(t *testing.T) {
 	}
 }
 
+func TestOnlyAReasonFromTheServerPutsALossAfterTheWork(t *testing.T) {
+	const ended = pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED
+	unknown := &pb.UnlockResponse{Result: ended, ReleasedBy: pb.ReleasedBy_RELEASED_BY_UNKNOWN}
+	disconnected := &pb.UnlockResponse{Result: ended, EndedBy: pb.LostReason_LOST_REASON_DISCONNECTED}
+	revoked := &pb.SessionEvent{Event: &pb.SessionEvent_Lost{Lost: &pb.Lost{Reason: pb.LostReason_LOST_REASON_REVOKED}}}
+	refused := &pb.SessionEvent{Event: &pb.SessionEvent_Refused{Refused: &pb.Refused{Reason: pb.RefusedReason_REFUSED_REASON_NOT_HELD}}}
+	for _, test := range []struct {
+		// If there is an event, the stream breaks after it, and the response is that to the repeated unlock.
+		event    *pb.SessionEvent
+		response *pb.UnlockResponse
+		want     string
+	}{
+		{nil, disconnected, "value"},
+		{nil, unknown, "interrupted:DISCONNECTED"},
+		{nil, &pb.UnlockResponse{Result: pb.UnlockResult_UNLOCK_RESULT_NOT_FOUND}, "interrupted:EXPIRED"},
+		{revoked, unknown, "interrupted:REVOKED"},
+		{refused, unknown, "interrupted:DISCONNECTED"},
+		{refused, disconnected, "value"},
+	} {
+		m := newMachine(t)
+		r, request := m.hold("k", LockOptions{})
+		m.unlock(&r.ticket, workSucceeded, m.now)
+		unlock := m.onlyCall()
+		if test.event != nil {
+			m.answer(request, test.event)
+			m.disconnect()
+			m.open("store", 10_000)
+			unlock = m.onlyCall()
+		}
+		m.answer(unlock, &pb.SessionEvent{Event: &pb.SessionEvent_Unlock{Unlock: test.response}})
+
+		e := ending{releases: []release{judgeRelease("k", nil, r.orLateLoss(r.end))}}
+		if got := describeResult(e, conclude(e)); got != test.want {
+			t.Errorf("%v: got %s", test, got)
+		}
+	}
+}
+
 func rowsForGo(t *testing.T) (rows []row) {
 	text, err := os.ReadFile(endingsFile)
 	check(t, err, nil)
@@ -162,6 +200,8 @@ func releaseFor(word string) release {
 		return judgeRelease("k", lossFor(reason), lossFor(reason))
 	case "late":
 		return judgeRelease("k", nil, lossFor(reason))
+	case "forgotten":
+		return judgeRelease("k", nil, new(ticket).forgotten())
 	}
 	panic("unknown word " + word)
 }

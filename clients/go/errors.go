@@ -43,6 +43,8 @@ type Error struct {
 	kind       error
 	// The server is overloaded, or has reached a limit.
 	isExhausted bool
+	// The server has not said how the lock has ended, so the client has chosen the reason.
+	isForgotten bool
 	// Encoded like the query of a URL. With a map, errors could not be compared.
 	metadata string
 }

@@ -3,6 +3,7 @@ package ticketlock
 // This part of a run releases its locks, and waits for the answers as long as the caller does.
 
 import (
+	"errors"
 	"time"
 
 	pb "ticketlock/v1"
@@ -93,9 +94,22 @@ func (r *run) awaitUnlocks(unlocks []pendingUnlock, hurry <-chan struct{}) []rel
 	wait := unlockWait{hurry: hurry, disconnected: r.client.disconnected}
 	releases := make([]release, len(unlocks))
 	for i, unlock := range unlocks {
-		releases[i] = judgeRelease(r.locks[i].Key(), unlock.lapse, wait.receive(unlock.answer))
+		l := r.locks[i]
+		answer := wait.receive(unlock.answer)
+		r.client.mu.Lock()
+		answer = l.hold.ticket.orLateLoss(answer)
+		r.client.mu.Unlock()
+		releases[i] = judgeRelease(l.Key(), unlock.lapse, answer)
 	}
 	return releases
+}
+
+// orLateLoss returns the answer to an unlock, unless that would hide a known loss.
+func (t *ticket) orLateLoss(answer error) error {
+	if t.lateLoss != nil && !errors.Is(answer, ErrLockLost) {
+		return t.lateLoss
+	}
+	return answer
 }
 
 // unlockWait is one time limit for all unlocks of a run.

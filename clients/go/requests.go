@@ -116,7 +116,9 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	switch event.Event.(type) {
 	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
 		s.leaveStream(t)
-		if t.phase != unlocking {
+		if t.phase == unlocking {
+			t.noteLateLoss(event)
+		} else {
 			s.onLastEvent(t, c, event, now)
 		}
 		return

@@ -97,6 +97,8 @@ type ticket struct {
 	renewing bool
 	// The server has refused the unlock for now, so heartbeats must not keep the lock.
 	unlockDelayed bool
+	// A loss that an event has reported during the unlock, or nil. It counts for work if the response to the unlock tells of none.
+	lateLoss error
 	// The lease is shorter than the TTL, because MaxHold is almost over.
 	atMaxHold bool
 	// Work still needs the lock, so unlockAll leaves it out.
@@ -227,16 +229,32 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	return request
 }
 
-func (t *ticket) lost(reason, problem string) error {
+func (t *ticket) lost(reason, problem string) *Error {
 	return &Error{Reason: reason, Message: "the lock " + t.key + " " + problem, kind: ErrLockLost}
 }
 
 // expired returns the loss at the end of a lease. At the end of MaxHold, the problem is not the cause.
-func (t *ticket) expired(problem string) error {
+func (t *ticket) expired(problem string) *Error {
 	if t.atMaxHold {
 		return t.lost("MAX_HOLD", "has reached the end of MaxHold")
 	}
 	return t.lost("EXPIRED", problem+t.stall.explanation())
+}
+
+func (t *ticket) forgotten() error {
+	loss := t.lost("DISCONNECTED", "is not known to the server any more")
+	loss.isForgotten = true
+	return loss
+}
+
+// noteLateLoss handles the last event of a lock call during the unlock. Unlocked tells nothing, because that unlock also causes it.
+func (t *ticket) noteLateLoss(event *pb.SessionEvent) {
+	switch body := event.Event.(type) {
+	case *pb.SessionEvent_Lost:
+		t.lateLoss = t.loss(body.Lost)
+	case *pb.SessionEvent_Refused:
+		t.lateLoss = t.forgotten()
+	}
 }
 
 func (t *ticket) unlockedByOther() error {
@@ -384,9 +402,11 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 	case response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_OTHER:
 		return t.unlockedByOther()
 	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
-		return t.expired("was lost")
+		loss := t.expired("was lost")
+		loss.isForgotten = true
+		return loss
 	case c.firstAttempt && response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_UNKNOWN:
-		return t.lost("DISCONNECTED", "is not known to the server any more")
+		return t.forgotten()
 	case c.firstAttempt:
 		// Servers up to version 0.4 do not say who has released a lock.
 		return t.unlockedByOther()
