@@ -86,6 +86,7 @@ func (c *Client) acquireKey(ctx context.Context, key string, request *lockReques
 		} else if err == errSessionFull {
 			continue
 		} else if err = c.follow(ctx, key, err, h.connection, hops); err != nil {
+			h.connection.explainDeadline(err)
 			return nil, err
 		}
 		hops++

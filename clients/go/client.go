@@ -45,7 +45,7 @@ func NewClient(options ClientOptions) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		shared:            &shared{settings: settings, ways: map[string]*wayChoice{}},
+		shared:            &shared{settings: settings, ways: map[string]*wayChoice{}, names: map[string]*hostName{}},
 		owner:             options.Owner,
 		timeout:           options.Timeout,
 		followsPartitions: options.FollowPartitions,
@@ -143,7 +143,7 @@ func (c *Client) unlockToken(ctx context.Context, key string, fencingToken uint6
 // The work of WithLock, WithLocks and Lead keeps its lock: Close ends its context, and waits for it within the same 5 s.
 // If it still runs then, as when it has called Close itself, its lock is left to its lease, and Close returns ErrWorkInterrupted.
 //
-// All goroutines of the client end, except for one in a callback or hook that has not returned.
+// All goroutines of the client end, except for one in a callback, a hook or the lookup of a name that has not returned.
 func (c *Client) Close() error {
 	var err error
 	c.closing.Do(func() {
@@ -230,13 +230,16 @@ func (c *Client) connectionFor(key string, needsRoom bool) *connection {
 		endpoints = c.routes[prefix]
 	}
 	ticketsMax := math.MaxInt
+	var storeID []byte
 	for _, conn := range c.connections[endpoints] {
 		if !needsRoom || conn.session.hasRoom() {
 			return conn
 		}
 		ticketsMax = conn.session.ticketsMax
+		storeID = conn.session.storeID
 	}
 	conn := newConnection(c.shared, strings.Split(endpoints, ","), newSession(c.owner, c.timeout, ticketsMax))
+	conn.session.storeID = storeID
 	c.connections[endpoints] = append(c.connections[endpoints], conn)
 	return conn
 }
@@ -272,6 +275,7 @@ func (c *Client) call(ctx context.Context, key string, invoke func(context.Conte
 		if res.err == nil {
 			return res.response, nil
 		} else if err := c.follow(ctx, key, res.err, conn, hops); err != nil {
+			conn.explainDeadline(err)
 			return nil, err
 		}
 	}

@@ -37,6 +37,8 @@ type shared struct {
 	running sync.WaitGroup
 	// By the endpoints that have an optional proxy.
 	ways map[string]*wayChoice
+	// The names of servers and proxies.
+	names map[string]*hostName
 }
 
 func (s *shared) start(work func()) {
@@ -67,6 +69,8 @@ type connection struct {
 	// The present attempt to connect, until its stream ends. The next one does not begin before retryAt.
 	link    *link
 	retryAt time.Duration
+	// The end of the last stream that has worked.
+	streamLostAt time.Duration
 }
 
 // link is one socket with one stream of the session. Unary calls share that socket if they can, and can outlive the stream.
@@ -78,6 +82,11 @@ type link struct {
 	firstFailure      error
 	peer              peer
 	hasSeveralSockets bool
+	// The slow lookup without which the link has no address, or nil.
+	awaited *lookup
+	// The store id that the server has to show, because its address is only a remembered one. Otherwise nil.
+	requiredStore []byte
+	hasTimedOut   bool
 	// Its end closes the sockets, and ends all goroutines of the link.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -213,6 +222,7 @@ func (c *connection) onTimer() {
 	if c.link != nil && c.session.hasWaited(c.link.silentSince, silenceMax) {
 		// Unary calls must not wait for this server either.
 		c.link.cancel()
+		c.link.hasTimedOut = true
 		c.fail(c.link.silenceError(), false)
 	}
 	// A response on the stream must not hide that another socket is dead.
@@ -228,6 +238,7 @@ func (c *connection) connect(now time.Duration) {
 	l.streamCtx, l.cancelStream = context.WithCancel(l.ctx)
 	c.link = l
 	c.retryAt = now + retryPause
+	c.lookUpOthers(l.endpoint, now)
 	c.start(func() {
 		err := c.read(l)
 		c.update(l, func(time.Duration) { c.onStreamEnd(err) })
@@ -247,7 +258,12 @@ func (c *connection) onStreamEnd(cause error) {
 	c.fail(c.link.explain(err), c.session.welcomed && !gone)
 }
 
-func (l *link) silenceError() *Error { return l.explain(unavailable(l.endpoint + " does not respond")) }
+func (l *link) silenceError() *Error {
+	if l.awaited != nil {
+		return l.explain(unavailable(l.awaited.unfinished().Error()))
+	}
+	return l.explain(unavailable(l.endpoint + " does not respond"))
+}
 
 // explain adds what the link knows to an error of the network.
 func (l *link) explain(err *Error) *Error {
@@ -267,12 +283,22 @@ func (l *link) explain(err *Error) *Error {
 }
 
 func (c *connection) fail(err *Error, keepsServer bool) {
-	c.link.retire()
+	l := c.link
+	l.retire()
 	c.link = nil
 	now := now()
-	if keepsServer {
+	if c.session.welcomed {
+		c.streamLostAt = now
+	}
+
+	switch {
+	case keepsServer:
 		c.servers.keep()
-	} else {
+	case l.awaited != nil:
+		c.servers.skip()
+	case l.hasTimedOut:
+		c.servers.onTimeout(err, now)
+	default:
 		c.servers.failOver(err, now)
 	}
 	c.session.onStreamLost(err, now)
@@ -335,8 +361,11 @@ func (c *connection) read(l *link) error {
 		c.session.onStreamOpened()
 	})
 	c.start(func() { c.write(l, stream, token.value) })
-	for {
+	for isFirst := true; ; isFirst = false {
 		message, err := stream.Recv()
+		if isFirst && l.requiredStore != nil {
+			err = l.verifyStore(c.settings.withHeaders(l.ctx, token), server, message, err)
+		}
 		if err != nil {
 			return token.explain(err)
 		}

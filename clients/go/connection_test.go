@@ -77,12 +77,12 @@ func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
 
 func TestNextAddressOfANameFollowsAServerThatHangs(t *testing.T) {
 	t.Parallel()
-	hanging := startServer(t)
-	working := startServer(t)
+	hanging := startNamedServer(t)
+	working := startNamedServer(t)
 	hanging.hang()
-	client := newTestClient(t, ClientOptions{Endpoints: hanging.address})
-	client.settings.resolve = func(context.Context, string) ([]string, error) {
-		return []string{hanging.address, working.address}, nil
+	client := newTestClient(t, ClientOptions{Endpoints: "localhost:" + namedPort})
+	client.settings.lookUpHost = func(context.Context, string) ([]string, error) {
+		return []string{hanging.host(), working.host()}, nil
 	}
 	check(t, must(client.Lock(background, "k", LockOptions{})).Unlock(), nil)
 }
@@ -134,6 +134,19 @@ var addressCount atomic.Int32
 // ownLoopbackAddress returns an address that nothing else uses, so its ports are free.
 func ownLoopbackAddress() string {
 	return fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, addressCount.Add(1)%250+1)
+}
+
+// All addresses of a name have the same port.
+const namedPort = "18476"
+
+// startNamedServer starts a server on namedPort.
+func startNamedServer(t *testing.T) *process {
+	return startServer(t, "--listen", ownLoopbackAddress()+":"+namedPort)
+}
+
+func (p *process) host() string {
+	host, _ := splitPort(p.address)
+	return host
 }
 
 // startPartitions returns the server of the default partition, which has the flags, the one that owns "orders/", and their store.
@@ -196,6 +209,20 @@ func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
 	awaitSession(client)
 	check(t, reasonOf(errorOf(client.Lock(background, "orders/1", LockOptions{}))), "WRONG_PARTITION")
 	check(t, warnings.contains("does not change from TLS"), true)
+}
+
+// Nothing connects here. The standby has another name for the active server than the list.
+func TestStandbyIsAskedAgainAfterEachTimeout(t *testing.T) {
+	const standby, listed, named = "http://standby.invalid:1", "http://listed.invalid:1", "http://named.invalid:1"
+	referral := newError(codes.Unavailable, "NOT_ACTIVE", "", map[string]string{"active_server": named})
+	servers := newServers(must(newSettings(background, ClientOptions{})), []string{listed, standby})
+	for i, silent := range []string{listed, named, listed, listed, listed, named} {
+		now := time.Duration(i) * silenceMax
+		check(t, servers.next(), silent)
+		servers.onTimeout(orSilence(nil), now)
+		check(t, servers.next(), standby)
+		servers.failOver(referral, now)
+	}
 }
 
 // Nothing connects here: the settings only read the addresses.

@@ -211,7 +211,7 @@ func (c *connection) openWay(ctx context.Context, l *link, via *proxy, authority
 
 // openSocket connects to one of the addresses of HOST:PORT. The socket is closed when the link ends.
 func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.Conn, error) {
-	addresses, err := c.settings.resolve(ctx, peer)
+	addresses, err := c.resolve(ctx, l, peer)
 	if err != nil {
 		return nil, err
 	}
@@ -235,22 +235,6 @@ func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.
 		return socket, nil
 	}
 	return nil, err
-}
-
-// resolve returns the addresses of HOST:PORT. Without an error, there is at least one.
-func resolve(ctx context.Context, peer string) ([]string, error) {
-	host, port, err := net.SplitHostPort(peer)
-	if err != nil {
-		return nil, err
-	}
-	addresses, err := net.DefaultResolver.LookupHost(ctx, host)
-	if err == nil && len(addresses) == 0 {
-		err = errors.New(host + " has no address")
-	}
-	for i, address := range addresses {
-		addresses[i] = net.JoinHostPort(address, port)
-	}
-	return addresses, err
 }
 
 // openTunnel asks a proxy for a connection to HOST:PORT, until the deadline of the context. After an error, the socket is closed.

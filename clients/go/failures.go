@@ -2,7 +2,10 @@ package ticketlock
 
 // This part of the session decides after each failure whether to try again.
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 const (
 	retryPause = 200 * time.Millisecond
@@ -12,6 +15,8 @@ const (
 	extraTime = 3 * time.Second
 	// The same for a server that keeps its stream alive.
 	owedMax = 5 * time.Second
+	// Slow lookups extend connectTimeout and extraTime up to this time. It allows 5 s each for a standby and for the server that it names.
+	lookupPatience = 12 * time.Second
 )
 
 // onStreamLost also reports a failed attempt to open a stream.
@@ -49,7 +54,7 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 		if t.phase == waiting && final {
 			s.failRequest(t, err.copy(), now)
 		} else if t.phase == waiting && s.isOutOfPatience(t, now) {
-			s.failRequest(t, transient.copy(), now)
+			s.failRequest(t, s.withLookup(transient), now)
 		}
 	}
 }
@@ -166,13 +171,37 @@ func (s *session) failOverdue(now time.Duration) {
 	s.hasProgress = false
 }
 
+// failUnresolved keeps the time limits of requests during a slow lookup, whose attempts are too long for that.
+func (s *session) failUnresolved(now time.Duration) {
+	if !s.slowLookup.isRunning() {
+		return
+	}
+	for t := range s.tickets {
+		if t.phase == waiting && s.isOutOfPatience(t, now) {
+			s.failRequest(t, s.withLookup(nil), now)
+		}
+	}
+}
+
+// withLookup returns a copy of the error of the last attempt, which can be nil. It also names a lookup that is still missing.
+func (s *session) withLookup(err *Error) *Error {
+	err = orSilence(err).copy()
+	if !s.slowLookup.isRunning() {
+		return err
+	}
+	if problem := s.slowLookup.unfinished().Error(); !strings.Contains(err.Message, problem) {
+		err.Message += "; " + problem
+	}
+	return err
+}
+
 // checkTimeout tells the caller if no server has served a call for the timeout of the client. Only an unlock continues then.
 func (s *session) checkTimeout(c *call) {
 	if !s.hasWaited(c.unservedSince, s.timeout) {
 		return
 	}
 	if c.done != nil {
-		c.finish(nil, orSilence(c.failure).copy())
+		c.finish(nil, s.withLookup(c.failure))
 	} else if c.kind == unlockCall && c.ticket.phase == unlocking {
 		c.unservedSince = s.runTime
 		c.ticket.observer.onUnlockOverdue()
@@ -201,13 +230,15 @@ func (s *session) isOutOfPatience(t *ticket, now time.Duration) bool {
 		t.unservedSince = s.waitStart()
 		return false
 	}
-	patience := s.timeout
+
+	lookupTime := later(0, s.slowLookupAt-t.unservedSince)
+	patience := never
 	if now >= after(t.waitEnd, extraTime) {
-		patience = earlier(patience, extraTime)
+		patience = earlier(lookupTime+extraTime, lookupPatience)
 	} else if !t.wasServed {
-		patience = earlier(patience, connectTimeout)
+		patience = earlier(lookupTime+connectTimeout, lookupPatience)
 	}
-	return s.hasWaited(t.unservedSince, patience)
+	return s.hasWaited(t.unservedSince, earlier(patience, s.timeout))
 }
 
 // failRequest tells the caller, and cancels the request if a server may know it.

@@ -224,7 +224,7 @@ func (s *session) giveUp(t *ticket, now time.Duration) {
 	} else if t.stall.length > 0 {
 		t.observer.onEnded(t.expired("could not be renewed"))
 	} else {
-		t.observer.onEnded(t.expired("could not be renewed: " + orSilence(s.problem).Error()))
+		t.observer.onEnded(t.expired("could not be renewed: " + s.withLookup(s.problem).Error()))
 	}
 	s.outbox.addLater(t.abandonment(), t.leaseEnd)
 }

@@ -18,7 +18,10 @@ import (
 )
 
 // The clients of these tests resolve this name themselves.
-const remoteServer = "locks.test:8476"
+const (
+	remoteHost   = "locks.test"
+	remoteServer = remoteHost + ":" + namedPort
+)
 
 // environment returns a getenv for assignments such as "a=1;b=2".
 func environment(assignments string) func(string) string {
@@ -80,7 +83,7 @@ func TestUnusualExceptions(t *testing.T) {
 // httpProxy leads to one server. The user name of a login selects a fault.
 type httpProxy struct {
 	*httptest.Server
-	// The first HOST:PORT to which a client has tried to connect. After a stall of the machine, a client can also try the other way.
+	// The first host to which a client has tried to connect. After a stall of the machine, a client can also try the other way.
 	firstPeer atomic.Pointer[string]
 }
 
@@ -121,11 +124,12 @@ func relay(to, from net.Conn) {
 // newClient returns a client of remoteServer. Without a direct address, that name is unknown.
 func (p *httpProxy) newClient(t *testing.T, variable, login, directAddress string) *Client {
 	client := newTestClient(t, ClientOptions{Endpoints: remoteServer})
-	client.settings.getenv = environment(fmt.Sprintf("%s=http://%s@%s", variable, login, p.Listener.Addr()))
-	client.settings.resolve = func(_ context.Context, peer string) ([]string, error) {
+	proxyAddress, proxyPort := splitPort(p.Listener.Addr().String())
+	client.settings.getenv = environment(fmt.Sprintf("%s=http://%s@proxy.test:%s", variable, login, proxyPort))
+	client.settings.lookUpHost = func(_ context.Context, peer string) ([]string, error) {
 		p.firstPeer.CompareAndSwap(nil, &peer)
-		if peer != remoteServer {
-			return []string{peer}, nil
+		if peer != remoteHost {
+			return []string{proxyAddress}, nil
 		} else if directAddress == "" {
 			return nil, fmt.Errorf("%s is unknown", peer)
 		}
@@ -143,13 +147,13 @@ func checkError(t *testing.T, err error, want string) {
 
 func TestOptionalProxyIsBypassed(t *testing.T) {
 	t.Parallel()
-	server := startServer(t)
+	server := startNamedServer(t)
 	proxy := startHTTPProxy(t, server)
 	for _, test := range []struct{ variable, login, directAddress, want string }{
-		{"http_proxy", "ann:se/cret", server.address, "<nil>"},
-		{"http_proxy", "silent:s%40cret", server.address, "<nil>"},
-		{"http_proxy", "broken:s%40cret", server.address, "<nil>"},
-		{"grpc_proxy", "ann:secret", "", "407; check the user and password for the proxy; directly: locks.test:8476 is unknown"},
+		{"http_proxy", "ann:se/cret", server.host(), "<nil>"},
+		{"http_proxy", "silent:s%40cret", server.host(), "<nil>"},
+		{"http_proxy", "broken:s%40cret", server.host(), "<nil>"},
+		{"grpc_proxy", "ann:secret", "", "407; check the user and password for the proxy; directly: locks.test is unknown"},
 		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: expected http://"},
 	} {
 		test := test
@@ -170,27 +174,27 @@ func TestSlowProxyIsUsedIfItIsTheOnlyWay(t *testing.T) {
 
 func TestExceptionThatNetHTTPIgnoresCanStillUseTheProxy(t *testing.T) {
 	t.Parallel()
-	server := startServer(t)
+	server := startNamedServer(t)
 	proxy := startHTTPProxy(t, server)
 	lockWith := func(directAddress string) error {
 		client := proxy.newClient(t, "NO_PROXY=.locks.test;HTTPS_PROXY", "ann:s%40cret", directAddress)
 		return errorOf(client.Lock(background, "k", LockOptions{Shared: true}))
 	}
-	check(t, lockWith(server.address), nil)
-	check(t, *proxy.firstPeer.Load(), remoteServer)
+	check(t, lockWith(server.host()), nil)
+	check(t, *proxy.firstPeer.Load(), remoteHost)
 	check(t, lockWith(""), nil)
 }
 
 func TestNextConnectionBeginsWithTheWayThatHasWorked(t *testing.T) {
 	t.Parallel()
-	server := startServer(t)
+	server := startNamedServer(t)
 	proxy := startHTTPProxy(t, server)
-	client := proxy.newClient(t, "http_proxy", "ann:wrong", server.address)
+	client := proxy.newClient(t, "http_proxy", "ann:wrong", server.host())
 	lock := must(client.Lock(background, "k", LockOptions{}))
 	proxy.firstPeer.Store(nil)
 	breakConnections(client)
 	check(t, lock.Unlock(), nil)
-	check(t, *proxy.firstPeer.Load(), remoteServer)
+	check(t, *proxy.firstPeer.Load(), remoteHost)
 }
 
 func TestUserAgentHasTheVersionOfTheServer(t *testing.T) {

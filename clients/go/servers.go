@@ -22,6 +22,8 @@ type servers struct {
 	// The active server according to a standby, and the last one that has failed.
 	advertised, ignored string
 	ignoredUntil        time.Duration
+	// The index of the standby that has named the advertised server.
+	referrer int
 	// An attempt has used TLS.
 	usedTLS bool
 	// The IP addresses that have been tried, the latest one last.
@@ -47,25 +49,43 @@ func (s *servers) next() string {
 // keep lets the next attempt go to the same server.
 func (s *servers) keep() { s.kept = true }
 
-func (s *servers) failOver(err *Error, now time.Duration) {
+// skip leaves an endpoint without blaming it, so the next referral to it is followed.
+func (s *servers) skip() {
 	s.kept = false
+	if s.advertised == "" {
+		s.index = (s.index + 1) % len(s.endpoints)
+	}
+	s.advertised = ""
+}
+
+// onTimeout returns to the standby that has named a silent server. It is about to take over, and the next endpoint may be the silent
+// server again, even if its name differs.
+func (s *servers) onTimeout(err *Error, now time.Duration) {
+	if s.advertised != "" {
+		s.index = s.referrer
+	}
+	s.failOver(err, now)
+}
+
+func (s *servers) failOver(err *Error, now time.Duration) {
 	if s.advertised != "" {
 		s.ignored = s.advertised
 		s.ignoredUntil = now + ignoreTime
-		s.advertised = ""
+		s.skip()
 		return
 	}
-	failed := s.endpoints[s.index]
-	s.index = (s.index + 1) % len(s.endpoints)
+	failed := s.index
+	s.skip()
 	if err.Reason != "NOT_ACTIVE" {
 		return
 	}
 	named, problem := s.settings.parse(err.Metadata()["active_server"])
-	if problem != nil || s.exposesHeaders(failed, named) {
+	if problem != nil || s.exposesHeaders(s.endpoints[failed], named) {
 		return
 	}
 	if named != s.ignored || now >= s.ignoredUntil {
 		s.advertised = named
+		s.referrer = failed
 	}
 }
 

@@ -42,6 +42,10 @@ type session struct {
 	storeID    []byte
 
 	runTime, lastTick time.Duration
+	// The latest lookup that was too slow for an attempt, or nil. The connection sets it, and a Welcome clears it.
+	slowLookup *lookup
+	// The last run time at which such a lookup was running.
+	slowLookupAt time.Duration
 	// The time for which the connection has planned the next tick, or never.
 	tickDue time.Duration
 	// The run time of the next search for calls whose timeout is over.
@@ -136,6 +140,9 @@ func (s *session) tick(now time.Duration) {
 	s.tickDue = never
 	s.runTime += earlier(now-s.lastTick, tickMax)
 	s.lastTick = now
+	if s.slowLookup.isRunning() {
+		s.slowLookupAt = s.runTime
+	}
 	s.giveUpExpired(now)
 	// Each retry has a tick of its own, so thousands of them must not each visit all calls.
 	if s.runTime >= s.timeoutCheckAt {
@@ -153,6 +160,7 @@ func (s *session) tick(now time.Duration) {
 	if now >= s.searchAt {
 		s.searchAt = now + searchPause
 		s.failOverdue(now)
+		s.failUnresolved(now)
 	}
 	if s.welcomed && now >= s.roundAt {
 		s.startRound(now)
@@ -257,6 +265,7 @@ func (s *session) onWelcome(welcome *pb.Welcome) {
 	s.welcomed = true
 	s.storeID = welcome.StoreId
 	s.problem = nil
+	s.slowLookup = nil
 	s.ticketsMax = atLeastOne(welcome.LocksMax)
 	if welcome.WaitersMax < welcome.LocksMax {
 		s.ticketsMax = atLeastOne(welcome.WaitersMax)

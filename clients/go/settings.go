@@ -37,17 +37,17 @@ type settings struct {
 	// Hooks.Headers is not empty.
 	hasHeaders bool
 	// Unlike fields, functions show nothing when they are logged. They can block.
-	token   tokenSource
-	headers func() headers
-	tls     func() (*tls.Config, error)
-	resolve func(ctx context.Context, peer string) ([]string, error)
+	token      tokenSource
+	headers    func() headers
+	tls        func() (*tls.Config, error)
+	lookUpHost func(ctx context.Context, host string) ([]string, error)
 	// Reads the variables for proxies.
 	getenv func(name string) string
 }
 
 // newSettings needs a context that ends when the client is closed.
 func newSettings(ctx context.Context, options ClientOptions) (*settings, error) {
-	s := &settings{resolve: resolve, getenv: os.Getenv}
+	s := &settings{lookUpHost: lookUpHost, getenv: os.Getenv}
 	if err := s.setCredentials(ctx, options); err != nil {
 		return nil, err
 	}
@@ -71,6 +71,11 @@ func newSettings(ctx context.Context, options ClientOptions) (*settings, error) 
 	}
 	s.endpoints = strings.Join(endpoints, ",")
 	return s, nil
+}
+
+// lookUpHost reads net.DefaultResolver each time, because a program can replace it.
+func lookUpHost(ctx context.Context, host string) ([]string, error) {
+	return net.DefaultResolver.LookupHost(ctx, host)
 }
 
 func (s *settings) setCredentials(ctx context.Context, options ClientOptions) error {

@@ -1,0 +1,64 @@
+//go:build linux
+
+// Goal: lookups that hang neither delay Close nor replace newer answers, and a context keeps its own error. The tests for all clients
+// cover the other rules, with a name server.
+
+package ticketlock
+
+import (
+	"context"
+	"testing"
+)
+
+// newClientWithLookups returns a channel that has one entry for each lookup, to which the test sends the address.
+func newClientWithLookups(t *testing.T, host string) (*Client, <-chan chan<- string) {
+	client := newTestClient(t, ClientOptions{Endpoints: host + ":" + namedPort})
+	lookups := make(chan chan<- string, 100)
+	over := make(chan struct{})
+	t.Cleanup(func() { close(over) })
+	client.settings.getenv = environment("")
+	client.settings.lookUpHost = func(context.Context, string) ([]string, error) {
+		answer := make(chan string)
+		lookups <- answer
+		select {
+		case address := <-answer:
+			return []string{address}, nil
+		case <-over:
+			return nil, context.Canceled
+		}
+	}
+	return client, lookups
+}
+
+func TestLookupOutlivesADeadlineAndClose(t *testing.T) {
+	t.Parallel()
+	client, _ := newClientWithLookups(t, "hanging.test")
+	check(t, eventually(func() bool {
+		ctx, cancel := context.WithTimeout(background, 2*promptLookup)
+		defer cancel()
+		check(t, errorOf(client.Lock(ctx, "k", LockOptions{})), context.DeadlineExceeded)
+		return warnings.contains("the lookup of hanging.test has not finished")
+	}), true)
+
+	closed := make(chan error)
+	go func() { closed <- client.Close() }()
+	check(t, receive(closed), nil)
+}
+
+func TestOlderLookupDoesNotReplaceANewerAnswer(t *testing.T) {
+	client, lookups := newClientWithLookups(t, remoteHost)
+	client.mu.Lock()
+	conn := client.connectionFor("k", false)
+	older := conn.lookUp(remoteHost, 0)
+	olderAnswer := receive(lookups)
+	joined := conn.lookUp(remoteHost, lookupAgeMax-second)
+	newer := conn.lookUp(remoteHost, lookupAgeMax)
+	client.mu.Unlock()
+	check(t, joined == older, true)
+
+	receive(lookups) <- "127.0.0.3"
+	receive(newer.done)
+	olderAnswer <- "127.0.0.2"
+	receive(older.done)
+	check(t, older.name.answer.addresses, []string{"127.0.0.3"})
+}
