@@ -284,7 +284,11 @@ export const RENEW = {
 export const GET_SERVER_INFO = {
   name: "GetServerInfo",
   request: message({}),
-  response: message({ active: [8, flag], activeServer: [9, text] }),
+  response: message({
+    storeId: [2, bytes],
+    active: [8, flag],
+    activeServer: [9, text],
+  }),
 };
 
 /** The messages of google.rpc in the details of an error. */

@@ -4,9 +4,11 @@ import type { Method } from "./api.js";
 import { clock, sleep } from "./clock.js";
 import { Unavailable, type TicketlockError } from "./errors.js";
 import { RETRY_MS, type Introduction, type Servers } from "./servers.js";
+import { LOOKUPS_MS } from "./session.js";
 import { explainRefusal } from "./tokens.js";
 import { ConnectionUsedUp, type Transport } from "./transport.js";
 
+export const DEFAULT_TIMEOUT_MS = 30_000;
 /** Bound: calls in progress. Further ones wait in the client. A peer can allow fewer on a connection. */
 const CALLS_MAX = 64;
 
@@ -49,7 +51,7 @@ export class Calls {
           since = Math.min(since, Math.max(started, this.failingSince));
           if (
             !(error instanceof Unavailable) ||
-            clock() + RETRY_MS > since + this.timeoutMs
+            clock() + RETRY_MS > this.deadline(started, since)
           ) {
             throw error;
           }
@@ -75,12 +77,22 @@ export class Calls {
     }
   }
 
+  /** Returns the time at which a call gives up. Without DNS, that is as soon as for a lock, unless the caller has chosen a timeout. */
+  private deadline(started: number, failingSince: number): number {
+    if (!this.servers.lacksDns) {
+      return failingSince + this.timeoutMs;
+    }
+    const isDefault = this.timeoutMs === DEFAULT_TIMEOUT_MS;
+    return started + (isDefault ? LOOKUPS_MS : this.timeoutMs);
+  }
+
   /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
   private async attempt<Request, Response>(
     method: Method<Request, Response>,
     request: Request,
   ): Promise<Response> {
     const { headers, tokenProblem } = await this.introduction();
+    const previous = this.transport;
     if (!this.transport?.acceptsCalls) {
       this.transport = this.servers.connect();
     }
@@ -89,6 +101,9 @@ export class Calls {
     try {
       const response = await transport.call(method, headers, request);
       this.failingSince = Infinity;
+      if (transport !== previous) {
+        void this.servers.learnStore(transport, headers);
+      }
       return response;
     } catch (cause) {
       if (cause instanceof ConnectionUsedUp) {
@@ -102,7 +117,8 @@ export class Calls {
         this.transport = undefined;
         this.servers.failOver(transport, cause);
       }
-      const error = explainRefusal(cause as TicketlockError, tokenProblem);
+      const explained = this.servers.explain(cause as TicketlockError);
+      const error = explainRefusal(explained, tokenProblem);
       if (error instanceof Unavailable) {
         this.failingSince = Math.min(this.failingSince, clock());
       }

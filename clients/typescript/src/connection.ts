@@ -199,6 +199,9 @@ export class Connection {
     // Order: what the session plans now has not been sent yet.
     const wasAwaiting = session.isAwaiting;
     session.tick(now);
+    if (!session.isWelcomed && this.servers.hasSlowLookup) {
+      session.onSlowLookup();
+    }
     if (stream) {
       // The session also waits for the responses that are held back, but the server has sent them.
       if ((!wasAwaiting && !stream.isPinging) || stream.heldBack > 0) {
@@ -223,6 +226,8 @@ export class Connection {
     }
     if (now >= stream.checkedAt + PING_MS && stream.checks === 0) {
       void this.checkCredentials(stream, []);
+      // A lookup delays the end of the process, so a short script makes none that it does not need.
+      this.servers.prepareAddresses();
     }
     if (
       now >= stream.heardAt + PING_MS &&
@@ -305,6 +310,7 @@ export class Connection {
     }
     stream.heardAt = now;
     stream.silentSince = this.session.runMs;
+    this.servers.rememberStore(response.welcome?.storeId);
     this.session.onMessage(response, now);
     const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
     if (standby) {
@@ -402,7 +408,8 @@ export class Connection {
     if (error instanceof Unavailable && !isReset) {
       this.servers.failOver(stream.transport, error);
     }
-    this.disconnect(explainRefusal(error, stream.tokenProblem));
+    const explained = this.servers.explain(error);
+    this.disconnect(explainRefusal(explained, stream.tokenProblem));
   }
 
   private disconnect(error: TicketlockError): void {

@@ -2,19 +2,23 @@
 // same address can reach another server.
 
 import type { OutgoingHttpHeaders } from "node:http2";
+import { isIP } from "node:net";
 import type { ConnectionOptions } from "node:tls";
 
+import { Addresses } from "./addresses.js";
 import { GET_SERVER_INFO } from "./api.js";
 import { sleep } from "./clock.js";
-import type { TicketlockError } from "./errors.js";
+import { messageOf, Unavailable, type TicketlockError } from "./errors.js";
 import type { Metadata } from "./metadata.js";
+import { proxyFor } from "./proxies.js";
 import {
+  hostAndPort,
   isEncrypted,
   parseEndpoint,
   protectsToken,
   type TokenSource,
 } from "./settings.js";
-import { Addresses, type Network } from "./sockets.js";
+import type { Network } from "./sockets.js";
 import { Transport } from "./transport.js";
 
 /** The minimum time between two attempts to connect. */
@@ -43,9 +47,16 @@ export class Servers {
   private current: string;
   /** The active server according to a standby. It may be unreachable, so it is only used after a successful probe. */
   private advertised: string | undefined;
+  /** The last configured server that has named another one as active. */
+  private standby: string | undefined;
   /** Addresses that are being probed, or were probed a moment ago. */
-  private readonly probes = new Map<string, Transport>();
+  private readonly probes = new Set<string>();
+  /** For each failed attempt whose lookup still runs: its name and its endpoint. */
+  private readonly lateProbes = new Set<string>();
+  /** The open connections of all probes. */
+  private readonly transports = new Set<Transport>();
   private readonly network: Network;
+  private isClosed = false;
 
   /** Throws if an address is invalid, or if the token must not go there. */
   constructor(
@@ -59,6 +70,15 @@ export class Servers {
     };
     this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.current = this.endpoints[0]!;
+  }
+
+  get hasSlowLookup(): boolean {
+    return this.network.addresses.slowNames.length > 0;
+  }
+
+  /** True if neither a server nor a lookup has ever answered. */
+  get lacksDns(): boolean {
+    return !this.network.storeId && this.network.addresses.lacksDns;
   }
 
   /** Connects to the server that is most likely the active one. */
@@ -77,18 +97,80 @@ export class Servers {
     return { headers, tokenProblem: token.problem };
   }
 
+  /** Records the store that a server has shown. From now on, remembered addresses have to show the same. */
+  rememberStore(storeId: Buffer | undefined): void {
+    if (storeId) {
+      // The id is a part of a larger buffer.
+      this.network.storeId = Buffer.from(storeId);
+    }
+  }
+
+  /** Asks a server with a name for its store. A client without a session would not learn it otherwise. */
+  async learnStore(
+    transport: Transport,
+    headers: OutgoingHttpHeaders,
+  ): Promise<void> {
+    if (transport.names.length > 0) {
+      const info = await transport
+        .call(GET_SERVER_INFO, headers, {})
+        .catch(() => undefined);
+      this.rememberStore(info?.storeId);
+    }
+  }
+
+  /** Looks up the servers that were not needed yet, so that a take-over does not depend on DNS. */
+  prepareAddresses(): void {
+    for (const endpoint of this.endpoints) {
+      const url = new URL(endpoint);
+      const { host } = hostAndPort(url);
+      if (!isIP(host) && !proxyFor(url)) {
+        this.network.addresses.prepare(host);
+      }
+    }
+  }
+
+  /** Adds the slow lookups to the error of an attempt. They can also be why the client has not found another server. */
+  explain(error: TicketlockError): TicketlockError {
+    const { slowNames } = this.network.addresses;
+    if (slowNames.length === 0 || !(error instanceof Unavailable)) {
+      return error;
+    }
+    const lookups = slowNames.map(
+      (name) => `the lookup of ${name} has not finished`,
+    );
+    const text = [messageOf(error), ...lookups].join("; ");
+    return new Unavailable(error.reason, text, error);
+  }
+
   /** Makes the next connection go elsewhere, and looks for the active server. */
-  failOver({ endpoint, address }: Transport, error: TicketlockError): void {
+  failOver(transport: Transport, error: TicketlockError): void {
+    const { endpoint, address } = transport;
     this.network.addresses.demote(address);
     if (endpoint.href === this.current) {
-      const next = this.endpoints.indexOf(this.current) + 1;
-      this.current = this.endpoints[next % this.endpoints.length]!;
+      this.current = this.successorOf(this.current);
+    }
+    if (
+      error.metadata.active_server &&
+      this.endpoints.includes(endpoint.href)
+    ) {
+      this.standby = endpoint.href;
     }
     this.advertise(error.metadata.active_server);
+    this.probeAfterLookups(transport);
   }
 
   close(): void {
-    this.probes.forEach((transport) => transport.close());
+    this.isClosed = true;
+    this.transports.forEach((transport) => transport.close());
+  }
+
+  private successorOf(endpoint: string): string {
+    const index = this.endpoints.indexOf(endpoint);
+    // The list can have an advertised server under another name, and the client must not wait for it a second time.
+    if (index < 0 && this.standby) {
+      return this.standby;
+    }
+    return this.endpoints[(index + 1) % this.endpoints.length]!;
   }
 
   /** Probes the address that a standby has named as the active server. Without a valid one, probes the one that was named before. */
@@ -112,26 +194,65 @@ export class Servers {
     );
   }
 
-  /** Switches to this address if the active server responds there. If a standby does, probes the address that it names. */
+  /** Asks the server at this address, unless that has happened a moment ago. */
   private async probe(endpoint: string | undefined): Promise<void> {
-    if (!endpoint || this.probes.has(endpoint)) {
+    if (!endpoint || this.probes.has(endpoint) || this.isClosed) {
       return;
     }
+    this.probes.add(endpoint);
     const transport = this.connect(endpoint);
-    this.probes.set(endpoint, transport);
+    if (!(await this.ask(transport))) {
+      this.probeAfterLookups(transport);
+    }
+    await sleep(PROBE_MS);
+    this.probes.delete(endpoint);
+  }
+
+  /** Tries a failed connection again when a late answer arrives. The client may be waiting for another server by then. */
+  private probeAfterLookups({ endpoint, names }: Transport): void {
+    for (const name of names) {
+      void this.probeAfterLookup(name, endpoint.href);
+    }
+  }
+
+  private async probeAfterLookup(
+    name: string,
+    endpoint: string,
+  ): Promise<void> {
+    const id = `${name} ${endpoint}`;
+    if (this.lateProbes.has(id)) {
+      return;
+    }
+    this.lateProbes.add(id);
+    const isAnswered = await this.network.addresses.of(name).getsLateAnswer();
+    if (isAnswered && !this.isClosed) {
+      await this.ask(this.connect(endpoint));
+    }
+    this.lateProbes.delete(id);
+  }
+
+  /** Switches to this server if it is active. If it is a standby, probes the address that it names. Returns false without a response. */
+  private async ask(transport: Transport): Promise<boolean> {
+    this.transports.add(transport);
     const info = await this.introduction()
       .then(({ headers }) => transport.call(GET_SERVER_INFO, headers, {}))
       .catch(() => undefined);
     transport.close();
-    if (info?.active) {
-      this.current = endpoint;
-    } else if (info) {
-      this.advertise(info.activeServer);
-    } else {
+    this.transports.delete(transport);
+    if (!info) {
       this.network.addresses.demote(transport.address);
+      return false;
     }
-    await sleep(PROBE_MS);
-    this.probes.delete(endpoint);
+
+    if (info.active || !this.network.storeId) {
+      this.rememberStore(info.storeId);
+    }
+    if (info.active) {
+      this.current = transport.endpoint.href;
+    } else {
+      this.advertise(info.activeServer);
+    }
+    return true;
   }
 
   /** Checks an address, and returns its normal form. */

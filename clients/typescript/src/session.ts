@@ -33,6 +33,11 @@ const CONNECT_MS = 5_000;
 const EXTRA_MS = 3_000;
 /** The same for a server that keeps its stream alive. */
 const OWED_MS = 5_000;
+/**
+ * Replaces `CONNECT_MS` and `EXTRA_MS` after a slow lookup. It covers lookups of 5 s for a standby and for the server that it names.
+ * With the attempt that runs at its end, it stays below 15 s.
+ */
+export const LOOKUPS_MS = 12_000;
 /** The minimum time between two searches for such requests. */
 const SEARCH_MS = 500;
 /** On `runMs`: the time before each renewal that tests a silent server. */
@@ -64,6 +69,8 @@ export class Session {
   private answeredAt = 0;
   /** On `runMs`: the time of the last test of a silent server. */
   private testedAt = 0;
+  /** On `runMs`: the last time at which the session had no server, and a lookup was slow. */
+  private slowLookupAt = -Infinity;
   /** The time of the next `failOverdue`. */
   private searchAt = 0;
   /** A `lock` call has had an event since the last `failOverdue`. */
@@ -196,6 +203,11 @@ export class Session {
   /** Gives up all unlocks that are left. */
   close(): void {
     this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
+  }
+
+  /** Gives the present requests more time to reach a server, as far as the timeout of the client allows. */
+  onSlowLookup(): void {
+    this.slowLookupAt = this.runMs;
   }
 
   onStreamOpened(): void {
@@ -487,7 +499,7 @@ export class Session {
       this.outbox.setAttachment(ticket, "none");
     }
     if (ticket.phase === "unlocking" || ticket.phase === "ended") {
-      // Only the response to the unlock tells whether the lock was lost.
+      // Only the response to the unlock tells its caller whether the lock was lost.
       return;
     }
     if (granted) {
@@ -780,12 +792,14 @@ export class Session {
       since = Math.max(ticket.createdAt, this.answeredAt);
     }
     ticket.failingSince = ticket.attempts > 0 ? since : undefined;
-    const limitMs = Math.min(
-      this.timeoutMs,
+    let limitMs = Math.min(
       ticket.hasReachedServer ? Infinity : CONNECT_MS,
       now > ticket.request.waitEnd ? EXTRA_MS : Infinity,
     );
-    return this.runMs - since >= limitMs;
+    if (this.slowLookupAt > since) {
+      limitMs = Math.max(limitMs, LOOKUPS_MS);
+    }
+    return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
   }
 
   private giveUp(ticket: Ticket, error: TicketlockError): void {

@@ -1,7 +1,6 @@
 // Opens the socket of a connection: chooses an address of the name, passes an HTTP proxy, and starts TLS. No socket keeps the process alive.
 
 import { randomUUID } from "node:crypto";
-import { lookup, type LookupAddress } from "node:dns";
 import { once } from "node:events";
 import {
   request,
@@ -12,12 +11,13 @@ import { connect, isIP, type LookupFunction, type Socket } from "node:net";
 import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
-import { afterRunning, sleep } from "./clock.js";
+import type { Addresses } from "./addresses.js";
+import { sleep } from "./clock.js";
 import { toPortable, type PortableTls } from "./contexts.js";
 import { proxyFor, type HttpProxy, type Way } from "./proxies.js";
 import { hostAndPort, USER_AGENT } from "./settings.js";
 
-/** The time after which the next address of a name is tried, and after which its earlier addresses replace a slow lookup. */
+/** The time after which the next address of a name is tried. */
 const ATTEMPT_MS = 500;
 /** With an optional proxy: the time after which the other way is tried, too. */
 const WAY_MS = 1_000;
@@ -25,6 +25,8 @@ const WAY_MS = 1_000;
 /** What the connections to a group of servers share. */
 export interface Network {
   addresses: Addresses;
+  /** The id of their store, as soon as one of them has shown it. Only then can a remembered address be checked, and so be used. */
+  storeId?: Buffer;
   /** For each origin with an optional proxy: the way to try first, in place of the `firstWay` of that proxy. */
   firstWays: Map<string, Way>;
   tls: () => tls.ConnectionOptions;
@@ -40,52 +42,16 @@ export interface Route {
   secure?: PortableTls;
 }
 
-/** The addresses of names, with those first that have not failed for the longest time. */
-export class Addresses {
-  private readonly known = new Map<string, LookupAddress[]>();
-
-  /** Resolves a name for `connect`. If the lookup fails or is slow, it answers with the earlier addresses of that name. */
-  readonly lookup: LookupFunction = (host, options, callback) => {
-    let isAnswered = false;
-    const answer = (error: Error | null): void => {
-      const addresses = this.known.get(host);
-      if (!isAnswered && (addresses || error)) {
-        isAnswered = true;
-        cancel();
-        callback(addresses ? null : error, addresses ?? []);
-      }
-    };
-    // A lookup waits for the thread pool, which the program can keep busy.
-    const cancel = afterRunning(ATTEMPT_MS, () => answer(null));
-    lookup(host, { ...options, all: true }, (error, found) => {
-      if (!error) {
-        // Known addresses keep their order, and new ones come first.
-        const earlier = this.known.get(host) ?? [];
-        const rank = ({ address }: LookupAddress): number =>
-          earlier.findIndex((known) => known.address === address);
-        found.sort((one, other) => rank(one) - rank(other));
-        this.known.set(host, found);
-      }
-      answer(error);
-    });
-  };
-
-  /** Moves an address that has failed to the end. A server that hangs still accepts connections, so `connect` would not skip it. */
-  demote(failed: string | undefined): void {
-    const rank = ({ address }: LookupAddress): number =>
-      address === failed ? 1 : 0;
-    for (const addresses of this.known.values()) {
-      addresses.sort((one, other) => rank(one) - rank(other));
-    }
-  }
-}
-
 /** Opens the socket of one connection, and owns all sockets that it tries. */
 export class Dialer {
   /** The IP address of the peer, as soon as it is connected. */
   address: string | undefined;
   /** Set as soon as the socket is ready. */
   route: Route | undefined;
+  /** The names that it has looked up. */
+  readonly names: string[] = [];
+  /** The ways that have begun with a remembered address. */
+  private readonly rememberedWays = new Set<Way>();
   private readonly proxy: HttpProxy | undefined;
   private readonly sockets = new Set<Socket>();
   /** For each way that was tried, why it has not led to the endpoint. */
@@ -99,6 +65,11 @@ export class Dialer {
     private readonly network: Network,
   ) {
     this.proxy = proxyFor(endpoint);
+  }
+
+  /** True if the socket leads to a remembered address, which may belong to a server with another store. */
+  get isRemembered(): boolean {
+    return this.way !== undefined && this.rememberedWays.has(this.way);
   }
 
   /** Describes the ways that were tried, if there is a proxy and no way has led to the endpoint. Otherwise, it is empty. */
@@ -191,7 +162,7 @@ export class Dialer {
       socket =
         way === "proxy"
           ? await this.tunnel()
-          : await this.connectTo(this.endpoint);
+          : await this.connectTo(this.endpoint, way);
     } catch (error) {
       this.problemsOfWays.set(way, describe(error as Error));
       throw error;
@@ -219,15 +190,20 @@ export class Dialer {
         "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]",
       );
     }
-    const socket = await this.connectTo(url);
+    const socket = await this.connectTo(url, "proxy");
     await openTunnel(socket, url, this.endpoint);
     return socket;
   }
 
-  private async connectTo(peer: URL): Promise<Socket> {
+  private async connectTo(peer: URL, way: Way): Promise<Socket> {
+    const { host, port } = hostAndPort(peer);
+    const lookup = isIP(host) ? undefined : await this.resolve(host, way);
+    this.checkNeeded();
+
     const socket = connect({
-      ...hostAndPort(peer),
-      lookup: this.network.addresses.lookup,
+      host,
+      port,
+      lookup,
       autoSelectFamily: true,
       autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
       noDelay: true,
@@ -236,6 +212,19 @@ export class Dialer {
     await once(socket, "connect");
     this.address = socket.remoteAddress;
     return socket;
+  }
+
+  /** Waits for the addresses of a name, and returns a function that gives them to `connect`. */
+  private async resolve(host: string, way: Way): Promise<LookupFunction> {
+    this.names.push(host);
+    const name = this.network.addresses.of(host);
+    const mayRemember = this.network.storeId !== undefined;
+    const { addresses, isRemembered } = await name.resolve(mayRemember);
+    if (isRemembered) {
+      this.rememberedWays.add(way);
+    }
+    return (_host, _options, callback) =>
+      process.nextTick(callback, null, addresses);
   }
 
   private own(socket: Socket): void {

@@ -1,4 +1,6 @@
 // gRPC calls on one HTTP/2 connection. It knows nothing of locks, and repeats nothing.
+//
+// Invariant: a server at a remembered address gets no call of the application before it has shown the known store.
 
 import {
   connect,
@@ -14,6 +16,7 @@ import { setImmediate } from "node:timers";
 
 import {
   ERROR_INFO,
+  GET_SERVER_INFO,
   RETRY_INFO,
   STATUS,
   type Method,
@@ -23,6 +26,7 @@ import { afterRunning } from "./clock.js";
 import { sendByCourier } from "./courier.js";
 import {
   fromStatus,
+  messageOf,
   noResponse,
   Unavailable,
   type TicketlockError,
@@ -58,6 +62,9 @@ const HTTP2_CODES = [
   "HTTP_1_1_REQUIRED",
 ];
 
+/** The only call that a remembered address gets unchecked. It is a copy, because other calls of that method have to wait. */
+const STORE_CHECK = { ...GET_SERVER_INFO };
+
 /** The receiver of a call's results. `onEnd` is called once, and without an error if the status is OK. */
 export interface Listener<Response> {
   onMessage(response: Response): void;
@@ -69,6 +76,8 @@ export class ConnectionUsedUp extends Unavailable {}
 
 /** A call that has not ended. */
 interface Call {
+  method: object;
+  headers: OutgoingHttpHeaders;
   listener: Listener<never>;
   /** Opens the stream. */
   start: () => void;
@@ -88,13 +97,14 @@ export class Transport {
   private streamsMax = 0;
   private hasSettings = false;
   private hasStartedCall = false;
+  private storeCheck: "none" | "running" | "passed" = "none";
   /** Describes the peer's GOAWAY, if it has sent one. */
   private goaway: string | undefined;
   private http2: ClientHttp2Session | undefined;
 
   constructor(
     readonly endpoint: URL,
-    network: Network,
+    private readonly network: Network,
   ) {
     this.dialer = new Dialer(endpoint, network);
     this.dialer
@@ -106,6 +116,11 @@ export class Transport {
   /** The IP address of the peer, as soon as it is connected. */
   get address(): string | undefined {
     return this.dialer.address;
+  }
+
+  /** The names that were looked up for it. */
+  get names(): readonly string[] {
+    return this.dialer.names;
   }
 
   /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
@@ -144,7 +159,7 @@ export class Transport {
       );
       onOpen(sender(call.stream, method));
     };
-    const call: Call = { listener, start };
+    const call: Call = { method, headers, listener, start };
     this.waiting.add(call);
     queueMicrotask(this.startWaiting);
   }
@@ -194,7 +209,7 @@ export class Transport {
     request: Request,
   ): void {
     const { route } = this.dialer;
-    if (route) {
+    if (route && this.isTrusted) {
       const frame = toFrame(new Writer(), method, request);
       sendByCourier(route, this.headersOf(method.name, headers), frame);
     }
@@ -227,6 +242,32 @@ export class Transport {
     for (const call of [...this.running, ...this.waiting]) {
       this.end(call, error);
     }
+  }
+
+  private get isTrusted(): boolean {
+    return !this.dialer.isRemembered || this.storeCheck === "passed";
+  }
+
+  /** Lets the calls start if the peer has the known store. Otherwise, fails them without passing on its refusal or referral. */
+  private async checkStore(headers: OutgoingHttpHeaders): Promise<void> {
+    if (this.storeCheck !== "none") {
+      return;
+    }
+    this.storeCheck = "running";
+
+    let problem = "has another store";
+    try {
+      const { storeId } = await this.call(STORE_CHECK, headers, {});
+      if (storeId && this.network.storeId?.equals(storeId)) {
+        this.storeCheck = "passed";
+        this.startWaiting();
+        return;
+      }
+    } catch (error) {
+      problem = `does not show its store: ${messageOf(error)}`;
+    }
+    const text = `the lookup of ${this.names.join(" or ")} is slow or has failed, and the server at its earlier address ${problem}`;
+    this.close(this.unavailable(text));
   }
 
   private headersOf(
@@ -276,12 +317,14 @@ export class Transport {
         this.end(call, this.error);
       } else if (this.goaway) {
         this.end(call, this.unavailable(this.goaway));
-      } else if (this.running.size < this.streamsMax) {
+      } else if (this.running.size >= this.streamsMax) {
+        break;
+      } else if (this.isTrusted || call.method === STORE_CHECK) {
         this.waiting.delete(call);
         this.running.add(call);
         call.start();
       } else {
-        break;
+        void this.checkStore(call.headers);
       }
     }
   };

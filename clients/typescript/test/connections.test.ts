@@ -5,7 +5,12 @@ import { once } from "node:events";
 import { copyFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
+import { noResponse, Unavailable } from "../dist/errors.js";
+import { Metadata } from "../dist/metadata.js";
+import { Servers } from "../dist/servers.js";
+import { tokenSource } from "../dist/settings.js";
 import {
   BINARY,
   certify,
@@ -101,6 +106,34 @@ test("if the server at one address of a name hangs, the client tries the next", 
     ]).expect(/true/);
     server.process.kill("SIGCONT");
   }
+});
+
+test("after an advertised server, the client asks the standby, and not that server under another name", async (t) => {
+  const { url } = await serve(t);
+  const advertised = url.replace("127.0.0.1", "localhost");
+  const standby = `http://${await reserveAddress()}`;
+  const servers = new Servers([url, standby], {
+    token: tokenSource({}, []),
+    tls: () => ({}),
+    metadata: new Metadata(),
+    hasOwnHeaders: false,
+  });
+  t.after(() => servers.close());
+  const attempt = (endpoint?: string) => {
+    const transport = servers.connect(endpoint);
+    transport.close();
+    return transport;
+  };
+
+  const referral = new Unavailable("NOT_ACTIVE", "", {
+    metadata: { active_server: advertised },
+  });
+  while (attempt().endpoint.origin !== advertised) {
+    servers.failOver(attempt(standby), referral);
+    await setTimeout(50);
+  }
+  servers.failOver(attempt(), noResponse());
+  assert.equal(attempt().endpoint.origin, standby);
 });
 
 test("a standby cannot send a client with own headers from https to http", async (t) => {
