@@ -14,6 +14,7 @@ import {
   type ReleaseRequest,
   type Renewal,
   type Request,
+  type UnlockReport,
 } from "./ticket.js";
 import { closed, LockLost, noResponse, Unavailable } from "./errors.js";
 import { toWaitDetails } from "./info.js";
@@ -34,9 +35,11 @@ import { outsideOfScopes } from "./tasks.js";
 /** The maximum time for which `close` and the end of the process wait for releases in the background. */
 export const LEAVE_MS = 5_000;
 const REQUEST_ID_BYTES = 16;
+/** Unlike a name, this key cannot clash with a property that an application adds to a lock. */
+export const UNLOCK_REPORT = Symbol("unlockReport");
 
 /** What a lock needs of its client. */
-interface Owner {
+export interface Owner {
   locks: Set<Lock>;
   timeoutMs: number;
 }
@@ -134,6 +137,11 @@ export class Lock {
   /** @internal */
   get isJob(): boolean {
     return isJob(this.ticket.request.message);
+  }
+
+  /** @internal */
+  get [UNLOCK_REPORT](): UnlockReport | undefined {
+    return this.ticket.unlock;
   }
 
   get key(): string {

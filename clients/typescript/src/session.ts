@@ -500,6 +500,7 @@ export class Session {
     }
     if (ticket.phase === "unlocking" || ticket.phase === "ended") {
       // Only the response to the unlock tells its caller whether the lock was lost.
+      this.unlocks.onLockEvent(ticket, lost, refused);
       return;
     }
     if (granted) {

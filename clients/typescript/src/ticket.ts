@@ -141,7 +141,22 @@ export interface Renewal {
   sentAt: number;
 }
 
-export interface Unlock {
+/** What the server has said about the end of a lock since its unlock began. */
+export interface UnlockReport {
+  /** The reason in the response to the unlock. The client makes one up for the caller if the server has none. */
+  endedBy?: string;
+  /** An event has reported this loss, which can have come while the lease was certain. */
+  earlyLoss?: LockLost;
+}
+
+/** Returns true if a server only ends a lock for this reason after its lease. All requests of this client have the policy `GRACE`. */
+export function comesAfterLease(reason: string | undefined): boolean {
+  return (
+    reason === "EXPIRED" || reason === "MAX_HOLD" || reason === "DISCONNECTED"
+  );
+}
+
+export interface Unlock extends UnlockReport {
   kind: "unlock";
   ticket: Ticket;
   outcome: Outcome | undefined;

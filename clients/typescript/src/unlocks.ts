@@ -5,6 +5,7 @@ import {
   isJob,
   type Outcome,
   type RenewResult,
+  type SessionEvent,
   type UnlockResponse,
 } from "./api.js";
 import {
@@ -14,7 +15,7 @@ import {
   type TicketlockError,
 } from "./errors.js";
 import type { Outbox } from "./outbox.js";
-import type { Ticket, Unlock } from "./ticket.js";
+import { comesAfterLease, type Ticket, type Unlock } from "./ticket.js";
 
 type Report = (ticket: Ticket, error: TicketlockError) => void;
 
@@ -85,8 +86,26 @@ export class Unlocks {
     }
   }
 
+  /**
+   * Records a loss in case the response to the unlock never arrives, or does not know of it. The event `unlocked` proves none, because
+   * the unlock itself causes it, too.
+   */
+  onLockEvent(
+    { unlock, request }: Ticket,
+    lost: SessionEvent["lost"],
+    refused: SessionEvent["refused"],
+  ): void {
+    if (unlock && refused) {
+      unlock.earlyLoss = forgotten(request.key);
+    } else if (unlock && lost && !comesAfterLease(lost.reason)) {
+      const text = `the lock ${request.key} was lost`;
+      unlock.earlyLoss = new LockLost(lost.reason ?? "UNSPECIFIED", text);
+    }
+  }
+
   /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
   onResponse(call: Unlock, response: UnlockResponse): void {
+    call.endedBy = response.endedBy;
     this.onFinished(call.ticket, errorOf(call, response) ?? call.error);
   }
 
@@ -136,6 +155,8 @@ export class Unlocks {
       isDelayed: false,
       overdueAt: Infinity,
       error: undefined,
+      endedBy: undefined,
+      earlyLoss: undefined,
     };
     this.pending.add(ticket.unlock);
     return ticket.unlock;
@@ -159,8 +180,7 @@ function errorOf(
     return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
   }
   if (!isRepeated && releasedBy === "UNKNOWN") {
-    const text = `the server does not know the lock ${key} any more`;
-    return new LockLost("DISCONNECTED", text);
+    return forgotten(key);
   }
   if (!isRepeated) {
     // Servers up to version 0.4 do not say who has released a lock.
@@ -173,6 +193,11 @@ function errorOf(
     return new Unavailable("UNAVAILABLE", text);
   }
   return undefined;
+}
+
+function forgotten(key: string): LockLost {
+  const text = `the server does not know the lock ${key} any more`;
+  return new LockLost("DISCONNECTED", text);
 }
 
 function unlockedByOther(key: string): LockLost {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
-import type { Refused } from "../dist/api.js";
+import type { Refused, SessionEvent, UnlockResponse } from "../dist/api.js";
 import {
   closed,
   fromStatus,
@@ -23,6 +23,7 @@ import {
   type Release,
   type Result,
 } from "../dist/work/ending.js";
+import { Driver } from "./driver.js";
 
 const TABLE = new URL(
   "../../../tests/client_scenarios/services/endings.txt",
@@ -116,7 +117,10 @@ function toReleases(locks: string): Release[] {
   const words = locks === "-" ? [] : locks.split(",");
   const lost = words.find((word) => /^(lost|reentered):/.test(word));
   const firstLoss = lost ? toLoss(lost) : undefined;
-  return words.map((word) => judgeRelease("k", firstLoss, toUnlockError(word)));
+  return words.map((word) => {
+    const endedBy = word.startsWith("late:") ? toLoss(word).reason : undefined;
+    return judgeRelease("k", firstLoss, toUnlockError(word), { endedBy });
+  });
 }
 
 function toUnlockError(word: string): Error | undefined {
@@ -124,6 +128,8 @@ function toUnlockError(word: string): Error | undefined {
   switch (kind) {
     case "held":
       return undefined;
+    case "forgotten":
+      return toLoss("forgotten:DISCONNECTED");
     case "unconfirmed":
       return new Unavailable("UNAVAILABLE", "no answer");
     case "lost":
@@ -186,3 +192,35 @@ for (const row of rows) {
     assert.equal(queuesAgain(ending), meaningOf(row.again, FLAGS));
   });
 }
+
+test("a repeated unlock counts as a loss if the lock can have ended during the work", () => {
+  const unknown = { result: "ALREADY_RELEASED" } as const;
+  const late = { ...unknown, endedBy: "DISCONNECTED" } as const;
+  const cases: [SessionEvent, UnlockResponse, Release["kind"]][] = [
+    [{ unlocked: {} }, unknown, "held"],
+    [{ lost: { reason: "EXPIRED" } }, unknown, "held"],
+    [{ lost: { reason: "REVOKED" } }, unknown, "lost"],
+    [{ refused: { reason: "NOT_HELD" } }, unknown, "lost"],
+    [{ refused: { reason: "NOT_HELD" } }, late, "unconfirmed"],
+    [{}, { result: "NOT_FOUND" }, "lost"],
+  ];
+  for (const [event, unlock, expected] of cases) {
+    const driver = new Driver();
+    const ticket = driver.hold("k");
+    driver.session.unlock(ticket, undefined, driver.now);
+    driver.calls();
+    driver.push(ticket, event);
+    driver.reconnect();
+    driver.answer({ unlock });
+
+    const { notification } = driver.session.notifications.at(-1)!;
+    assert(notification.kind === "unlocked");
+    const release = judgeRelease(
+      "k",
+      undefined,
+      notification.error,
+      ticket.unlock,
+    );
+    assert.equal(release.kind, expected, JSON.stringify([event, unlock]));
+  }
+});

@@ -10,6 +10,7 @@ import {
   WorkInterrupted,
   WorkUnconfirmed,
 } from "../errors.js";
+import { comesAfterLease, type UnlockReport } from "../ticket.js";
 
 /** What the work has returned or thrown, or the error because of which it never began. */
 export type Result<T> =
@@ -43,26 +44,24 @@ export interface Ending<T> {
   readonly workMs: number;
 }
 
-/** If a lease was certain at the end of the work, time can only have ended it later. The time of any other loss is unknown. */
-const LATER_LOSSES = ["EXPIRED", "MAX_HOLD"];
-
 /** `loss` is the first loss of any lock of the run that was known at the end of the work. `unlockError` is missing after a success. */
 export function judgeRelease(
   key: string,
   loss: LockLost | undefined,
-  unlockError?: unknown,
+  unlockError: unknown,
+  { endedBy, earlyLoss }: UnlockReport = {},
 ): Release {
   if (loss) {
     return { kind: "lost", key, loss };
   }
+
+  // The lease was certain at the end of the work, so time can only have ended it later. The time of any other loss is unknown.
+  const reported = unlockError instanceof LockLost ? unlockError : earlyLoss;
+  if (reported && !comesAfterLease(endedBy)) {
+    return { kind: "lost", key, loss: reported };
+  }
   if (unlockError === undefined) {
     return { kind: "held", key };
-  }
-  if (
-    unlockError instanceof LockLost &&
-    !LATER_LOSSES.includes(unlockError.reason)
-  ) {
-    return { kind: "lost", key, loss: unlockError };
   }
   return { kind: "unconfirmed", key, cause: unlockError };
 }

@@ -5,7 +5,7 @@ import { clearTimeout, setTimeout } from "node:timers";
 import { isJob } from "../api.js";
 import { messageWithKey, TicketlockError } from "../errors.js";
 import { Hold } from "../holds.js";
-import type { Lock } from "../lock.js";
+import { UNLOCK_REPORT, type Lock } from "../lock.js";
 import { findHold } from "../tasks.js";
 import type { Request } from "../ticket.js";
 import { judgeRelease, type Release, type Result } from "./ending.js";
@@ -83,10 +83,9 @@ export class LockGroup {
       const { key } = hold.lock;
       const unlock = this.leave(hold, result);
       hold.lock.removeGuard(this.stop);
-      return unlock.then(
-        () => judgeRelease(key, loss),
-        (error: unknown) => judgeRelease(key, loss, error),
-      );
+      const judge = (error?: unknown): Release =>
+        judgeRelease(key, loss, error, hold.lock[UNLOCK_REPORT]);
+      return unlock.then(() => judge(), judge);
     });
   }
 
