@@ -1,20 +1,14 @@
-// The API of the client. It checks arguments, and gives each request to a session of the right partition. It knows nothing of the protocol.
+// The API of the client. It checks arguments, and gives each request to its dispatcher. It knows nothing of the protocol.
 
 import { hostname } from "node:os";
 import { inspect } from "node:util";
 
-import { GET_LOCK, isJob, RENEW, UNLOCK, type Method } from "./api.js";
-import { clock, sleep } from "./clock.js";
-import { dependsOnArrival, type Request } from "./ticket.js";
-import {
-  closed,
-  invalidTtl,
-  isSkip,
-  LockLost,
-  NotAcquired,
-  TicketlockError,
-  Unavailable,
-} from "./errors.js";
+import { GET_LOCK, isJob, RENEW, UNLOCK } from "./api.js";
+import { DEFAULT_TIMEOUT_MS } from "./calls.js";
+import { clock } from "./clock.js";
+import { Dispatcher } from "./dispatcher.js";
+import type { Request } from "./ticket.js";
+import { invalidTtl, isSkip, NotAcquired } from "./errors.js";
 import { Hold } from "./holds.js";
 import {
   addHeaders,
@@ -24,14 +18,7 @@ import {
 } from "./hooks.js";
 import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
-import { beginWork, endsWithin, endWork, keepAlive } from "./liveness.js";
-import {
-  ignoreUnavailable,
-  keptOptions,
-  LEAVE_MS,
-  Lock,
-  newRequestId,
-} from "./lock.js";
+import { ignoreUnavailable, newRequestId, type Lock } from "./lock.js";
 import { Metadata } from "./metadata.js";
 import {
   checkCallback,
@@ -53,8 +40,7 @@ import type {
   WaitMode,
   WithLockOptions,
 } from "./options.js";
-import { Partitions, type Partition } from "./partitions.js";
-import { RETRY_MS } from "./servers.js";
+import { Partitions } from "./partitions.js";
 import {
   checkCredentials,
   listEndpoints,
@@ -63,22 +49,14 @@ import {
   tokenSource,
   type Credentials,
 } from "./settings.js";
-import {
-  currentScope,
-  enclosingKeys,
-  findHold,
-  inScope,
-  Scope,
-} from "./tasks.js";
-import { attempt } from "./work/attempt.js";
-import { Cancellation } from "./work/cancellation.js";
-import { conclude } from "./work/ending.js";
+import { currentScope, findHold, inScope, Scope } from "./tasks.js";
 import { toSortedKeys, type Keys } from "./work/keys.js";
-import { lead } from "./work/leader.js";
-import type { Plan, Wait } from "./work/plan.js";
 
-/** Bound: the partitions that one request tries. Two of them can refer to each other until both know of a move. */
-const HOPS_MAX = 8;
+/**
+ * The key of the only private member of `Client`. A name could clash with one in a subclass of the application, and a field with `#`
+ * would fail in a client that is wrapped in a `Proxy`.
+ */
+const DISPATCHER = Symbol("dispatcher");
 
 /**
  * The settings of a client. Its HTTP proxy only comes from the environment.
@@ -93,7 +71,10 @@ const HOPS_MAX = 8;
 export interface ClientOptions extends Credentials, Hooks {
   /** The name that other users see. Default: host and process id. */
   owner?: string;
-  /** The time without any server after which a waiting request fails with `Unavailable`. A new one fails after at most 5 s. Default: 30 s. */
+  /**
+   * The time without any server after which a waiting request fails with `Unavailable`. A new one fails after at most 5 s, or 15 s if
+   * the lookup of a name is slow. Default: 30 s.
+   */
   timeoutMs?: number;
   /** After `WRONG_PARTITION`, goes to the servers that the error names, and remembers them. Default: false. */
   followPartitions?: boolean;
@@ -118,11 +99,8 @@ export class Client {
   readonly metadata = new Metadata();
   /** Locks that are held or requested. */
   readonly locks = new Set<Lock>();
-  private readonly partitions: Partitions;
-  private readonly followsPartitions: boolean;
-  /** The calls of the safe form that have not ended. */
-  private readonly running = new Set<Cancellation>();
-  private closing: Promise<void> | undefined;
+  /** @internal */
+  private readonly [DISPATCHER]: Dispatcher;
 
   constructor(endpoints?: string | string[] | null, options?: ClientOptions) {
     options = toObject("options", options);
@@ -133,9 +111,12 @@ export class Client {
       options.owner ?? `${hostname()}/${process.pid}`,
     );
     this.timeoutMs =
-      toLimit("timeoutMs", options.timeoutMs ?? 30_000, "INVALID_ARGUMENT") ??
-      Infinity;
-    this.followsPartitions =
+      toLimit(
+        "timeoutMs",
+        options.timeoutMs ?? DEFAULT_TIMEOUT_MS,
+        "INVALID_ARGUMENT",
+      ) ?? Infinity;
+    const followsPartitions =
       toFlag("followPartitions", options.followPartitions) ?? false;
     const token =
       ownTokenSource(options, this.timeoutMs) ??
@@ -147,12 +128,13 @@ export class Client {
       metadata: this.metadata,
       hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0,
     };
-    this.partitions = new Partitions(
+    const partitions = new Partitions(
       urls,
       identity,
       this.owner,
       this.timeoutMs,
     );
+    this[DISPATCHER] = new Dispatcher(this, partitions, followsPartitions);
   }
 
   /**
@@ -179,10 +161,12 @@ export class Client {
   ): Promise<T> {
     try {
       const { options, work } = toRunArguments(second, third);
-      const plan = this.plan([toKey(key)], options, ([lock], signal) =>
-        work(lock!, signal),
+      const plan = this[DISPATCHER].plan(
+        [toKey(key)],
+        options,
+        ([lock], signal) => work(lock!, signal),
       );
-      return this.execute(plan);
+      return this[DISPATCHER].execute(plan);
     } catch (error) {
       return Promise.reject(error);
     }
@@ -204,11 +188,15 @@ export class Client {
     third?: StoppableWork<LocksByKey, T>,
   ): Promise<T> {
     const { options, work } = toRunArguments(second, third);
-    const plan = this.plan(toSortedKeys(keys), options, (locks, signal) => {
-      const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
-      return work(locksByKey, signal);
-    });
-    return this.execute(plan);
+    const plan = this[DISPATCHER].plan(
+      toSortedKeys(keys),
+      options,
+      (locks, signal) => {
+        const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
+        return work(locksByKey, signal);
+      },
+    );
+    return this[DISPATCHER].execute(plan);
   }
 
   /**
@@ -237,17 +225,19 @@ export class Client {
         "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`",
       );
     }
-    const plan = this.plan([toKey(key)], options, ([lock], signal) =>
-      work(lock!, signal),
+    const plan = this[DISPATCHER].plan(
+      [toKey(key)],
+      options,
+      ([lock], signal) => work(lock!, signal),
     );
-    return this.execute({ ...plan, isLeader: true });
+    return this[DISPATCHER].execute({ ...plan, isLeader: true });
   }
 
   /** Waits for a lock. It is renewed until it is released or lost. */
   lock(key: string, options?: LockOptions): Promise<Lock> {
     try {
-      const request = this.checkRequest(key, options, "wait");
-      return this.acquire(request, options ?? {});
+      const request = checkRequest(key, options, "wait");
+      return this[DISPATCHER].acquire(request, options ?? {});
     } catch (error) {
       return Promise.reject(error);
     }
@@ -259,8 +249,8 @@ export class Client {
    */
   async tryLock(key: string, options?: LockOptions): Promise<Lock | null> {
     try {
-      const request = this.checkRequest(key, options, "try");
-      return await this.acquire(request, options ?? {});
+      const request = checkRequest(key, options, "try");
+      return await this[DISPATCHER].acquire(request, options ?? {});
     } catch (error) {
       if (error instanceof NotAcquired && !isSkip(error)) {
         return null;
@@ -288,13 +278,18 @@ export class Client {
     const { options, work } = toArguments(second, third);
     const request = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
-    let hold = isReentrant ? findHold(this, request.key) : undefined;
+    let hold = isReentrant
+      ? findHold(this[DISPATCHER], request.key)
+      : undefined;
     let scope = currentScope();
     if (hold) {
       hold.reenter(request);
     } else {
-      hold = new Hold(await this.acquire(request, options), request);
-      scope = new Scope(this);
+      hold = new Hold(
+        await this[DISPATCHER].acquire(request, options),
+        request,
+      );
+      scope = new Scope(this[DISPATCHER]);
       scope.add(hold);
     }
 
@@ -321,7 +316,7 @@ export class Client {
   /** Returns who holds the key, and who waits for it. */
   async get(key: string): Promise<LockInfo> {
     key = toKey(key);
-    return toLockInfo(await this.call(key, GET_LOCK, { key }));
+    return toLockInfo(await this[DISPATCHER].call(key, GET_LOCK, { key }));
   }
 
   /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
@@ -336,7 +331,9 @@ export class Client {
       ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL"),
     };
     const sentAt = clock();
-    const response = await this.call(item.key, RENEW, { items: [item] });
+    const response = await this[DISPATCHER].call(item.key, RENEW, {
+      items: [item],
+    });
     const result = response.results?.[0];
     if (result?.status === "INVALID_TTL") {
       throw invalidTtl(ttlMs);
@@ -357,7 +354,7 @@ export class Client {
       // With the id, the server gives a repetition the answer to the first attempt.
       unlockId: newRequestId(),
     };
-    const response = await this.call(request.key, UNLOCK, request);
+    const response = await this[DISPATCHER].call(request.key, UNLOCK, request);
     return response.result === "RELEASED";
   }
 
@@ -366,23 +363,7 @@ export class Client {
    * stop, and keeps its lock until it ends. If it still runs after those 5 s, its lock is left to the end of its lease.
    */
   close(): Promise<void> {
-    // Order: a listener of a signal finds the client closed.
-    this.closing ??= Promise.resolve().then(async () => {
-      const connections = this.partitions.all.flatMap(
-        (partition) => partition.connections,
-      );
-      const emptied = connections.map((connection) => connection.emptied());
-      const ended = [...this.running].map((call) => call.disposed());
-      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
-      this.locks.forEach((lock) => lock.leaveToLease());
-      this.partitions.all.forEach((partition) => partition.close());
-    });
-    // Order: a nested call learns of the closing before its enclosing work cancels it.
-    for (const cancellation of [...this.running].reverse()) {
-      cancellation.onClientClosed();
-    }
-    this.locks.forEach((lock) => lock.onClientClosed());
-    return this.closing;
+    return this[DISPATCHER].close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -394,7 +375,7 @@ export class Client {
     return {
       owner: this.owner,
       timeoutMs: this.timeoutMs,
-      endpoints: this.partitions.first.servers.endpoints,
+      endpoints: this[DISPATCHER].partitions.first.servers.endpoints,
     };
   }
 
@@ -402,152 +383,20 @@ export class Client {
   [inspect.custom](): object {
     return this.toJSON();
   }
+}
 
-  private checkRequest(
-    key: string,
-    options: WithLockOptions | undefined,
-    waitMode: WaitMode,
-  ): Request {
-    options = toObject("options", options);
-    if (options.reentrant) {
-      throw new TypeError(
-        "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
-      );
-    }
-    return toRequest(toKey(key), options, clock(), waitMode);
+function checkRequest(
+  key: string,
+  options: WithLockOptions | undefined,
+  waitMode: WaitMode,
+): Request {
+  options = toObject("options", options);
+  if (options.reentrant) {
+    throw new TypeError(
+      "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
+    );
   }
-
-  /** Checks and copies the options of the safe form. */
-  private plan<T>(
-    keys: string[],
-    options: WithLockOptions,
-    work: Plan<T>["work"],
-  ): Plan<T> {
-    const now = clock();
-    const requests = keys.map((key) => toRequest(key, options, now, "wait"));
-    for (const request of requests) {
-      request.isForWork = true;
-    }
-    const isReentrant = toFlag("reentrant", options.reentrant) ?? false;
-    if (this.closing) {
-      throw closed();
-    }
-    return {
-      client: this,
-      requests,
-      signal: options.signal,
-      callbacks: { ...keptOptions(options), signal: undefined },
-      isReentrant,
-      isLeader: false,
-      work,
-    };
-  }
-
-  /** Makes a call of the safe form. Until it has its result, `close` can find it, and the process stays alive. */
-  private async execute<T>(plan: Plan<T>): Promise<T> {
-    const cancellation = new Cancellation(plan.signal);
-    this.running.add(cancellation);
-    beginWork();
-    try {
-      const run = plan.isLeader ? lead : attempt;
-      return conclude(await run(plan, cancellation));
-    } finally {
-      endWork();
-      this.running.delete(cancellation);
-      cancellation.dispose();
-    }
-  }
-
-  /** @internal Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  async acquire(
-    request: Request,
-    options: LockOptions,
-    wait?: Wait,
-  ): Promise<Lock> {
-    const { key } = request;
-    const scope = wait?.scope ?? currentScope();
-    findHold(this, key)?.warnOfWait(request);
-    let hops = 0;
-    for (;;) {
-      if (this.closing) {
-        throw closed();
-      }
-      options.signal?.throwIfAborted();
-      wait?.throwIfTold();
-      if (scope && request.waitEnd > -Infinity) {
-        const keys = enclosingKeys(this, scope);
-        // An empty list would promise that the task holds nothing, but the locks of `lock` and `tryLock` are in no scope.
-        request.message.enclosing = keys.length > 0 ? { keys } : undefined;
-      }
-      const partition = this.partitions.find(key);
-      try {
-        const requested = new Lock(
-          this,
-          partition.connection(),
-          request,
-          options,
-        );
-        if (wait) {
-          wait.requested = requested;
-        }
-        const lock = await requested.granted;
-        if (lock) {
-          return lock;
-        }
-      } catch (error) {
-        // If the program was too busy to take its grant in time, it queues again.
-        const wasTooBusy =
-          error instanceof LockLost && error.reason === "NOT_ACKED";
-        if (wasTooBusy && !dependsOnArrival(request)) {
-          continue;
-        }
-        const signal = wait?.signal ?? options.signal;
-        await this.follow(key, partition, error, hops, signal);
-        hops += 1;
-      }
-    }
-  }
-
-  /** Makes a call outside of a session, in the partition of the key. */
-  private async call<Request, Response>(
-    key: string,
-    method: Method<Request, Response>,
-    request: Request,
-  ): Promise<Response> {
-    for (let hops = 0; ; hops++) {
-      const partition = this.partitions.find(key);
-      try {
-        return await keepAlive(partition.calls.call(method, request));
-      } catch (error) {
-        await this.follow(key, partition, error, hops);
-      }
-    }
-  }
-
-  /** Throws the error, unless the request can continue in another partition. */
-  private async follow(
-    key: string,
-    from: Partition,
-    error: unknown,
-    hops: number,
-    signal?: AbortSignal,
-  ): Promise<void> {
-    if (
-      !this.followsPartitions ||
-      !(error instanceof TicketlockError) ||
-      error.reason !== "WRONG_PARTITION" ||
-      hops >= HOPS_MAX
-    ) {
-      throw error;
-    }
-    if (this.closing) {
-      throw new Unavailable("UNAVAILABLE", "the client is closed");
-    }
-    this.partitions.follow(key, from, error);
-    if (hops > 0) {
-      await keepAlive(sleep(RETRY_MS, signal));
-    }
-  }
+  return toRequest(toKey(key), options, clock(), waitMode);
 }
 
 /** Checks the arguments after the key, of which the options can be left out. */
