@@ -8,8 +8,10 @@ if sys.argv[-1].endswith("greenlets"):
     monkey.patch_all()
 
 import asyncio
+import contextlib
 import multiprocessing
 import os
+import socket
 import threading
 from collections.abc import Callable
 
@@ -153,6 +155,33 @@ def greenlets() -> None:
     stop_one_greenlet()
     fork_in_work()
     fork()
+
+
+def hanging_lookup() -> None:
+    """The child does not join the lookup of its parent, which would never end."""
+    getaddrinfo = socket.getaddrinfo
+    has_begun = threading.Event()
+
+    def hang(*_: object, **__: object) -> None:
+        has_begun.set()
+        threading.Event().wait()
+
+    socket.getaddrinfo = hang
+    endpoint = os.environ["TICKETLOCK_ENDPOINT"].replace("127.0.0.1", "localhost")
+    parent_lock.unlock()
+    # After 10 s, the child would start a lookup in any case.
+    with ticketlock.Client(endpoint, timeout=7) as named:
+        with contextlib.suppress(ticketlock.NotAcquired):
+            named.lock("k", cancel=has_begun)
+        if not (child := os.fork()):
+            socket.getaddrinfo = getaddrinfo
+            named.get("k")
+            sys.exit()
+        assert os.waitpid(child, 0)[1] == 0
+
+
+def hanging_lookup_with_greenlets() -> None:
+    hanging_lookup()
 
 
 def orphan_with_greenlets() -> None:

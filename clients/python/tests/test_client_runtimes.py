@@ -89,9 +89,15 @@ class RuntimeTest(TestCase):
 
         with (
             mock.patch("socket.getaddrinfo", resolve_slowly),
-            ticketlock.Client(self.server.grpc) as client,
+            ticketlock.Client(
+                self.server.grpc.replace("127.0.0.1", "localhost")
+            ) as client,
         ):
             self.assertFalse(client.get("k").holders)
+
+    def test_a_hanging_lookup_blocks_neither_a_child_nor_the_exit(self) -> None:
+        self.check("hanging_lookup")
+        self.check("hanging_lookup_with_greenlets")
 
     def test_gevent(self) -> None:
         self.check("greenlets")

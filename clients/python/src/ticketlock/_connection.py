@@ -17,11 +17,12 @@ from urllib.parse import SplitResult
 
 from ticketlock import _process
 from ticketlock._grpc import Channel, Displaced
-from ticketlock._link import Link
+from ticketlock._link import OTHER_STORE, Link
 from ticketlock._loops import Loop, Task, Timer
+from ticketlock._names import PROMPT_SECONDS, unfinished_text
 from ticketlock._process import clock
 from ticketlock._requests import RETRY_SECONDS
-from ticketlock._servers import Servers
+from ticketlock._servers import Failure, Servers
 from ticketlock._session import STEP_SECONDS, Session
 from ticketlock._settings import Settings
 from ticketlock._stalls import Stalls
@@ -111,6 +112,17 @@ class Connection:
         if self._timer:
             self._timer.cancel()
 
+    def with_lookup(self, text: str) -> str:
+        """Completes a message if the search for a server waits for a lookup.
+
+        Any thread may call this.
+        """
+        host = self.servers.resolver.unfinished()
+        if not host or self.session.requests.is_welcomed:
+            return text
+        addition = unfinished_text(host)
+        return text if addition in text else f"{text}; {addition}"
+
     def on_link_progress(self, link: Link) -> None:
         self._read_responses(link)
         self._step()
@@ -128,7 +140,7 @@ class Connection:
             if isinstance(response, Error):
                 response = self._explain(response)
             if link is self._main and stream == self._stream:
-                self._on_session_response(response, now)
+                self._on_session_response(link, response, now)
             elif call_id := link.calls.pop(stream, None):
                 self._on_unary_response(link, call_id, response, now)
         if self._main and self.session.requests.failure:
@@ -145,17 +157,26 @@ class Connection:
         return error
 
     def _on_session_response(
-        self, response: _messages.Message | Error, now: float
+        self, link: Link, response: _messages.Message | Error, now: float
     ) -> None:
         if isinstance(response, Error):
+            if response.reason == "NOT_ACTIVE":
+                self.servers.standby_seconds = now - link.started
             # If a proxy ends a stream that has worked, the address is probably still
             # the right one.
             is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
             has_worked = self.session.requests.is_welcomed
             self._fail_session(response, keeps_server=has_worked and is_from_proxy)
-        else:
-            self._ping_at = now + _PING_SECONDS
-            self.session.on_message(cast("_messages.SessionResponse", response), now)
+            return
+
+        message = cast("_messages.SessionResponse", response)
+        if not self.session.requests.is_welcomed and message.HasField("welcome"):
+            # A proxy can pass the link's own check to another server than the session.
+            if not link.accepts_store(message.welcome.store_id):
+                return self._fail_session(link.error(OTHER_STORE))
+            self.servers.set_store_id(message.welcome.store_id)
+        self._ping_at = now + _PING_SECONDS
+        self.session.on_message(message, now)
 
     def _on_unary_response(
         self, link: Link, call_id: int, response: _messages.Message | Error, now: float
@@ -183,13 +204,17 @@ class Connection:
         # A stall can also begin during this step, which sets the next timer.
         self.stalls.expect_turn(now, now)
         self.session.tick(now)
+        requests = self.session.requests
+        resolver = self.servers.resolver
+        if not requests.is_welcomed and resolver.unfinished(PROMPT_SECONDS):
+            requests.awaited_lookup_at = requests.run_time
         for link in self._links:
-            if (
-                link.silent_since is not None
-                and self.session.requests.run_time - link.silent_since
-                > _SILENCE_SECONDS
-            ):
-                self._on_silence(link)
+            if link.is_looking_up():
+                link.silent_since = None
+            elif link.silent_since is not None:
+                patience = min(_SILENCE_SECONDS, link.patience(now))
+                if requests.run_time - link.silent_since > patience:
+                    self._on_silence(link)
         if self._main and self._main.silent_since is not None:
             self.session.test_server(self._main.silent_since)
         self._step()
@@ -199,6 +224,8 @@ class Connection:
         text = f"{link.endpoint.netloc} does not respond"
         if link is self._main and not self._stream and link.has_room():
             text = LATE_TOKEN
+        else:
+            link.record_timeout()
         self._fail_link(link, Unavailable("DEADLINE_EXCEEDED", text))
 
     def _step(self) -> None:
@@ -360,7 +387,7 @@ class Connection:
             self._fail_session(error)
         elif link is self._spare:
             self._spare = None
-            self._spare_servers.fail_over(error, now)
+            self._spare_servers.fail_over(error, now, link.failure())
             # The calls that have waited for this link pause before their next attempt,
             # and fail after their timeout.
             while not link.is_used and self.session.has_unary():
@@ -369,6 +396,7 @@ class Connection:
 
     def _fail_session(self, error: Error, *, keeps_server: bool = False) -> None:
         """The next step closes the links, unless they have unary calls."""
+        failure = self._main.failure() if self._main else Failure.ERROR
         if self._main and self._main.channel:
             self._main.channel.http.cancel(self._stream)
         self._main = None
@@ -378,5 +406,10 @@ class Connection:
         if keeps_server:
             self.servers.keep()
         else:
-            self.servers.fail_over(error, clock())
+            self.servers.fail_over(error, clock(), failure)
+
+        if self.session.requests.is_welcomed:
+            self.servers.begin_search()
+        elif isinstance(error, Unavailable):
+            error = error._with_message(self.with_lookup(error._message))
         self.session.on_stream_lost(error, clock())

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import functools
+import math
 import socket
 import ssl
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
-from ticketlock import _remedies, _sockets
+from ticketlock import _api, _remedies, _sockets
 from ticketlock._grpc import Channel
 from ticketlock._loops import Loop, Wire
-from ticketlock._servers import Servers
+from ticketlock._process import clock
+from ticketlock._servers import Failure, Servers
 from ticketlock._settings import Settings
 from ticketlock._threads import start_thread
-from ticketlock.errors import Unavailable
+from ticketlock.errors import Error, Unavailable
+
+if TYPE_CHECKING:
+    from ticketlock import _messages
+
+OTHER_STORE = "the last known address belongs to a server with another store"
 
 
 class LinkOwner(Protocol):
@@ -24,7 +31,11 @@ class LinkOwner(Protocol):
 
 
 class Link:
-    """Starts to connect to the current one of `servers`."""
+    """Starts to connect to the current one of `servers`.
+
+    At a remembered address, it has no room for calls until the server has shown the known
+    store id. It asks with `GetServerInfo`, which a standby answers, too.
+    """
 
     def __init__(
         self, loop: Loop, settings: Settings, servers: Servers, owner: LinkOwner
@@ -38,11 +49,15 @@ class Link:
         self.is_used = False
         # The run time since which the peer has owed a response.
         self.silent_since: float | None = None
+        self.started = clock()
         self._loop = loop
+        self._servers = servers
         self._settings = settings
-        self._attempt = _sockets.Attempt(
-            self.endpoint, servers.tried, settings.prefers_proxy
-        )
+        self._attempt = _sockets.Attempt(servers, settings.prefers_proxy)
+        self._needs_store_id = False
+        self._has_asked_store_id = False
+        self._has_received = False
+        self._has_timed_out = False
         # The peer has spoken HTTP/2.
         self._has_worked = False
         self._owner = owner
@@ -54,7 +69,21 @@ class Link:
             loop.call_soon(functools.partial(self.on_closed, error))
 
     def has_room(self) -> bool:
-        return self.channel is not None and self.channel.http.has_room()
+        if not self.channel or self._needs_store_id:
+            return False
+        return self.channel.http.has_room()
+
+    def accepts_store(self, store_id: bytes) -> bool:
+        return self._attempt.required_store_id in (b"", store_id)
+
+    def is_looking_up(self) -> bool:
+        return self._attempt.is_looking_up
+
+    def patience(self, now: float) -> float:
+        """Returns a shorter limit for the silence of a server that probably hangs."""
+        if self._has_received:
+            return math.inf
+        return self._servers.patience(self._attempt.target, now)
 
     def is_draining(self) -> bool:
         return self.channel is not None and self.channel.http.is_draining
@@ -74,6 +103,17 @@ class Link:
         if not self._has_worked:
             self._attempt.record(has_worked=False)
 
+    def record_timeout(self) -> None:
+        self._has_timed_out = True
+        self._servers.suspect(self._attempt.target, clock())
+
+    def failure(self) -> Failure:
+        if self._has_timed_out:
+            return Failure.TIMEOUT
+        if self._attempt.lacks_address and not self.channel:
+            return Failure.UNFINISHED_LOOKUP
+        return Failure.ERROR
+
     def error(self, cause: object) -> Unavailable:
         text = f"{self.endpoint.netloc}: {cause}"
         if self.channel and self.channel.http.goaway:
@@ -85,6 +125,7 @@ class Link:
     def on_data(self, data: bytes) -> None:
         if self._is_closed or not self.channel:
             return
+        self._has_received = True
         channel = self.channel
         awaited_ping = channel.http.awaits_ping
         try:
@@ -99,12 +140,34 @@ class Link:
             self.silent_since = None
         if channel.http.is_draining and not self.is_used:
             return self.on_closed(None)
+        if self._needs_store_id and (problem := self._check_store(channel)):
+            return self.on_closed(ConnectionError(problem))
         self._owner.on_link_progress(self)
 
     def on_closed(self, error: Exception | None) -> None:
         if not self._is_closed:
+            if isinstance(error, TimeoutError):
+                self.record_timeout()
             cause = error or "the connection was closed"
             self._owner.on_link_broken(self, self.error(cause))
+
+    def _check_store(self, channel: Channel) -> str | None:
+        """Takes the next step of the check, and returns why it has failed."""
+        if not self._has_asked_store_id and channel.http.has_room():
+            self._has_asked_store_id = True
+            stream = channel.start("GetServerInfo", self._settings.headers())
+            channel.send(stream, _api.GetServerInfoRequest(), is_last=True)
+        if not channel.responses:
+            return None
+
+        _, response = channel.responses.popleft()
+        if isinstance(response, Error):
+            return f"the server at the last known address shows no store id: {response}"
+        info = cast("_messages.GetServerInfoResponse", response)
+        if not self.accepts_store(info.store_id):
+            return OTHER_STORE
+        self._needs_store_id = False
+        return None
 
     def _remedy(self, cause: object) -> str | None:
         """Only a peer that was reached, but has never spoken HTTP/2, needs one."""
@@ -136,6 +199,7 @@ class Link:
     ) -> None:
         if self._is_closed:
             return connection.close()
+        self._needs_store_id = bool(self._attempt.required_store_id)
         self._wire = self._loop.attach(connection, self)
         try:
             self.channel = Channel(self.endpoint, tls)

@@ -197,6 +197,10 @@ class Claim:
         loss = LockLost("EXPIRED", f"the lock {self.options.key} has ended")
         return self.hold.explain(loss) if self.hold and not self.is_stopped else loss
 
+    def with_lookup(self, text: str) -> str:
+        """Completes a message if the request waits for a lookup. Any thread may call this."""
+        return self.hold.connection.with_lookup(text) if self.hold else text
+
     def notice_end(self) -> None:
         """The program reads that the lock is not held. Any thread may call this."""
         hold = self.hold
@@ -248,8 +252,10 @@ class Claim:
             own.claims.append(self)
             self.on_granted(own.ticket)
         else:
-            self.hold = Hold(self, caller)
-            self.hold.send()
+            # Order: another thread that sees the hold also sees its connection.
+            hold = Hold(self, caller)
+            hold.send()
+            self.hold = hold
 
     def unlock(self, outcome: _messages.Outcome | None, done: Done[bool]) -> None:
         """The result is false if the claim had stopped before."""

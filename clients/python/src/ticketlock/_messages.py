@@ -259,6 +259,10 @@ class RenewResponse(Message, Protocol):
     results: Sequence[RenewResult]
 
 
+class GetServerInfoResponse(Message, Protocol):
+    store_id: bytes
+
+
 class GetLockResponse(Message, Protocol):
     lock: LockInfo
 

@@ -41,6 +41,9 @@ _CONNECT_SECONDS = 5.0
 _EXTRA_SECONDS = 3.0
 # The same for a server that keeps its stream alive.
 _OWED_SECONDS = 5.0
+# Slow lookups can suspend `_CONNECT_SECONDS` and `_EXTRA_SECONDS` until a request has had
+# no server for this time. A standby and the server that it names can each need 5 s.
+_LOOKUP_SECONDS = 11.5
 # The room in a request for the keys of its enclosing locks.
 _ENCLOSING_BYTES_MAX = 6 * 1024
 # Unlike the default generator, this one does not depend on a seed of the application.
@@ -59,6 +62,8 @@ class Requests:
     ) -> None:
         # The time in which the client could run, while it was waiting for a server.
         self.run_time = 0.0
+        # The last run time at which the search for a server waited for a slow lookup.
+        self.awaited_lookup_at = -math.inf
         # True if the server has accepted the present stream.
         self.is_welcomed = False
         # Set from the failure of a server until the next `Welcome`.
@@ -625,11 +630,14 @@ class Requests:
             ticket.unserved_since = self.run_time
             return False
         unserved = self.run_time - ticket.unserved_since
+        if unserved >= self._timeout:
+            return True
+
+        if unserved < _LOOKUP_SECONDS:
+            unserved = min(unserved, self.run_time - self.awaited_lookup_at)
         if now >= ticket.wait_end + _EXTRA_SECONDS and unserved >= _EXTRA_SECONDS:
             return True
-        if ticket.was_served:
-            return unserved >= self._timeout
-        return unserved >= min(self._timeout, _CONNECT_SECONDS)
+        return not ticket.was_served and unserved >= _CONNECT_SECONDS
 
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:

@@ -8,15 +8,30 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import enum
+import math
 from collections.abc import Sequence
 from urllib.parse import SplitResult
 
+from ticketlock._names import Resolver
 from ticketlock._settings import Settings
 from ticketlock.errors import Error
 
 # The address that a standby names may be unreachable from here. After a failure, it is
 # ignored for this time.
 _IGNORE_SECONDS = 5.0
+# For this time after a timeout, a server is suspected of hanging.
+_SUSPECT_SECONDS = 10.0
+# Such a server may need this much longer than its standby for its first bytes.
+_SUSPECT_PATIENCE_SECONDS = 0.5
+
+
+class Failure(enum.Enum):
+    """How an attempt has failed."""
+
+    ERROR = enum.auto()
+    TIMEOUT = enum.auto()
+    UNFINISHED_LOOKUP = enum.auto()
 
 
 class Servers:
@@ -24,7 +39,7 @@ class Servers:
 
     def __init__(self, settings: Settings, endpoints: Sequence[SplitResult]) -> None:
         self._settings = settings
-        self._endpoints = endpoints
+        self.endpoints = tuple(endpoints)
         self._index = 0
         # The active server according to a standby.
         self._advertised: SplitResult | None = None
@@ -34,15 +49,49 @@ class Servers:
         # The IP addresses that have been tried since the last orderly end of a stream,
         # the latest one last.
         self.tried: dict[object, None] = {}
+        self.resolver = Resolver(settings.names)
+        # The time in which a standby has answered in the present search.
+        self.standby_seconds = math.inf
+        # The targets of attempts that have timed out, with the end of their suspicion.
+        self._suspects: dict[object, float] = {}
 
     def current(self) -> SplitResult:
-        return self._advertised or self._endpoints[self._index]
+        return self._advertised or self.endpoints[self._index]
+
+    def store_id(self) -> bytes:
+        """Empty until one of these servers has welcomed a session of the client."""
+        return self._settings.store_ids.get(self.endpoints, b"")
+
+    def set_store_id(self, store_id: bytes) -> None:
+        self._settings.store_ids[self.endpoints] = store_id
+
+    def begin_search(self) -> None:
+        """Makes the addresses so far count as remembered."""
+        self.resolver = Resolver(self._settings.names)
+        self.standby_seconds = math.inf
+
+    def suspect(self, target: object, now: float) -> None:
+        """Records a timeout. A suspicion is never extended, so that a server which is
+        only slow gets a whole wait again.
+        """
+        self._suspects = {it: end for it, end in self._suspects.items() if now < end}
+        if target:
+            self._suspects.setdefault(target, now + _SUSPECT_SECONDS)
+
+    def patience(self, target: object, now: float) -> float:
+        """Returns the time for the first bytes. It only has a limit if the target has
+        just timed out, and a standby may be about to take over.
+        """
+        if now < self._suspects.get(target, -math.inf):
+            return self.standby_seconds + _SUSPECT_PATIENCE_SECONDS
+        return math.inf
 
     def branch(self) -> Servers:
         """Returns a copy for further connections, which begins with the same server."""
         branch = copy.copy(self)
         branch.tried = dict(self.tried)
         branch.keep()
+        branch.begin_search()
         return branch
 
     def keep(self) -> None:
@@ -50,14 +99,20 @@ class Servers:
         if self.tried:
             self.tried = {address: None for address in list(self.tried)[:-1]}
 
-    def fail_over(self, error: Error, now: float) -> None:
+    def fail_over(
+        self, error: Error, now: float, failure: Failure = Failure.ERROR
+    ) -> None:
         if self._advertised:
-            self._ignored = self._advertised
-            self._ignored_until = now + _IGNORE_SECONDS
+            if failure is not Failure.UNFINISHED_LOOKUP:
+                self._ignored = self._advertised
+                self._ignored_until = now + _IGNORE_SECONDS
+            if failure is Failure.TIMEOUT:
+                # The next endpoint can be the same server, so the standby comes first.
+                self._index = (self._index - 1) % len(self.endpoints)
             self._advertised = None
             return
         source = self.current()
-        self._index = (self._index + 1) % len(self._endpoints)
+        self._index = (self._index + 1) % len(self.endpoints)
         named = error.metadata.get("active_server")
         if error.reason == "NOT_ACTIVE" and named:
             with contextlib.suppress(ValueError):

@@ -20,6 +20,7 @@ from urllib.parse import SplitResult, urlsplit
 import certifi
 
 from ticketlock import _fallback, _headers
+from ticketlock._names import Names
 
 File = str | Path | None
 Token = str | bytes | None
@@ -80,6 +81,9 @@ class Settings:
         self.endpoints = list(dict.fromkeys(map(self.parse, listed)))
         # For each endpoint, whether the next connection tries the proxy first.
         self.prefers_proxy: dict[SplitResult, bool] = {}
+        self.names = Names()
+        # For the endpoints of each partition, the store id of the latest `Welcome`.
+        self.store_ids: dict[tuple[SplitResult, ...], bytes] = {}
         inherited = _variable("TICKETLOCK_TOKEN_FILE")
         if inherited and may_inherit_file and not self._token:
             self._inherit_token_file(inherited)

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from urllib.parse import SplitResult
 
 from ticketlock._headers import USER_AGENT
+from ticketlock._names import AddressInfo, UnfinishedLookup
 from ticketlock._proxies import Proxy, ways_to
+from ticketlock._servers import Servers
 
-# An entry of `getaddrinfo`: family, kind, protocol, canonical name and address.
-_AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
 # The time for all addresses of a host together, and the minimum for each. A silent one
 # must leave time for the next.
 _CONNECT_SECONDS = 2.0
@@ -22,35 +22,45 @@ _OPTIONAL_PROXY_SECONDS = 1.0
 # A socket with a timeout of 0 would not block.
 _TIMEOUT_MIN_SECONDS = 0.01
 _PROXY_RESPONSE_BYTES_MAX = 64 * 1024
-# An attempt can time out during a slow lookup, so the result is cached for its retries.
-_SLOW_SECONDS = 1.0
-_CACHE_SECONDS = 10.0
-_slow_lookups: dict[SplitResult, tuple[float, Sequence[_AddressInfo]]] = {}
 
 
 class Attempt:
-    """One attempt to connect, on all ways to an endpoint.
+    """One attempt to connect, on all ways to the current one of `servers`.
 
-    A server that hangs still accepts connections. So the addresses in `tried` come
-    last, and each one that this attempt uses is added to its end.
+    A server that hangs still accepts connections. So the addresses in `servers.tried`
+    come last, and each one that this attempt uses is added to its end.
 
     `prefers_proxy` says for each endpoint of the client which way comes first.
     """
 
     def __init__(
-        self,
-        endpoint: SplitResult,
-        tried: dict[object, None],
-        prefers_proxy: dict[SplitResult, bool],
+        self, servers: Servers, prefers_proxy: dict[SplitResult, bool]
     ) -> None:
-        self._endpoint = endpoint
-        self._tried = tried
+        # The socket address that is being tried, or the endpoint behind a proxy.
+        self.target: object = None
+        # Set if that address is only remembered: the server has to show this store id.
+        self.required_store_id = b""
+        # The wait for a lookup has a limit of its own, and says nothing about a server.
+        self.is_looking_up = False
+        # A way was left untried, because its lookup had not finished.
+        self.lacks_address = False
+        self._endpoint = servers.current()
+        self._others = [it for it in servers.endpoints if it != self._endpoint]
+        self._tried = servers.tried
+        self._resolver = servers.resolver
+        self._store_id = servers.store_id()
         self._prefers_proxy = prefers_proxy
         # The present way. `None` is the direct one.
         self._proxy: Proxy | None = None
 
     def connect(self, on_next_way: Callable[[], object]) -> socket.socket:
         """Blocks until one of the ways has led to a connection."""
+        # After a take-over, a holder may have no time for a slow lookup.
+        for other in self._others:
+            first_proxy, *_ = ways_to(other)
+            if not first_proxy:
+                self._resolver.prepare(other)
+
         ways = ways_to(self._endpoint)
         if ways == [None]:
             return self._connect(self._endpoint)
@@ -91,17 +101,18 @@ class Attempt:
 
     def _connect(self, peer: SplitResult, *, is_hurried: bool = False) -> socket.socket:
         seconds = _OPTIONAL_PROXY_SECONDS if is_hurried else _CONNECT_SECONDS
+        addresses = self._resolve(peer, seconds)
         deadline = time.monotonic() + seconds
-        addresses = _resolve(peer)
         ranks = {address: rank for rank, address in enumerate(list(self._tried))}
 
-        def rank_of(address_info: _AddressInfo) -> int:
+        def rank_of(address_info: AddressInfo) -> int:
             *_, address = address_info
             return ranks.get(address, -1)
 
         for family, kind, protocol, _, address in sorted(addresses, key=rank_of):
             self._tried.pop(address, None)
             self._tried[address] = None
+            self.target = self._endpoint if self._proxy else address
             try:
                 with contextlib.ExitStack() as on_error:
                     connection = on_error.enter_context(
@@ -127,6 +138,20 @@ class Attempt:
                     break
         raise last_error
 
+    def _resolve(self, peer: SplitResult, seconds: float) -> Sequence[AddressInfo]:
+        self.is_looking_up = True
+        try:
+            addresses = self._resolver.resolve(
+                peer, seconds, may_remember=bool(self._store_id)
+            )
+        except UnfinishedLookup:
+            self.lacks_address = True
+            raise
+        finally:
+            self.is_looking_up = False
+        self.required_store_id = self._store_id if addresses.is_remembered else b""
+        return addresses.infos
+
     def _open_tunnel(self, connection: socket.socket, proxy: Proxy) -> None:
         _, _, target = self._endpoint.netloc.rpartition("@")
         request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
@@ -142,18 +167,6 @@ class Attempt:
             raise ConnectionError(
                 f"the proxy {proxy.url().hostname} refuses with status {status!r}; {advice}"
             )
-
-
-def _resolve(peer: SplitResult) -> Sequence[_AddressInfo]:
-    started = time.monotonic()
-    cached_until, addresses = _slow_lookups.get(peer, (started, []))
-    if started >= cached_until:
-        addresses = socket.getaddrinfo(
-            peer.hostname, peer.port or 80, type=socket.SOCK_STREAM
-        )
-        if time.monotonic() > started + _SLOW_SECONDS:
-            _slow_lookups[peer] = time.monotonic() + _CACHE_SECONDS, addresses
-    return addresses
 
 
 def _read_status(connection: socket.socket) -> str:

@@ -137,10 +137,7 @@ class Acquisition:
         if len(self._plan.claims) == 1:
             return error
         key = claim.options.key[:_KEY_LENGTH_MAX]
-        named = type(error)(error.reason, f'{error._message} (for the key "{key}")')
-        named.metadata = error.metadata
-        named.retry_after = error.retry_after
-        return named
+        return error._with_message(f'{error._message} (for the key "{key}")')
 
 
 class Working:
@@ -276,14 +273,15 @@ def _refusal(cause: Cause, claim: Claim) -> Exception:
     text = f"the wait for {key} was cancelled"
     if cause is Cause.ENCLOSING_STOPPED:
         text += ", because the enclosing work was told to stop"
-    return NotAcquired("CANCELLED", text)
+    return NotAcquired("CANCELLED", claim.with_lookup(text))
 
 
 def _timeout(claim: Claim) -> Error:
     text = f"the lock {claim.options.key} was not acquired within the timeout"
     if claim.hold and (outage := claim.hold.connection.session.requests.outage):
-        return Unavailable(outage.reason, f"{text}: {outage._message}")
+        text += f": {outage._message}"
+        return Unavailable(outage.reason, claim.with_lookup(text))
     ticket = claim.hold.ticket if claim.hold else None
     if ticket and not ticket.token and (freeze := ticket.wait_details.freeze):
         text += because_of(freeze)
-    return NotAcquired("WAIT_TIMEOUT", text)
+    return NotAcquired("WAIT_TIMEOUT", claim.with_lookup(text))

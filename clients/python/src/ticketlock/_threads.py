@@ -1,5 +1,5 @@
 """The threads of the clients: the event loop of a blocking client, one for its
-callbacks, and short ones that connect.
+callbacks, and short ones that look up names and connect.
 
 With gevent, they are greenlets. The loop does not use asyncio, which would then look
 like the running loop of the application's thread.

@@ -82,7 +82,11 @@ class Client:
     those in TICKETLOCK_ENDPOINT.
 
     `timeout` is the time without any server after which a waiting request fails with
-    `Unavailable`. A new request fails after at most 5 s.
+    `Unavailable`. A new request fails after at most 5 s, or 15 s while the lookup of a
+    server's name has not finished.
+
+    If a later lookup is slow or fails, the client uses the last addresses of that name,
+    provided that the server there has the same store.
 
     `ca` is a PEM file with the authorities to trust; `cert` and `cert_key` are PEM
     files for servers that require a certificate. Without `ca` and TICKETLOCK_CA, the

@@ -387,9 +387,8 @@ class Client:
             result = Result(claim.sessions, claim.acquire, caller)
             while cancel and not result.is_ready():
                 if cancel.is_set():
-                    raise NotAcquired(
-                        "CANCELLED", f"the wait for {claim.options.key} was cancelled"
-                    )
+                    text = f"the wait for {claim.options.key} was cancelled"
+                    raise NotAcquired("CANCELLED", claim.with_lookup(text))
                 result.wait(POLL_SECONDS)
             return Lock(claim, result.get())
         except BaseException:

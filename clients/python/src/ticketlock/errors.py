@@ -30,6 +30,11 @@ class Error(Exception):
             self.metadata, self.retry_after = details.metadata, details.retry_after
         return self
 
+    def _with_message(self, message: str) -> Error:
+        """Returns a copy with another message."""
+        details = _api.ErrorDetails(self.reason, self.metadata, self.retry_after)
+        return type(self)(self.reason, message)._with_details(details)
+
     def _is_retryable(self) -> bool:
         """True if the same request can succeed later."""
         # The same message would be too large again.

@@ -1,0 +1,218 @@
+"""Looks up host names, so that a slow name server only delays the first connection.
+
+A lookup has a thread of its own, and outlives the attempt to connect that has begun it.
+While it is slow or fails, attempts get the addresses of the last answer. Such a
+*remembered* address may belong to another server by now, so `_link` checks its store.
+
+Any thread may call the methods.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import math
+import socket
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+from urllib.parse import SplitResult
+
+from ticketlock import _process
+from ticketlock._process import clock
+from ticketlock._threads import start_thread
+
+# An entry of `getaddrinfo`: family, kind, protocol, canonical name and address.
+AddressInfo = tuple[int, int, int, str, tuple[object, ...]]
+# An answer within this time from the start of its lookup is always awaited, because a
+# failover can change the address.
+PROMPT_SECONDS = 0.25
+# A lookup of this age may hang, so it no longer prevents another one.
+_LOOKUP_SECONDS = 10.0
+# A search can try other servers for this time before it uses a new answer.
+_FRESH_SECONDS = 10.0
+# FreeBSD lacks the second code.
+_NO_SUCH_NAME = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+
+
+class Addresses(NamedTuple):
+    infos: Sequence[AddressInfo]
+    is_remembered: bool
+
+
+class UnfinishedLookup(OSError):
+    """There is no usable address yet, but the lookup goes on."""
+
+
+def unfinished_text(host: str) -> str:
+    return f"the lookup of {host} has not finished"
+
+
+class Names:
+    """The names of one client. A forked child starts afresh, because it lacks the threads
+    of the running lookups.
+    """
+
+    def __init__(self) -> None:
+        self._names: dict[tuple[_process.Process, str], _Name] = {}
+
+    def get(self, host: str) -> _Name:
+        return self._names.setdefault((_process.current(), host), _Name(host))
+
+
+class Resolver:
+    """Supplies the addresses for one search for a server, and tells which are fresh."""
+
+    def __init__(self, names: Names) -> None:
+        self._names = names
+        self._started = clock()
+        # The hosts that this search has needed.
+        self._needed: dict[str, _Name] = {}
+        # The answer with which it has last tried each peer.
+        self._used: dict[SplitResult, _Lookup] = {}
+
+    def prepare(self, peer: SplitResult) -> None:
+        """Starts the first lookup for a peer that a later attempt may need."""
+        host = str(peer.hostname)
+        if _is_address(host):
+            return
+        name = self._names.get(host)
+        # The present attempt must not fail if there is no thread for this lookup.
+        with name.changed, contextlib.suppress(RuntimeError):
+            if not name.answer:
+                name.join_lookup(peer.port or 80)
+
+    def resolve(
+        self, peer: SplitResult, seconds: float, *, may_remember: bool
+    ) -> Addresses:
+        """Blocks for at most `seconds` from the start of the lookup."""
+        host = str(peer.hostname)
+        port = peer.port or 80
+        if _is_address(host):
+            return Addresses(_getaddrinfo(host, port), is_remembered=False)
+        name = self._names.get(host)
+        self._needed[host] = name
+
+        with name.changed:
+            lookup = name.join_lookup(port)
+            name.changed.wait_for(lookup.has_ended, lookup.time_left(PROMPT_SECONDS))
+            while not (addresses := self._take(name.answer, peer, may_remember)):
+                if lookup.has_ended():
+                    raise OSError(f"the lookup of {host} has failed: {name.problem}")
+                if not (time_left := lookup.time_left(seconds)):
+                    raise name.unfinished()
+                name.changed.wait(time_left)
+        return addresses
+
+    def unfinished(self, seconds: float = 0.0) -> str | None:
+        """Returns a needed host whose lookup has been running for at least `seconds`."""
+        for host, name in self._needed.copy().items():
+            lookup = name.latest
+            if lookup and not lookup.has_ended() and not lookup.time_left(seconds):
+                return host
+        return None
+
+    def _take(
+        self, answer: _Lookup | None, peer: SplitResult, may_remember: bool
+    ) -> Addresses | None:
+        """Returns `None` unless the answer has addresses that the attempt may use."""
+        if not answer or not answer.infos:
+            return None
+        age = clock() - answer.ended
+        is_new = answer.ended >= self._started and self._used.get(peer) is not answer
+        self._used[peer] = answer
+        infos = answer.with_port(peer.port or 80)
+
+        if is_new and age < _FRESH_SECONDS:
+            return Addresses(infos, is_remembered=False)
+        if may_remember:
+            return Addresses(infos, is_remembered=True)
+        # The attempts of a first connection share a slow answer. It has to outlast an
+        # equally slow lookup of the server that a standby names.
+        duration = answer.ended - answer.started
+        if age < min(2 * duration, _FRESH_SECONDS):
+            return Addresses(infos, is_remembered=False)
+        return None
+
+
+@dataclass(eq=False)
+class _Lookup:
+    port: int
+    started: float
+    ended: float = math.inf
+    infos: Sequence[AddressInfo] = ()
+
+    def has_ended(self) -> bool:
+        return self.ended < math.inf
+
+    def time_left(self, seconds: float) -> float:
+        """Returns what is left of a time that counts from the start."""
+        return max(0.0, self.started + seconds - clock())
+
+    def with_port(self, port: int) -> Sequence[AddressInfo]:
+        if port == self.port:
+            return self.infos
+        return [
+            (family, kind, protocol, name, (address, port, *rest))
+            for family, kind, protocol, name, (address, _, *rest) in self.infos
+        ]
+
+
+class _Name:
+    def __init__(self, host: str) -> None:
+        # Protects the fields, and reports the end of each lookup.
+        self.changed = threading.Condition()
+        self.latest: _Lookup | None = None
+        # The newest lookup with a definite result. After "no such name", it is empty.
+        self.answer: _Lookup | None = None
+        # Why the last lookup has failed.
+        self.problem: str | None = None
+        self._host = host
+
+    def join_lookup(self, port: int) -> _Lookup:
+        """Returns the running lookup, or starts one. The caller holds `changed`."""
+        latest = self.latest
+        if latest and not latest.has_ended() and latest.time_left(_LOOKUP_SECONDS):
+            return latest
+        lookup = _Lookup(port, started=clock())
+        start_thread(lambda: self._run(lookup), daemon=True)
+        self.latest = lookup
+        return lookup
+
+    def unfinished(self) -> UnfinishedLookup:
+        text = unfinished_text(self._host)
+        if self.problem:
+            text += f", and the previous one has failed: {self.problem}"
+        return UnfinishedLookup(text)
+
+    def _run(self, lookup: _Lookup) -> None:
+        problem = None
+        is_definite = True
+        try:
+            lookup.infos = _getaddrinfo(self._host, lookup.port)
+        except Exception as error:
+            problem = str(error)
+            is_definite = (
+                isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME
+            )
+
+        with self.changed:
+            lookup.ended = clock()
+            if not self.answer or self.answer.started <= lookup.started:
+                self.problem = problem
+                if is_definite:
+                    self.answer = lookup
+            self.changed.notify_all()
+
+
+def _getaddrinfo(host: str, port: int) -> Sequence[AddressInfo]:
+    return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
