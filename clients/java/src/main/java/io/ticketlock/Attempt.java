@@ -22,8 +22,17 @@ final class Attempt {
 
   Route route = Route.DIRECT;
 
-  /** The source of the addresses, or null. */
+  /** The lookup for which the present route still waits, or null. */
   HostLookup lookup;
+
+  /** The start of that wait, on the {@link Clock}. */
+  long lookupJoinedAt;
+
+  /**
+   * Why the addresses are only remembered ones, until their server has shown the known store.
+   * Otherwise null.
+   */
+  String lookupProblem;
 
   /** The run time at which the next route replaces a proxy that has not opened the tunnel. */
   long tunnelDeadline = Clock.NEVER;

@@ -105,7 +105,7 @@ final class Claim {
   /** Returns why the request has no server, if that is known, or null. Any thread may call this. */
   TicketlockException outage() {
     Connection connection = hold == null ? null : hold.connection;
-    return connection == null ? null : connection.session.outage;
+    return connection == null ? null : connection.session.outage();
   }
 
   /**

@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.LinkedHashMap;
@@ -31,6 +32,8 @@ public final class ClientOptions {
    * this instead of failing.
    */
   static final String IGNORED = "a variable is ignored: ";
+
+  private static final int HOST_NAME_BYTES_MAX = 256;
 
   String owner = hostName() + "/" + ProcessHandle.current().pid();
   String token = variable("TICKETLOCK_TOKEN");
@@ -142,8 +145,8 @@ public final class ClientOptions {
 
   /**
    * The time without any server after which a waiting request fails with {@link
-   * UnavailableException}. A new request fails after at most 5 s. Only the time in which the
-   * program can run counts. Default: 30 s.
+   * UnavailableException}. A new request fails after at most 5 s, or 12 s if it has to wait for the
+   * lookup of a name. Only the time in which the program can run counts. Default: 30 s.
    */
   public ClientOptions timeout(Duration timeout) {
     if (required("timeout", timeout).isNegative()) {
@@ -182,6 +185,11 @@ public final class ClientOptions {
   }
 
   private static String hostName() {
+    try (InputStream input = new FileInputStream("/proc/sys/kernel/hostname")) {
+      return new String(input.readNBytes(HOST_NAME_BYTES_MAX), StandardCharsets.UTF_8).strip();
+    } catch (IOException ignored) {
+      // Only Linux has this file. Java's own way also looks the name up, which can be slow.
+    }
     try {
       return InetAddress.getLocalHost().getHostName();
     } catch (UnknownHostException error) {

@@ -1,15 +1,14 @@
 package io.ticketlock;
 
+import io.ticketlock.AddressSearch.Verdict;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
-import java.util.function.Consumer;
 
 /**
  * Runs a session on a stream, and replaces the stream if it fails or stays silent. It knows nothing
@@ -41,12 +40,10 @@ final class Connection implements Transport.Listener {
   final Servers servers;
   private final Loop loop;
   private final Settings settings;
+  private final AddressSearch search;
 
   /** Null between two attempts to connect. */
   private Attempt attempt;
-
-  /** Changes with each route and each attempt, so that late results of earlier ones are ignored. */
-  private long stage;
 
   private Transport transport;
   private long retryAt;
@@ -64,10 +61,16 @@ final class Connection implements Transport.Listener {
   /** The run time since which the server has owed a response. */
   private long silentSince = Clock.NEVER;
 
-  Connection(Loop loop, Settings settings, List<Endpoint> endpoints, Session session) {
+  Connection(
+      Loop loop,
+      Settings settings,
+      List<Endpoint> endpoints,
+      Session session,
+      AddressSearch search) {
     this.loop = loop;
     this.settings = settings;
     this.session = session;
+    this.search = search;
     servers = new Servers(settings, endpoints);
   }
 
@@ -78,7 +81,9 @@ final class Connection implements Transport.Listener {
   long step() {
     long now = Clock.now();
     session.tick(now);
+    checkLookup(now);
     checkSilence();
+    session.setLookupDelay(session.isWelcomed() ? null : search.delay);
     if (session.isWelcomed() && now >= tokenCheckAt) {
       tokenCheckAt = now + TOKEN_NANOS;
       if (settings.token.function == null) {
@@ -136,6 +141,14 @@ final class Connection implements Transport.Listener {
 
   @Override
   public void onMessage(SessionResponse message) {
+    // Order: at a welcome, the session sends its calls, or declares the locks of another store
+    // lost.
+    if (attempt.lookupProblem != null && !session.isKnownStore(message.getWelcome())) {
+      fail(unavailable("UNAVAILABLE", "the server has another store"), false);
+      return;
+    }
+    attempt.lookupProblem = null;
+
     silentSince = Clock.NEVER;
     session.onMessage(message, Clock.now());
     if (session.failure() != null) {
@@ -187,15 +200,20 @@ final class Connection implements Transport.Listener {
     } else if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
       // If the proxy is only slow, it has more time as the last route of the next attempt.
       settings.proxies.prefer(servers.current(), Route.DIRECT);
-      failRoute(new UnavailableException("DEADLINE_EXCEEDED", "the proxy does not respond"));
+      failRoute(timeoutError("the proxy does not respond"));
     } else if (silentSince != Clock.NEVER && session.runTime() - silentSince > SILENCE_NANOS) {
       String problem = "the server does not respond";
       if (attempt.isConnected) {
         fail(unavailable("DEADLINE_EXCEEDED", problem), false);
       } else {
-        failRoute(new UnavailableException("DEADLINE_EXCEEDED", problem));
+        failRoute(timeoutError(problem));
       }
     }
+  }
+
+  private UnavailableException timeoutError(String problem) {
+    String text = attempt.lookup == null ? problem : attempt.lookup.problem();
+    return new UnavailableException("DEADLINE_EXCEEDED", text);
   }
 
   private void send(long now) {
@@ -302,45 +320,20 @@ final class Connection implements Transport.Listener {
     transport = null;
   }
 
+  /** The application's code can block, so another thread asks for the routes. */
   private void findRoutes() {
+    Attempt started = attempt;
     Endpoint endpoint = servers.current();
-    inBackground(
-        () -> settings.proxies.routes(endpoint),
-        routes -> {
-          attempt.routes.addAll(routes);
-          startRoute();
-        });
-  }
-
-  /** Looks up the addresses of the next route. Only a proxy resolves the name behind it. */
-  private void startRoute() {
-    Route route = attempt.routes.remove();
-    attempt.route = route;
-    if (!route.problem().isEmpty()) {
-      failRoute(new UnavailableException("UNAVAILABLE", route.problem()));
-      return;
-    }
-    if (!route.isDirect() && !attempt.routes.isEmpty()) {
-      attempt.tunnelDeadline = session.runTime() + TUNNEL_NANOS;
-    }
-    Endpoint peer = route.isDirect() ? servers.current() : route.proxy();
-    attempt.lookup = servers.lookup(peer.host());
-    inBackground(
-        attempt.lookup.next(peer.port()),
-        addresses -> {
-          attempt.addresses.addAll(servers.inOrder(addresses));
-          open();
-        });
-  }
-
-  /** Runs work that blocks in another thread. If it throws, the route fails. */
-  private <T> void inBackground(Callable<T> work, Consumer<T> next) {
-    long started = stage;
     Runnable task =
         () -> {
           try {
-            T result = work.call();
-            postIfCurrent(started, () -> next.accept(result));
+            List<Route> routes = settings.proxies.routes(endpoint);
+            postIfCurrent(
+                started,
+                () -> {
+                  attempt.routes.addAll(routes);
+                  startRoute();
+                });
           } catch (Exception error) {
             String problem = Objects.requireNonNullElse(error.getMessage(), error.toString());
             postIfCurrent(
@@ -350,17 +343,62 @@ final class Connection implements Transport.Listener {
     Loop.daemon(task, "ticketlock-lookup").start();
   }
 
-  private void postIfCurrent(long started, Runnable task) {
+  private void postIfCurrent(Attempt started, Runnable task) {
     loop.post(
         () -> {
-          if (stage != started) {
-            return;
+          if (attempt == started) {
+            task.run();
           }
-          if (attempt.lookup != null) {
-            attempt.lookup.onAnswered();
-          }
-          task.run();
         });
+  }
+
+  /** Asks for the addresses of the next route. {@link #checkLookup} continues. */
+  private void startRoute() {
+    Route route = attempt.routes.remove();
+    attempt.route = route;
+    attempt.lookup = null;
+    attempt.lookupProblem = null;
+    if (!route.problem().isEmpty()) {
+      failRoute(new UnavailableException("UNAVAILABLE", route.problem()));
+      return;
+    }
+    limitTunnel();
+    attempt.lookupJoinedAt = Clock.now();
+    attempt.lookup = search.lookUp(route.peer(servers.current()));
+  }
+
+  private void limitTunnel() {
+    if (!attempt.route.isDirect() && !attempt.routes.isEmpty()) {
+      attempt.tunnelDeadline = session.runTime() + TUNNEL_NANOS;
+    }
+  }
+
+  private void checkLookup(long now) {
+    if (attempt == null || attempt.lookup == null) {
+      return;
+    }
+    HostLookup lookup = attempt.lookup;
+    Verdict verdict = search.judge(servers.current(), attempt, session.knowsStore(), now);
+    if (verdict == Verdict.WAIT) {
+      if (lookup.isSlow(now) && servers.hasResolvedReferral()) {
+        fail(unavailable("DEADLINE_EXCEEDED", lookup.problem()), false);
+      }
+      return;
+    }
+
+    attempt.lookup = null;
+    if (verdict == Verdict.FAILED) {
+      failRoute(new UnavailableException("UNAVAILABLE", lookup.problem()));
+      return;
+    }
+
+    if (verdict == Verdict.REMEMBERED) {
+      attempt.lookupProblem = lookup.problem();
+    }
+    int port = attempt.route.peer(servers.current()).port();
+    attempt.addresses.addAll(servers.inOrder(lookup.addresses(port)));
+    limitTunnel();
+    open();
   }
 
   /** Connects to the next address of the route. */
@@ -395,19 +433,30 @@ final class Connection implements Transport.Listener {
       fail(all, false);
       return;
     }
-    distrustAddresses();
     closeTransport();
     attempt.addresses.clear();
     attempt.tunnelDeadline = Clock.NEVER;
     startRoute();
   }
 
-  private void fail(TicketlockException error, boolean keepsServer) {
+  private void fail(TicketlockException cause, boolean keepsServer) {
+    TicketlockException error = cause;
+    if (attempt.lookupProblem != null) {
+      // The server may be a stranger, so neither its refusal nor its referral counts.
+      String reason = cause instanceof UnavailableException ? cause.reason() : "UNAVAILABLE";
+      error =
+          new UnavailableException(
+              reason, attempt.lookupProblem + "; at the last address: " + cause.text());
+    }
+
+    if (session.isWelcomed()) {
+      search.restart(Clock.now());
+      servers.forgetReferral();
+    }
     if (keepsServer) {
       servers.keep();
     } else {
-      distrustAddresses();
-      servers.failOver(error, Clock.now());
+      servers.failOver(error, attempt.lookup, Clock.now());
     }
     loseStream(error);
   }
@@ -416,13 +465,6 @@ final class Connection implements Transport.Listener {
     disconnect();
     session.onStreamLost(error, Clock.now());
     runNotifications();
-  }
-
-  private void distrustAddresses() {
-    if (attempt.lookup != null) {
-      attempt.lookup.onFailure(Clock.now());
-      attempt.lookup = null;
-    }
   }
 
   private void disconnect() {
@@ -436,7 +478,6 @@ final class Connection implements Transport.Listener {
     }
     transport = null;
     hasOldToken = false;
-    stage++;
     silentSince = Clock.NEVER;
   }
 

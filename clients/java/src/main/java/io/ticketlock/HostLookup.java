@@ -1,121 +1,118 @@
 package io.ticketlock;
 
-import io.grpc.netty.shaded.io.netty.resolver.HostsFileEntriesProvider;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.UnknownHostException;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.List;
-import java.util.Locale;
-import java.util.concurrent.Callable;
+import java.util.Objects;
 import java.util.concurrent.TimeUnit;
+import java.util.regex.Pattern;
 
 /**
- * Finds the addresses of one host, also if they have just changed. Only the loop may use the
- * methods.
- *
- * <p>The JVM caches an address for 30 s, which is a whole lease, and only has a setting for the
- * whole application. Its cache tells capitals from small letters, but DNS does not. So after a
- * failure, this class asks for another spelling of the name, such as {@code LoCks.example}.
+ * The last addresses of one host, and its running lookup. All connections of a client share them,
+ * and a lookup outlives the attempt that has begun it. Only the loop may use the methods, and times
+ * are those of the {@link Clock}.
  */
 final class HostLookup {
-  /** A spelling does not return within this time, so that the JVM has forgotten it. */
-  private static final long CYCLE_NANOS = TimeUnit.SECONDS.toNanos(32);
+  /** An answer within this time wins over the last addresses, which a failover can have changed. */
+  private static final long PROMPT_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
 
-  /** The minimum time for each spelling, which limits the requests to the DNS server. */
-  private static final long SPELLING_NANOS = TimeUnit.SECONDS.toNanos(1);
+  /** A lookup of this age no longer prevents the next one. */
+  private static final long REPLACE_NANOS = TimeUnit.SECONDS.toNanos(10);
 
-  /** Limits the entries in a cache that never forgets to 1,024. */
-  private static final int VARIED_LETTERS_MAX = 10;
+  /** When the last answer has arrived, or 0. */
+  long answeredAt;
 
+  private final Loop loop;
   private final String host;
-  private String spelling;
-  private boolean usesSpelling;
+  private final Resolver resolver;
+  private List<InetAddress> addresses = List.of();
 
-  /** The latest lookup has ended before its attempt to connect has failed. */
-  private boolean isAnswered;
+  /** Why the last lookup has failed. */
+  private String failure = "";
 
-  HostLookup(String host) {
+  /** The start of the newest lookup, as long as that runs. */
+  private long runningSince = Clock.NEVER;
+
+  /** The start of the lookup that has last set or discarded the addresses. */
+  private long knownAsOf;
+
+  HostLookup(Loop loop, String host) {
+    this.loop = loop;
     this.host = host;
+    resolver = new Resolver(host);
   }
 
-  /** Returns the next lookup, which blocks, and can run in any thread. */
-  Callable<List<InetSocketAddress>> next(int port) {
-    String name = usesSpelling ? spelling : host;
-    isAnswered = false;
-    return () -> {
-      List<InetSocketAddress> addresses = new ArrayList<>();
-      for (InetAddress found : resolve(name)) {
-        // gRPC refuses an address that remembers a name with an underscore.
-        addresses.add(new InetSocketAddress(found.getHostAddress(), port));
-      }
-      return addresses;
-    };
-  }
-
-  void onAnswered() {
-    isAnswered = true;
-  }
-
-  /**
-   * A slow lookup keeps its spelling, so that a later attempt finds the result in the cache. Until
-   * then, every second attempt uses what the JVM remembers for the host.
-   */
-  void onFailure(long now) {
-    if (usesSpelling && !isAnswered) {
-      usesSpelling = false;
-      return;
+  /** Starts a lookup unless a recent one runs. The loop makes a step after each result. */
+  void refresh(long now) {
+    if (!isRunning() || now - runningSince > REPLACE_NANOS) {
+      boolean isFirst = answeredAt == 0;
+      Loop.daemon(() -> lookUp(now, isFirst), "ticketlock-lookup").start();
+      runningSince = now;
     }
-    if (usesSpelling || spelling == null) {
-      spelling = spellingAt(now);
-    }
-    usesSpelling = true;
   }
 
-  /** The spelling depends on the time, so all connections of a program share their lookups. */
-  private String spellingAt(long now) {
-    if (host.startsWith("[") || host.equalsIgnoreCase("localhost")) {
-      return host;
-    }
-    long letters = host.chars().filter(Character::isLetter).count();
-    long spellings = 1L << Math.min(letters, VARIED_LETTERS_MAX);
-    long nanosEach = Math.max(SPELLING_NANOS, CYCLE_NANOS / spellings);
-    // Each bit of this number says whether one letter is a capital.
-    long capitals = now / nanosEach % spellings;
-    StringBuilder name = new StringBuilder();
-    for (char next : host.toCharArray()) {
-      if (Character.isLetter(next)) {
-        name.append(capitals % 2 == 1 ? Character.toUpperCase(next) : next);
-        capitals /= 2;
-      } else {
-        name.append(next);
-      }
-    }
-    return name.toString();
+  boolean isRunning() {
+    return runningSince != Clock.NEVER;
   }
 
-  private List<InetAddress> resolve(String name) throws UnknownHostException {
-    if (!name.equals(host)) {
-      try {
-        List<InetAddress> found = List.of(InetAddress.getAllByName(name));
-        if (agreesWithHostsFile(found)) {
-          return found;
-        }
-      } catch (UnknownHostException ignored) {
-        // The JVM may still remember the host, or the resolver needs the exact spelling.
-      }
-    }
-    return List.of(InetAddress.getAllByName(host));
+  boolean isSlow(long now) {
+    return !resolver.isFixed && isRunning() && now - runningSince >= PROMPT_NANOS;
   }
 
-  /** The resolver of Alpine only finds the exact spelling in /etc/hosts, and asks DNS otherwise. */
-  private boolean agreesWithHostsFile(List<InetAddress> found) {
-    HostsFileEntriesProvider file = HostsFileEntriesProvider.parser().parseSilently();
-    String name = host.toLowerCase(Locale.ROOT);
-    List<InetAddress> listed = new ArrayList<>();
-    listed.addAll(file.ipv4Entries().getOrDefault(name, List.of()));
-    listed.addAll(file.ipv6Entries().getOrDefault(name, List.of()));
-    return listed.isEmpty() || !Collections.disjoint(listed, found);
+  boolean hasAddresses() {
+    return !addresses.isEmpty();
+  }
+
+  List<InetSocketAddress> addresses(int port) {
+    List<InetSocketAddress> result = new ArrayList<>();
+    for (InetAddress address : addresses) {
+      // gRPC refuses an address that remembers a name with an underscore.
+      result.add(new InetSocketAddress(address.getHostAddress(), port));
+    }
+    return result;
+  }
+
+  /** Says why an attempt has no new answer. */
+  String problem() {
+    return "the lookup of "
+        + host
+        + (isRunning() ? " has not finished" : " has failed: " + failure);
+  }
+
+  /** Runs in a thread of its own. */
+  private void lookUp(long started, boolean isFirst) {
+    try {
+      List<InetAddress> found = resolver.resolve(isFirst);
+      loop.post(() -> onAnswer(started, found));
+    } catch (UnknownHostException | RuntimeException error) {
+      loop.post(() -> onFailure(started, error));
+    }
+  }
+
+  private void onAnswer(long started, List<InetAddress> found) {
+    if (started >= knownAsOf) {
+      knownAsOf = started;
+      addresses = found;
+      answeredAt = Clock.now();
+      onEnded(started);
+    }
+  }
+
+  private void onFailure(long started, Exception error) {
+    String text = Objects.requireNonNullElse(error.getMessage(), error.toString());
+    failure = text.replaceFirst("(?i)^" + Pattern.quote(host) + ": ", "");
+    if (Resolver.isNoSuchName(error)) {
+      onAnswer(started, List.of());
+    } else {
+      onEnded(started);
+    }
+  }
+
+  private void onEnded(long started) {
+    if (started == runningSince) {
+      runningSince = Clock.NEVER;
+    }
   }
 }

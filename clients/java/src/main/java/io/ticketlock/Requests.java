@@ -27,6 +27,13 @@ final class Requests {
   static final long RETRY_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
   static final String NO_RESPONSE = "no server has responded in time";
 
+  /**
+   * Until a request has had no server for this time, its waits for lookups only count against the
+   * client's timeout. That is enough for two lookups of 5 s: of a standby, and of the active
+   * server.
+   */
+  private static final long LOOKUPS_NANOS = TimeUnit.SECONDS.toNanos(12);
+
   /** The maximum time until the first server responds to a request. */
   private static final long CONNECT_NANOS = TimeUnit.SECONDS.toNanos(5);
 
@@ -51,6 +58,12 @@ final class Requests {
   /** The time in which the client could run, as far as it was waiting for a server. */
   long runTime;
 
+  /** Set while a slow lookup keeps the session from a server. Any thread may read it. */
+  volatile UnavailableException lookupDelay;
+
+  /** The part of the run time with such a delay. */
+  private long lookupTime;
+
   boolean isWelcomed;
 
   /** From the welcome. */
@@ -72,12 +85,20 @@ final class Requests {
     this.timeout = timeout;
   }
 
+  void addRunTime(long nanos) {
+    runTime += nanos;
+    if (lookupDelay != null) {
+      lookupTime += nanos;
+    }
+  }
+
   /** Starts a request that no server knows. */
   void lock(Ticket ticket) {
     tickets.add(ticket);
     ticket.requestId = ids.next();
     ticket.mayExist = false;
     ticket.unservedSince = isWelcomed ? Clock.NEVER : runTime;
+    ticket.lookupTimeBefore = lookupTime;
     if (isWelcomed) {
       outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
     }
@@ -245,11 +266,23 @@ final class Requests {
   boolean isOutOfPatience(Ticket ticket, long now) {
     if (ticket.unservedSince == Clock.NEVER) {
       ticket.unservedSince = runTime;
+      ticket.lookupTimeBefore = lookupTime;
       return false;
     }
     long unserved = runTime - ticket.unservedSince;
+    if (unserved >= timeout) {
+      return true;
+    }
+
+    if (hasTimeForLookups(ticket)) {
+      unserved -= lookupTime - ticket.lookupTimeBefore;
+    }
     boolean isOver = now - EXTRA_NANOS >= ticket.waitEnd && unserved >= EXTRA_NANOS;
-    return isOver || unserved >= (ticket.wasServed ? timeout : Math.min(timeout, CONNECT_NANOS));
+    return isOver || !ticket.wasServed && unserved >= CONNECT_NANOS;
+  }
+
+  boolean hasTimeForLookups(Ticket ticket) {
+    return runTime - ticket.unservedSince < LOOKUPS_NANOS;
   }
 
   void failRequest(Ticket ticket, TicketlockException error, long now) {

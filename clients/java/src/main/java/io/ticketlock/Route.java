@@ -29,6 +29,11 @@ record Route(Endpoint proxy, String authorization, String problem) {
     return equals(DIRECT);
   }
 
+  /** Returns the host to which the client connects. Only a proxy resolves the name behind it. */
+  Endpoint peer(Endpoint server) {
+    return proxy == null ? server : proxy;
+  }
+
   /** Names the route in errors, without the login. */
   @Override
   public String toString() {

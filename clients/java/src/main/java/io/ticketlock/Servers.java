@@ -3,9 +3,7 @@ package io.ticketlock;
 import java.net.InetSocketAddress;
 import java.util.ArrayList;
 import java.util.Comparator;
-import java.util.HashMap;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -28,7 +26,6 @@ final class Servers {
   /** The IP addresses that have been tried, the latest one last. */
   private final List<InetSocketAddress> tried = new ArrayList<>();
 
-  private final Map<String, HostLookup> lookups = new HashMap<>();
   private int index;
 
   /** The active server according to a standby. */
@@ -37,13 +34,12 @@ final class Servers {
   private Endpoint ignored;
   private long ignoredUntil;
 
+  /** Set if the ignored server has only failed because this lookup had not finished. */
+  private HostLookup ignoredLookup;
+
   Servers(Settings settings, List<Endpoint> endpoints) {
     this.settings = settings;
     this.endpoints = endpoints;
-  }
-
-  HostLookup lookup(String host) {
-    return lookups.computeIfAbsent(host, HostLookup::new);
   }
 
   Endpoint current() {
@@ -70,15 +66,36 @@ final class Servers {
     tried.remove(tried.size() - 1);
   }
 
-  void failOver(TicketlockException error, long now) {
+  /** True if a referral can be followed now, because its slow lookup has ended. */
+  boolean hasResolvedReferral() {
+    return advertised == null && ignoredLookup != null && !ignoredLookup.isRunning();
+  }
+
+  /** A referral from before the last welcome is out of date. */
+  void forgetReferral() {
+    ignoredLookup = null;
+  }
+
+  /** {@code unfinished} is the lookup for which the attempt has waited in vain, or null. */
+  void failOver(TicketlockException error, HostLookup unfinished, long now) {
     if (advertised != null) {
       ignored = advertised;
       ignoredUntil = now + IGNORE_NANOS;
+      ignoredLookup = unfinished;
       advertised = null;
+      if (unfinished == null && error.reason().equals("DEADLINE_EXCEEDED")) {
+        // The next endpoint can be the same silent server, and the standby may have taken over.
+        index = Math.floorMod(index - 1, endpoints.size());
+      }
       return;
     }
+
     Endpoint source = current();
     index = (index + 1) % endpoints.size();
+    if (hasResolvedReferral()) {
+      advertised = ignored;
+      return;
+    }
     String named = error.metadata().getOrDefault("active_server", "");
     if (error.reason().equals("NOT_ACTIVE") && !named.isEmpty()) {
       try {

@@ -63,8 +63,8 @@ final class Session {
   /** The layer above runs these when the machine has finished a step. */
   final Queue<Runnable> notifications = new ArrayDeque<>();
 
-  /** Why the last stream has failed, until the next welcome. Any thread may read it. */
-  volatile TicketlockException outage;
+  /** Why the last stream has failed, until the next welcome. */
+  private volatile TicketlockException outage;
 
   final Outbox outbox = new Outbox();
   private final Leases leases = new Leases();
@@ -143,9 +143,32 @@ final class Session {
     requests.close(error);
   }
 
-  /** Assumes the limit of another session with the same servers, until the first welcome. */
-  void copyLimitFrom(Session other) {
+  /**
+   * Assumes the limit and the store of another session with the same servers, until the first
+   * welcome.
+   */
+  void learnFrom(Session other) {
     requests.ticketsMax = other.requests.ticketsMax;
+    storeId = other.storeId;
+  }
+
+  boolean knowsStore() {
+    return !storeId.isEmpty();
+  }
+
+  boolean isKnownStore(Welcome welcome) {
+    return storeId.equals(welcome.getStoreId());
+  }
+
+  /** Reports the error of a slow lookup that keeps the session from a server, or null. */
+  void setLookupDelay(UnavailableException delay) {
+    requests.lookupDelay = delay;
+  }
+
+  /** Returns why the session has no server, if that is known, or null. Any thread may call this. */
+  TicketlockException outage() {
+    TicketlockException delay = requests.lookupDelay;
+    return delay == null ? outage : delay;
   }
 
   /** True if the limits of the server allow another ticket. */
@@ -198,7 +221,7 @@ final class Session {
 
   void tick(long now) {
     measureStall(now);
-    requests.runTime += Math.min(now - lastTick, STEP_MAX_NANOS);
+    requests.addRunTime(Math.min(now - lastTick, STEP_MAX_NANOS));
     lastTick = now;
     for (Ticket ticket : leases.unconfirmed(now)) {
       doubtOrGiveUp(ticket, now);
@@ -405,7 +428,7 @@ final class Session {
   }
 
   private void onWelcome(Welcome welcome) {
-    boolean isNewStore = !storeId.isEmpty() && !storeId.equals(welcome.getStoreId());
+    boolean isNewStore = knowsStore() && !isKnownStore(welcome);
     requests.isWelcomed = true;
     outage = null;
     storeId = welcome.getStoreId();

@@ -52,6 +52,7 @@ final class Sessions {
   private final Settings settings;
   private final Map<List<Endpoint>, List<Connection>> byEndpoints = new HashMap<>();
   private final List<Connection> connections = new ArrayList<>();
+  private final Map<String, HostLookup> lookups = new HashMap<>();
   private boolean isReleasing;
 
   Sessions(Settings settings) {
@@ -125,11 +126,15 @@ final class Sessions {
         return connection;
       }
     }
-    Connection added =
-        new Connection(loop, settings, endpoints, new Session(settings.owner, settings.timeout));
-    if (!existing.isEmpty()) {
-      added.session.copyLimitFrom(existing.get(0).session);
+
+    Session session = new Session(settings.owner, settings.timeout);
+    AddressSearch search = new AddressSearch(loop, lookups);
+    if (existing.isEmpty()) {
+      search.prefetch(endpoints.subList(1, endpoints.size()), settings.proxies);
+    } else {
+      session.learnFrom(existing.get(0).session);
     }
+    Connection added = new Connection(loop, settings, endpoints, session, search);
     existing.add(added);
     connections.add(added);
     return added;

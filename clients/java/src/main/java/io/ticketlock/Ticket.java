@@ -100,6 +100,9 @@ final class Ticket {
   /** The run time since which the request has had no server. */
   long unservedSince = Clock.NEVER;
 
+  /** The session's time with slow lookups at that moment. */
+  long lookupTimeBefore;
+
   /** For how long the present stream has owed the end of the wait. */
   final Stopwatch unanswered = new Stopwatch();
 

@@ -52,6 +52,19 @@ final class Watchdog {
       searchRequests(now);
       searchCalls();
       isDiskWorking = false;
+    } else if (requests.lookupDelay != null) {
+      searchUnserved(now);
+    }
+  }
+
+  /** The time for lookups can end in the middle of an attempt to connect. */
+  private void searchUnserved(long now) {
+    for (Ticket ticket : List.copyOf(requests.tickets)) {
+      if (ticket.phase == Phase.WAITING
+          && !requests.hasTimeForLookups(ticket)
+          && requests.isOutOfPatience(ticket, now)) {
+        requests.failRequest(ticket, requests.lookupDelay, now);
+      }
     }
   }
 

@@ -253,7 +253,7 @@ class ConnectionsIT extends WithServers {
             .build();
     Settings settings = new Settings(endpoints, options);
     Servers servers = new Servers(settings, settings.endpoints);
-    servers.failOver(TicketlockException.fromSession(error), 0);
+    servers.failOver(TicketlockException.fromSession(error), null, 0);
     return servers.current().equals(Endpoint.parse(named));
   }
 

@@ -326,6 +326,19 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aNewRequestHasTwelveSecondsForSlowLookups() {
+    session.onStreamLost(BROKEN, now);
+    request("k", new LockOptions().waitTimeout(Duration.ZERO));
+    session.setLookupDelay(new UnavailableException("DEADLINE_EXCEEDED", "slow"));
+    runFor(seconds(11));
+    session.onStreamLost(BROKEN, now);
+    assertEquals(List.of(), events());
+
+    runFor(seconds(2));
+    assertEquals(List.of("k answer DEADLINE_EXCEEDED"), events());
+  }
+
+  @Test
   void aLossDuringAnUnlockIsKept() {
     Ticket ticket = hold("k", new LockOptions());
     session.unlock(ticket, null, now);
