@@ -211,7 +211,9 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 	case *pb.SessionEvent_Unlocked:
 		s.lose(t, t.unlockedByOther())
 	case *pb.SessionEvent_Refused:
-		if t.phase == waiting {
+		if t.phase == waiting && t.yieldsTurn() && body.Refused.Reason == pb.RefusedReason_REFUSED_REASON_DISCONNECTED {
+			s.onGrantMissed(t)
+		} else if t.phase == waiting {
 			s.refuse(t, t.refusal(body.Refused))
 		} else {
 			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"+t.stall.explanation()))
@@ -226,6 +228,7 @@ func (s *session) onGrantMissed(t *ticket) {
 	}
 	s.leaveStream(t)
 	t.startAgain()
+	t.hasMissedTurn = true
 	s.add(&call{kind: lockCall, ticket: t})
 }
 

@@ -347,6 +347,29 @@ func TestSessionOnlyCountsRunTimeAgainstTheServer(t *testing.T) {
 	check(t, holder.take(), "done UNAVAILABLE")
 }
 
+func TestRequestForPermitsYieldsItsTurnOnce(t *testing.T) {
+	refused := &pb.SessionEvent{Event: &pb.SessionEvent_Refused{Refused: &pb.Refused{Reason: pb.RefusedReason_REFUSED_REASON_DISCONNECTED}}}
+	m := newMachine(t)
+	r := m.request("k", LockOptions{Permits: 1, Capacity: 3, WaitTimeout: 20 * second})
+	first := m.onlyCall()
+	check(t, first.GetLock().QueuesAgain, true)
+
+	m.pause(2 * second)
+	m.answer(first, refused)
+	again := m.onlyCall()
+	check(t, r.take(), "")
+	check(t, again.GetLock().QueuesAgain, false)
+	check(t, again.GetLock().WaitTimeout.AsDuration(), 18*second)
+	check(t, reflect.DeepEqual(again.GetLock().RequestId, first.GetLock().RequestId), false)
+
+	m.answer(again, refused)
+	check(t, r.take(), "answer DISCONNECTED")
+	for _, options := range []LockOptions{{}, {Permits: 1, Newest: true}, {Permits: 1, RecordRun: true}} {
+		m.request("other", options)
+		check(t, m.onlyCall().GetLock().QueuesAgain, false)
+	}
+}
+
 func TestSessionContinuesAnUnlockAfterItsTimeout(t *testing.T) {
 	m := newMachine(t)
 	r, _ := m.hold("k", LockOptions{TTL: time.Hour})

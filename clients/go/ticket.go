@@ -65,6 +65,8 @@ type ticket struct {
 	wasInQueue bool
 	// The lock was granted without a wait.
 	wasFree bool
+	// The request has missed its turn, and was made again with a new id.
+	hasMissedTurn bool
 	// The request is sent again after a pause, and not earlier because of a new stream.
 	delayed bool
 	// The run time since which the request has had no server, or never.
@@ -186,6 +188,12 @@ func (t *ticket) hasMissedGrant(reason pb.LostReason, now time.Duration) bool {
 	return reason == pb.LostReason_LOST_REASON_NOT_ACKED
 }
 
+// yieldsTurn returns true if the server may pass over the request while the session is silent. That happens only once, so that a slow
+// client does not starve.
+func (t *ticket) yieldsTurn() bool {
+	return t.options.Permits > 0 && !t.options.isJob() && !t.options.Newest && !t.hasMissedTurn
+}
+
 // request returns a new message for each attempt, because gRPC may still be reading the previous one.
 func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	o := &t.options
@@ -195,6 +203,7 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 		OnDisconnect:  pb.OnDisconnect_ON_DISCONNECT_GRACE,
 		ClientRenews:  true,
 		ReportsDetach: true,
+		QueuesAgain:   t.phase != held && t.yieldsTurn(),
 		Mode:          o.mode(),
 		Permits:       o.Permits,
 		Capacity:      o.Capacity,
