@@ -110,6 +110,12 @@ pub struct LockRequest {
     /// then need not guess for `outcome_if_detached`, and reports an unlock by somebody else in `released_by`. Default false.
     #[prost(bool, tag = "25")]
     pub reports_detach: bool,
+    /// Only for permits on a session: the client makes a new request if this one misses its turn. While the session holds other permits
+    /// of the key, the server may then withdraw the grant without `Hello.ack_patience`, or refuse the request with DISCONNECTED if the
+    /// session stays silent. Leave it out of that new request, so that a slow client does not starve. It has no effect on a job or with
+    /// `newest`. A repeated request replaces it. Default false.
+    #[prost(bool, tag = "26")]
+    pub queues_again: bool,
 }
 /// An event of a waiting ticket or a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1377,7 +1383,7 @@ pub enum RefusedReason {
     Revoked = 5,
     /// The request was sent again to continue with its ticket or lock, but there is none.
     NotHeld = 6,
-    /// The stream ended, and the client did not come back in time.
+    /// The stream ended, and the client did not come back in time. With `queues_again`, the session can also have been silent.
     Disconnected = 7,
     /// A newer request has replaced this one, because both set `newest`, or it has a higher `sequence`.
     Replaced = 8,
@@ -1960,7 +1966,7 @@ pub struct Hello {
     pub attach: u64,
     /// For clients that can be too busy to acknowledge a grant within `Welcome.ack_timeout`: the server waits this much longer, but
     /// only while the stream is open, and not beyond the lease of the lock. The client must not rely on the lock during this time.
-    /// Default 0.
+    /// A request can give it up with `queues_again`. Default 0.
     #[prost(message, optional, tag = "3")]
     pub ack_patience: ::core::option::Option<::prost_types::Duration>,
     /// The client understands `SessionEvent.is_final_grant`. If it dies just before such a grant, its lock lasts for the whole lease.

@@ -411,6 +411,7 @@ fn calls_contain_all_options() {
         newest: true,
         client_renews: true,
         reports_detach: true,
+        queues_again: false,
         once: Some("monday".to_owned()),
         sequence: Some(0),
         record_run: true,
