@@ -62,6 +62,7 @@ const lockRequest = message({
   recordRun: [23, flag],
   enclosing: [24, message({ keys: [1, repeated(text)] })],
   reportsDetach: [25, flag],
+  queuesAgain: [26, flag],
 });
 const freeze = message({
   prefix: [1, text],

@@ -85,6 +85,9 @@ export class Dispatcher {
     const { key } = request;
     const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request);
+    if (request.message.mode === "PERMITS" && !dependsOnArrival(request)) {
+      request.message.queuesAgain = true;
+    }
     let hops = 0;
     for (;;) {
       if (this.closing) {
@@ -117,6 +120,8 @@ export class Dispatcher {
         const wasTooBusy =
           error instanceof LockLost && error.reason === "NOT_ACKED";
         if (wasTooBusy && !dependsOnArrival(request)) {
+          // A slow program only loses its place once for this promise.
+          request.message.queuesAgain = undefined;
           continue;
         }
         const signal = wait?.signal ?? options.signal;

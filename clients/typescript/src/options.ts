@@ -186,6 +186,7 @@ export function toRequest(
     sequence,
     recordRun,
     enclosing: undefined,
+    queuesAgain: undefined,
   };
   let bytes = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {

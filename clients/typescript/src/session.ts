@@ -544,6 +544,15 @@ export class Session {
         ticket.expiryReason,
         `the lock ${key} has ended while the connection was lost`,
       );
+    } else if (
+      refused?.reason === "DISCONNECTED" &&
+      ticket.request.message.queuesAgain
+    ) {
+      this.lose(
+        ticket,
+        "NOT_ACKED",
+        `the request for ${key} has lost its place`,
+      );
     } else if (refused) {
       this.end(ticket, { kind: "failed", error: notAcquired(key, refused) });
     }

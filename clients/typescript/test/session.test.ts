@@ -66,6 +66,18 @@ test("a shortened final grant is renewed first, and its expiry counts as a misse
   }
 });
 
+test("a lost place counts as a missed grant if the request has promised to queue again", () => {
+  for (const queuesAgain of [true, undefined]) {
+    const driver = new Driver();
+    const ticket = driver.request("a", { capacity: 3 });
+    ticket.request.message.queuesAgain = queuesAgain;
+    driver.answer({ queued: {} });
+    driver.push(ticket, { refused: { reason: "DISCONNECTED" } });
+    const reason = queuesAgain ? "NOT_ACKED" : "DISCONNECTED";
+    assert.deepEqual(driver.told(), ["a queued", `a failed ${reason}`]);
+  }
+});
+
 test("a grant that is read after its lease is renewed before the caller gets it", () => {
   const driver = new Driver();
   const ticket = driver.request("a");
