@@ -279,7 +279,8 @@ var lockRequest = message({
   sequence: [22, integer],
   recordRun: [23, flag],
   enclosing: [24, message({ keys: [1, repeated(text)] })],
-  reportsDetach: [25, flag]
+  reportsDetach: [25, flag],
+  queuesAgain: [26, flag]
 });
 var freeze = message({
   prefix: [1, text],
@@ -490,7 +491,11 @@ var RENEW = {
 var GET_SERVER_INFO = {
   name: "GetServerInfo",
   request: message({}),
-  response: message({ active: [8, flag], activeServer: [9, text] })
+  response: message({
+    storeId: [2, bytes],
+    active: [8, flag],
+    activeServer: [9, text]
+  })
 };
 var STATUS = message({
   details: [3, repeated(message({ typeUrl: [1, text], value: [2, bytes] }))]
@@ -558,147 +563,6 @@ function sleep(milliseconds, signal2) {
     signal2?.addEventListener("abort", end);
   });
 }
-
-// ../../clients/typescript/src/margin.ts
-var TTL_MIN_MS = 3e3;
-var LEASE_PART = 1 / 6;
-var MARGIN_MAX_MS = 5e3;
-var DOUBT_MAX_MS = 1e3;
-var LATE_MS = 100;
-var Margin = class {
-  constructor(lease) {
-    this.lease = lease;
-  }
-  lease;
-  /** The time at which `maxHoldMs` or a revoke ends the lock, whatever the client does. */
-  deadline = Infinity;
-  /** The server has shortened a lease because of that deadline. */
-  isLeaseCut = false;
-  /** Set while the client waits for a renewal for the last time. */
-  doubt;
-  /** The time at which a doubt has to begin, so that it ends when the margin begins. */
-  get doubtFrom() {
-    return this.lease.heldUntil - this.marginMs - this.doubtMs;
-  }
-  /** A request can get several grants before its work begins, each with its own end of `maxHoldMs`. */
-  onGranted(deadline) {
-    this.deadline = deadline;
-    this.isLeaseCut = false;
-  }
-  onRevokeRequested(deadline) {
-    this.deadline = Math.min(this.deadline, deadline);
-  }
-  onConfirmed(leaseMs) {
-    this.doubt = void 0;
-    if (this.deadline < Infinity && leaseMs + CLOCK_MS < this.lease.ttlMs) {
-      this.isLeaseCut = true;
-    }
-  }
-  /** Shortens the pause before a renewal, so that the margin costs no outage that the lock would survive without it. */
-  shorten(pauseMs3, heartbeatMs) {
-    const { marginMs } = this;
-    if (marginMs === 0) {
-      return pauseMs3;
-    }
-    const usualMs = Math.min(pauseMs3, heartbeatMs);
-    return usualMs - Math.min(marginMs, usualMs / 2);
-  }
-  /** Returns the time of the next check. If that has come, the lock is lost. Otherwise, the caller must start a renewal that is due. */
-  check(now) {
-    if (this.marginMs === 0) {
-      return Infinity;
-    }
-    if (now < this.doubtFrom) {
-      return this.doubtFrom;
-    }
-    if (!this.doubt) {
-      this.doubt = { end: now + this.doubtMs, isRepeated: false };
-    } else if (now > this.doubt.end + LATE_MS && !this.doubt.isRepeated) {
-      this.doubt = { end: now + this.doubtMs, isRepeated: true };
-    }
-    return this.doubt.end;
-  }
-  get marginMs() {
-    const { ttlMs, leaseEnd } = this.lease;
-    const isLastLease = this.isLeaseCut || leaseEnd >= this.deadline;
-    if (isLastLease || ttlMs < TTL_MIN_MS) {
-      return 0;
-    }
-    return Math.min(ttlMs * LEASE_PART, MARGIN_MAX_MS);
-  }
-  get doubtMs() {
-    return Math.min(this.marginMs / 2, DOUBT_MAX_MS);
-  }
-};
-
-// ../../clients/typescript/src/ticket.ts
-function dependsOnArrival({ message: message2 }) {
-  return Boolean(message2.newest) && message2.sequence === void 0;
-}
-function hasMissedGrant(ticket, reason, now) {
-  if (ticket.phase === "held") {
-    return false;
-  }
-  if (reason === "EXPIRED" || reason === "DISCONNECTED") {
-    return !ticket.wasFree || now < ticket.request.waitEnd;
-  }
-  return reason === "MAX_HOLD" && !ticket.wasFree;
-}
-var Ticket = class {
-  constructor(request2, requestId, observer) {
-    this.request = request2;
-    this.requestId = requestId;
-    this.observer = observer;
-    this.ttlMs = request2.message.ttl ?? 0;
-    if (request2.isForWork && request2.autoRenew) {
-      this.margin = new Margin(this);
-    }
-  }
-  request;
-  requestId;
-  observer;
-  phase = "waiting";
-  attachment = "none";
-  /** The id of the `lock` call, and the time at which it was sent. */
-  callId = 0;
-  sentAt = 0;
-  /** The number of `lock` calls that a server may have executed. */
-  attempts = 0;
-  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
-  hasReachedServer = false;
-  /** A server has reported a position or a grant. */
-  wasInQueue = false;
-  /** The lock was granted without a wait. */
-  wasFree = false;
-  /** The `lock` call waits for a retry. */
-  isPaused = false;
-  /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
-  createdAt = 0;
-  failingSince;
-  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
-  owedSince;
-  token = 0;
-  lowestValid = 0;
-  previousOutcome;
-  slot;
-  members = [];
-  /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
-  heldUntil = 0;
-  leaseEnd = 0;
-  /** The next renewal is due at `renewAt`. From `renewFrom` on, it joins those of other locks. */
-  renewFrom = Infinity;
-  renewAt = Infinity;
-  isRenewing = false;
-  /** The length of the lease that a renewal asks for, and of the one in the grant, which a heartbeat repeats. */
-  ttlMs;
-  grantedMs = 0;
-  /** The number of the last message that was sent before the lease became certain on this stream. Only later heartbeats count. */
-  confirmedAfter = Infinity;
-  expiryReason = "EXPIRED";
-  unlock;
-  /** Only set for a lock of work that is renewed automatically. */
-  margin;
-};
 
 // ../../clients/typescript/src/errors.ts
 import { inspect } from "node:util";
@@ -920,89 +784,162 @@ function noResponse(details = "") {
   );
 }
 
-// ../../clients/typescript/src/holds.ts
-var Hold = class {
-  constructor(lock, { message: message2 }) {
-    this.lock = lock;
-    this.mode = message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode;
-    this.permits = message2.permits;
-    this.capacity = message2.capacity;
+// ../../clients/typescript/src/servers.ts
+import { isIP as isIP3 } from "node:net";
+
+// ../../clients/typescript/src/addresses.ts
+import { ADDRCONFIG, lookup } from "node:dns";
+var PROMPT_MS = 250;
+var FRESH_MS = 1e3;
+var REPLACE_MS = 1e4;
+var HINTS = process.platform === "win32" ? 0 : ADDRCONFIG;
+var Name = class {
+  constructor(host) {
+    this.host = host;
   }
-  lock;
-  /** The number of callbacks that run under the lock. The last one releases it. */
-  users = 1;
-  mode;
-  permits;
-  capacity;
-  hasWarned = false;
-  /** Throws if the lock does not satisfy the request. */
-  checkReentry({ key, message: message2 }) {
-    if (this.mode && this.mode !== message2.mode) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} in the mode ${this.mode}; use the same mode, or an exclusive outer lock`
-      );
-    }
-    if (this.mode === "PERMITS" && (this.permits !== message2.permits || this.capacity !== message2.capacity)) {
-      throw new TypeError(
-        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`
-      );
-    }
-    this.lock.checkHeld();
+  host;
+  /** Those that have not failed for the longest time come first. */
+  addresses = [];
+  /** The newest lookup, while it runs. */
+  running;
+  /** The error of the last lookup. */
+  failure;
+  freshUntil = -Infinity;
+  /** The numbers of the newest lookup, and of the newest one that was answered. */
+  started = 0;
+  answered = 0;
+  /** The number of results so far, by which a waiter recognises the next one. */
+  results = 0;
+  onChange = [];
+  /** True if a lookup has found addresses, or has shown that the name does not exist. */
+  get wasAnswered() {
+    return this.answered > 0;
   }
-  /** Adds a callback, which must later call one of the three functions that leave. */
-  reenter(request2) {
-    this.checkReentry(request2);
-    this.users += 1;
+  /** Waits for a lookup. With `mayRemember`, returns the earlier addresses as soon as that lookup is slow or has failed. */
+  async resolve(mayRemember) {
+    if (clock() < this.freshUntil) {
+      return { addresses: this.addresses, isRemembered: false };
+    }
+    const { results } = this;
+    const hasFallback = () => mayRemember && this.addresses.length > 0;
+    this.lookUp();
+    while (this.results === results) {
+      if (this.running?.isSlow && hasFallback()) {
+        return { addresses: this.addresses, isRemembered: true };
+      }
+      await this.changed();
+    }
+    if (this.failure && !hasFallback()) {
+      const { message: message2 } = this.failure;
+      throw new Error(`the lookup of ${this.host} has failed: ${message2}`);
+    }
+    return { addresses: this.addresses, isRemembered: Boolean(this.failure) };
   }
-  /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
-  leaveWithSuccess(isJob2) {
-    const { lock } = this;
-    this.leave();
-    if (this.users === 0) {
-      return lock.unlock({ success: isJob2 || !lock.isJob });
+  /** Waits for the lookup that runs, if there is one. Returns true if a late answer has just arrived. */
+  async getsLateAnswer() {
+    while (this.running && clock() >= this.freshUntil) {
+      await this.changed();
     }
-    if (!lock.isHeld) {
-      return lock.unlock(isJob2 ? { success: true } : void 0);
-    }
-    if (isJob2) {
-      lock.failJob();
-      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
-      return Promise.reject(new TypeError(problem));
-    }
-    return Promise.resolve();
+    return clock() < this.freshUntil;
   }
-  async leaveWithFailure(isJob2) {
-    this.leave();
-    if (this.users === 0) {
-      await this.lock.unlock({ success: false });
-    } else if (isJob2) {
-      this.lock.failJob();
+  /** Starts a lookup, unless there is one to join. */
+  lookUp() {
+    const { running } = this;
+    const now = clock();
+    if (running && (running.isReplacement || now < running.startedAt + REPLACE_MS)) {
+      return;
     }
-  }
-  /** For a callback that has never begun. */
-  async leaveWithoutOutcome() {
-    this.leave();
-    if (this.users === 0) {
-      await this.lock.finish(void 0);
-    }
-  }
-  /** Warns once if a task is going to wait for the lock that it holds itself, because that is probably a deadlock. */
-  warnOfWait({ key, message: message2, waitEnd }) {
-    const mayWait = waitEnd > -Infinity;
-    const canHoldTwice = this.mode !== void 0 && this.mode === message2.mode;
-    if (!this.hasWarned && mayWait && !canHoldTwice && this.lock.isHeld) {
-      this.hasWarned = true;
-      const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
-      process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
+    this.started += 1;
+    const own = {
+      number: this.started,
+      startedAt: now,
+      isSlow: false,
+      isReplacement: running !== void 0
+    };
+    this.running = own;
+    const cancelTimeout = afterRunning(PROMPT_MS, () => {
+      own.isSlow = true;
+      this.wakeWaiters();
+    });
+    const onResult = (error, found) => {
+      cancelTimeout();
+      this.onResult(own, error ?? void 0, found);
+    };
+    try {
+      lookup(this.host, { all: true, hints: HINTS }, onResult);
+    } catch (error) {
+      onResult(error, []);
     }
   }
-  leave() {
-    this.users -= 1;
-    if (this.users === 0) {
-      this.lock.onUnused();
+  onResult(own, error, found) {
+    const isAnswer = !error || error.code === "ENOTFOUND";
+    if (own === this.running) {
+      this.running = void 0;
+    } else if (!isAnswer || own.number < this.answered) {
+      return;
+    }
+    if (isAnswer) {
+      this.answered = own.number;
+      this.addresses = error ? [] : this.inKnownOrder(found);
+      this.freshUntil = own.isSlow && !error ? clock() + FRESH_MS : -Infinity;
+    }
+    this.failure = error;
+    this.results += 1;
+    this.wakeWaiters();
+  }
+  /** Known addresses keep their order, and new ones come first. */
+  inKnownOrder(found) {
+    const rank = ({ address }) => this.addresses.findIndex((known) => known.address === address);
+    return found.sort((one, other) => rank(one) - rank(other));
+  }
+  changed() {
+    return new Promise((resolve2) => this.onChange.push(resolve2));
+  }
+  wakeWaiters() {
+    for (const resolve2 of this.onChange.splice(0)) {
+      resolve2();
     }
   }
 };
+var Addresses = class {
+  names = /* @__PURE__ */ new Map();
+  /** The names whose lookups are slow, and still run. */
+  get slowNames() {
+    return [...this.names.values()].filter(({ running }) => running?.isSlow || running?.isReplacement).map(({ host }) => host);
+  }
+  /** True if there were lookups, but none of them was ever answered. */
+  get lacksDns() {
+    const names = [...this.names.values()];
+    return names.length > 0 && !names.some((name) => name.wasAnswered);
+  }
+  of(host) {
+    const name = this.names.get(host) ?? new Name(host);
+    this.names.set(host, name);
+    return name;
+  }
+  /** Looks a name up in the background, unless that was tried before. */
+  prepare(host) {
+    if (!this.names.has(host)) {
+      this.of(host).lookUp();
+    }
+  }
+  /** Moves an address that has failed to the end. A server that hangs still accepts connections, so `connect` would not skip it. */
+  demote(failed) {
+    const rank = ({ address }) => address === failed ? 1 : 0;
+    for (const { addresses } of this.names.values()) {
+      addresses.sort((one, other) => rank(one) - rank(other));
+    }
+  }
+};
+
+// ../../clients/typescript/src/proxies.ts
+import { BlockList, isIP, isIPv4 } from "node:net";
+
+// ../../clients/typescript/src/settings.ts
+import { X509Certificate } from "node:crypto";
+import { existsSync, readFileSync as readFileSync2, statSync as statSync2 } from "node:fs";
+import { resolve } from "node:path";
+import * as tls2 from "node:tls";
 
 // ../../clients/typescript/src/contexts.ts
 import * as tls from "node:tls";
@@ -1023,12 +960,6 @@ function toPortable({ secureContext, ...settings }, socket) {
     canVerify: source !== void 0 && !settings.checkServerIdentity
   };
 }
-
-// ../../clients/typescript/src/settings.ts
-import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync as readFileSync2, statSync as statSync2 } from "node:fs";
-import { resolve } from "node:path";
-import * as tls2 from "node:tls";
 
 // ../../clients/typescript/src/fallback.ts
 import { readFileSync, statSync } from "node:fs";
@@ -1313,225 +1244,1044 @@ function variable(name) {
   return process.env[name]?.trim() ?? "";
 }
 
-// ../../clients/typescript/src/tokens.ts
-var PREVIOUS_MS = 1e3;
-var FIRST_MS = 5e3;
-var CALL_MAX_MS = 6e4;
-var LATE = {
-  value: "",
-  problem: "tokenFunction: it has not returned in time"
-};
-var TokenFunction = class {
-  isSet = true;
-  // Unlike `private` fields, these do not appear if the client is logged.
-  #supply;
-  #lastValid = "";
-  #hasFailed = false;
-  /** Set while a call runs. All attempts share it, and so wait no longer than the first one. */
-  #result;
-  /** The time after which a call is given up, so that the next attempt starts another one. */
-  callMs;
-  constructor(supply, timeoutMs) {
-    this.#supply = supply;
-    this.callMs = Math.min(Math.max(timeoutMs, FIRST_MS), CALL_MAX_MS);
+// ../../clients/typescript/src/proxies.ts
+var PROXY_VARIABLES = [
+  "grpc_proxy",
+  "https_proxy",
+  "HTTPS_PROXY",
+  "http_proxy"
+];
+var BINDING_VARIABLES = ["grpc_proxy", "https_proxy", "http_proxy"];
+var EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy", "NO_PROXY"];
+var BINDING_EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy"];
+function proxyFor(endpoint) {
+  const setting = PROXY_VARIABLES.find(variable);
+  const hostname2 = endpoint.hostname.replace(/\.$/, "");
+  if (!setting || isLoopback({ hostname: hostname2 })) {
+    return void 0;
   }
-  /** Throws `Unavailable` if the function has not returned any valid token yet, so that the attempt is repeated. */
-  async current() {
-    const patienceMs = this.#lastValid ? PREVIOUS_MS : FIRST_MS;
-    this.#result ??= within(patienceMs, this.call());
-    const { problem } = await this.#result;
-    if (problem && !this.#lastValid) {
-      throw new Unavailable("UNAVAILABLE", problem);
+  const firstWay = isExcepted(endpoint) ? "direct" : "proxy";
+  const binding = BINDING_VARIABLES.find(variable);
+  const bindingUrl = binding ? parseProxy(variable(binding)) : void 0;
+  if (binding && bindingUrl) {
+    const bindingWay = isLiterallyExcepted(endpoint) ? "direct" : "proxy";
+    if (firstWay === "direct" && bindingWay === "direct") {
+      return void 0;
     }
-    return { value: this.#lastValid, problem };
+    const isOptional = firstWay !== bindingWay;
+    return { setting: binding, url: bindingUrl, isOptional, firstWay };
   }
-  async call() {
-    const token = await within(this.callMs, askForToken(this.#supply));
+  if (firstWay === "direct") {
+    return void 0;
+  }
+  const value = variable(setting);
+  const url = parseProxy(value.includes("://") ? value : `http://${value}`);
+  return { setting, url, isOptional: true, firstWay };
+}
+function parseProxy(value) {
+  if (!/^http:\/\//i.test(value) || !URL.canParse(value)) {
+    return void 0;
+  }
+  const url = new URL(value);
+  const rest = url.pathname + url.search + url.hash;
+  return rest.includes("@") ? void 0 : url;
+}
+function isExcepted(endpoint) {
+  const list = EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
+  const entries2 = list.toLowerCase().split(/[\s,]+/);
+  return entries2.filter(Boolean).some((entry) => matches(entry, endpoint));
+}
+function isLiterallyExcepted(endpoint) {
+  const { host } = hostAndPort(endpoint);
+  const list = BINDING_EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
+  const entries2 = list.split(",").map((entry) => entry.trim());
+  const matchesHost = (entry) => entry === "*" || host.endsWith(entry) || isIPv4(host) && isInRange(host, entry);
+  return entries2.filter(Boolean).some(matchesHost);
+}
+function matches(entry, endpoint) {
+  const { host, port } = hostAndPort(endpoint);
+  const withPort = /^(\[.*\]|[^:]*):(\d+)$/.exec(entry);
+  if (withPort && Number(withPort[2]) !== port) {
+    return false;
+  }
+  const pattern = (withPort?.[1] ?? entry).replace(/\.$/, "");
+  if (pattern === "*") {
+    return true;
+  }
+  if (isIP(host)) {
+    return isInRange(host, pattern.replace(/[[\]]/g, ""));
+  }
+  const domain = pattern.replace(/^\*?\./, "");
+  const name = host.replace(/\.$/, "");
+  return name === domain || name.endsWith(`.${domain}`);
+}
+function isInRange(address, range) {
+  const [, network = "", bitsText] = /^([^/]+)(?:\/(\d+))?$/.exec(range) ?? [];
+  const family = isIP(address) === 4 ? "ipv4" : "ipv6";
+  const bitsMax = family === "ipv4" ? 32 : 128;
+  const bits = Number(bitsText ?? bitsMax);
+  if (isIP(network) !== isIP(address) || bits > bitsMax) {
+    return false;
+  }
+  const list = new BlockList();
+  list.addSubnet(network, bits, family);
+  return list.check(address, family);
+}
+
+// ../../clients/typescript/src/transport.ts
+import {
+  connect as connect3,
+  constants
+} from "node:http2";
+import { unescape as unescape2 } from "node:querystring";
+import { setImmediate } from "node:timers";
+
+// ../../clients/typescript/src/courier.ts
+import { Worker } from "node:worker_threads";
+var WAIT_MS = 5e3;
+var IDLE_MS = 2 * WAIT_MS;
+var PROGRAM = `
+const { once } = require("node:events");
+const { parentPort, workerData: { unsent, unanswered } } = require("node:worker_threads");
+const connections = new Map();
+const ignore = () => undefined;
+
+async function connect({ origin, peer, tunnel, secure }, signal) {
+  let socket = require("node:net").connect({ ...peer, noDelay: true, signal }).on("error", ignore);
+  await once(socket, "connect");
+
+  if (tunnel) {
+    const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
+    const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
+    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy has refused the tunnel");
+    socket.unshift(head);
+  }
+
+  if (secure) {
+    socket = require("node:tls").connect({ ...secure.options, socket }).on("error", ignore);
+    await once(socket, "secureConnect", { signal });
+    const { fingerprint256 } = socket.getPeerCertificate();
+    const isKnown = fingerprint256 && fingerprint256 === secure.fingerprint;
+    if (!isKnown && !(secure.canVerify && socket.authorized)) throw new Error("the certificate is not trusted");
+  }
+  return require("node:http2").connect(origin, { createConnection: () => socket }).on("error", ignore);
+}
+
+function sessionFor(route) {
+  let connection = connections.get(route.id);
+  if (!connection) {
+    const controller = new AbortController();
+    const session = connect(route, controller.signal);
+    const forget = () => connections.get(route.id) === connection && connections.delete(route.id);
+    session.then((open) => open.on("goaway", forget).on("close", forget), forget);
+    connection = { session, idle: setTimeout(() => controller.abort(), ${IDLE_MS}) };
+    connections.set(route.id, connection);
+  }
+  connection.idle.refresh();
+  return connection.session;
+}
+
+function countDown(counter) {
+  Atomics.sub(counter, 0, 1);
+  Atomics.notify(counter, 0);
+}
+
+parentPort.on("message", ({ route, headers, body }) => {
+  const opened = sessionFor(route).then((session) => session.request(headers).on("error", ignore).resume());
+  const closed = opened.then((stream) => once(stream, "close"));
+  const written = opened.then((stream) => once(stream.end(body), "finish"));
+  Promise.race([written, closed]).catch(ignore).then(() => countDown(unsent));
+  closed.catch(ignore).then(() => countDown(unanswered));
+});
+`;
+var Courier = class {
+  unsent = newCounter();
+  unanswered = newCounter();
+  worker = new Worker(PROGRAM, {
+    eval: true,
+    workerData: { unsent: this.unsent, unanswered: this.unanswered },
+    // The modules that the application preloads must not run again.
+    execArgv: [],
+    env: {}
+  });
+  constructor() {
+    this.worker.on("error", () => void 0).unref();
+    process.on("exit", () => waitForZero(this.unanswered));
+  }
+  send(route, headers, body) {
+    const isStuck = Atomics.load(this.unsent, 0) > 0;
+    this.worker.postMessage({ route, headers, body });
+    Atomics.add(this.unsent, 0, 1);
+    Atomics.add(this.unanswered, 0, 1);
+    if (!isStuck) {
+      const isExiting = "_exiting" in process && process._exiting;
+      waitForZero(isExiting ? this.unanswered : this.unsent);
+    }
+  }
+};
+var courier;
+function sendByCourier(route, headers, body) {
+  try {
+    courier ??= new Courier();
+    courier.send(route, headers, body);
+  } catch {
+  }
+}
+function newCounter() {
+  return new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+}
+function waitForZero(counter) {
+  const end = clock() + WAIT_MS;
+  let count = Atomics.load(counter, 0);
+  while (count > 0 && clock() < end) {
+    Atomics.wait(counter, 0, count, end - clock());
+    count = Atomics.load(counter, 0);
+  }
+}
+
+// ../../clients/typescript/src/sockets.ts
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import {
+  request
+} from "node:http";
+import { connect, isIP as isIP2 } from "node:net";
+import { unescape } from "node:querystring";
+import * as tls3 from "node:tls";
+var ATTEMPT_MS = 500;
+var WAY_MS = 1e3;
+var Dialer = class {
+  constructor(endpoint, network) {
+    this.endpoint = endpoint;
+    this.network = network;
+    this.proxy = proxyFor(endpoint);
+  }
+  endpoint;
+  network;
+  /** The IP address of the peer, as soon as it is connected. */
+  address;
+  /** Set as soon as the socket is ready. */
+  route;
+  /** The names that it has looked up. */
+  names = [];
+  /** The ways that have begun with a remembered address. */
+  rememberedWays = /* @__PURE__ */ new Set();
+  proxy;
+  sockets = /* @__PURE__ */ new Set();
+  /** For each way that was tried, why it has not led to the endpoint. */
+  problemsOfWays = /* @__PURE__ */ new Map();
+  /** The way that has reached the endpoint first. */
+  way;
+  isClosed = false;
+  /** True if the socket leads to a remembered address, which may belong to a server with another store. */
+  get isRemembered() {
+    return this.way !== void 0 && this.rememberedWays.has(this.way);
+  }
+  /** Describes the ways that were tried, if there is a proxy and no way has led to the endpoint. Otherwise, it is empty. */
+  get problems() {
+    if (!this.proxy || this.way) {
+      return "";
+    }
+    const names = {
+      proxy: `through the proxy in ${this.proxy.setting}`,
+      direct: "directly"
+    };
+    const texts = [...this.problemsOfWays].map(
+      ([way, problem]) => `${names[way]}: ${problem}`
+    );
+    return texts.join("; ");
+  }
+  /** Returns a socket that is ready for HTTP/2. */
+  async open() {
+    const socket = await this.reachEndpoint();
+    const proxy = this.way === "proxy" ? this.proxy?.url : void 0;
+    const route = {
+      id: randomUUID(),
+      origin: this.endpoint.origin,
+      peer: { host: socket.remoteAddress, port: socket.remotePort },
+      tunnel: proxy && tunnelRequest(proxy, this.endpoint)
+    };
+    if (this.endpoint.protocol !== "https:") {
+      this.route = route;
+      return socket;
+    }
+    const { host } = hostAndPort(this.endpoint);
+    const name = isIP2(host) ? void 0 : host.replace(/\.$/, "");
+    const settings = this.network.tls();
+    const options = {
+      ...settings,
+      host,
+      servername: settings.servername ?? name,
+      ALPNProtocols: ["h2"]
+    };
+    const secure = tls3.connect({ ...options, socket });
+    this.own(secure);
+    await once(secure, "secureConnect");
+    this.route = { ...route, secure: toPortable(options, secure) };
+    return secure;
+  }
+  /** Call this if no server has answered on the socket. A proxy can open a tunnel, and then block or intercept it. */
+  preferOtherWay() {
+    if (this.way && this.proxy?.isOptional) {
+      this.network.firstWays.set(this.endpoint.origin, otherWay(this.way));
+    }
+  }
+  close() {
+    this.isClosed = true;
+    this.destroySockets();
+  }
+  /** Returns a direct connection or a tunnel. */
+  async reachEndpoint() {
+    if (!this.proxy) {
+      return this.tryWay("direct");
+    }
+    const ways = this.proxy.isOptional ? this.tryBothWays(this.proxy) : [this.tryWay("proxy")];
+    try {
+      return await Promise.any(ways);
+    } catch {
+      throw new Error(this.problems);
+    }
+  }
+  /** Starts the second way if the first one fails or is slow. The first one continues, because it may be the only one that works. */
+  tryBothWays({ firstWay }) {
+    const way = this.network.firstWays.get(this.endpoint.origin) ?? firstWay;
+    const first = this.tryWay(way);
+    const turn = Promise.race([first.catch(() => void 0), sleep(WAY_MS)]);
+    const second = turn.then(() => this.tryWay(otherWay(way)));
+    return [first, second];
+  }
+  async tryWay(way) {
+    this.checkNeeded();
+    this.problemsOfWays.set(way, "no response");
+    let socket;
+    try {
+      socket = way === "proxy" ? await this.tunnel() : await this.connectTo(this.endpoint, way);
+    } catch (error) {
+      this.problemsOfWays.set(way, describe(error));
+      throw error;
+    }
+    this.checkNeeded();
+    this.way = way;
+    this.address = socket.remoteAddress;
+    if (this.proxy?.isOptional) {
+      this.network.firstWays.set(this.endpoint.origin, way);
+    }
+    this.destroySockets(socket);
+    return socket;
+  }
+  checkNeeded() {
+    if (this.way || this.isClosed) {
+      throw new Error("the connection is not needed any more");
+    }
+  }
+  async tunnel() {
+    const url = this.proxy?.url;
+    if (!url) {
+      throw new Error(
+        "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]"
+      );
+    }
+    const socket = await this.connectTo(url, "proxy");
+    await openTunnel(socket, url, this.endpoint);
+    return socket;
+  }
+  async connectTo(peer, way) {
+    const { host, port } = hostAndPort(peer);
+    const lookup2 = isIP2(host) ? void 0 : await this.resolve(host, way);
+    this.checkNeeded();
+    const socket = connect({
+      host,
+      port,
+      lookup: lookup2,
+      autoSelectFamily: true,
+      autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
+      noDelay: true
+    });
+    this.own(socket);
+    await once(socket, "connect");
+    this.address = socket.remoteAddress;
+    return socket;
+  }
+  /** Waits for the addresses of a name, and returns a function that gives them to `connect`. */
+  async resolve(host, way) {
+    this.names.push(host);
+    const name = this.network.addresses.of(host);
+    const mayRemember = this.network.storeId !== void 0;
+    const { addresses, isRemembered } = await name.resolve(mayRemember);
+    if (isRemembered) {
+      this.rememberedWays.add(way);
+    }
+    return (_host, _options, callback) => process.nextTick(callback, null, addresses);
+  }
+  own(socket) {
+    socket.unref();
+    socket.on("error", () => void 0);
+    this.sockets.add(socket);
+  }
+  destroySockets(except) {
+    for (const socket of this.sockets) {
+      if (socket !== except) {
+        socket.destroy();
+      }
+    }
+  }
+};
+function otherWay(way) {
+  return way === "proxy" ? "direct" : "proxy";
+}
+function describe(error) {
+  const causes = error.errors ?? [error];
+  return causes.map(describeCause).join("; ");
+}
+function describeCause(cause) {
+  if (String(cause.code).startsWith("ERR_SSL_") && cause.reason) {
+    return `TLS: ${cause.reason}`;
+  }
+  return cause.message.trim();
+}
+function authorityOf(endpoint) {
+  return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
+}
+function tunnelRequest({ username, password }, endpoint) {
+  const path = authorityOf(endpoint);
+  const headers = { host: path, "user-agent": USER_AGENT };
+  if (username || password) {
+    const login = Buffer.from(unescape(`${username}:${password}`));
+    headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
+  }
+  return { method: "CONNECT", path, headers };
+}
+async function openTunnel(socket, proxy, endpoint) {
+  const call = request({
+    ...tunnelRequest(proxy, endpoint),
+    createConnection: () => socket
+  });
+  call.end();
+  const [{ statusCode }, , head] = await once(call, "connect");
+  if (statusCode === 407) {
+    throw new Error(
+      "the HTTP proxy has answered with status 407; check the user and password for the proxy"
+    );
+  }
+  if (statusCode < 200 || statusCode > 299) {
+    throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
+  }
+  socket.unshift(head);
+}
+
+// ../../clients/typescript/src/transport.ts
+var SILENCE_MS = 2e3;
+var PREFIX_BYTES = 5;
+var WINDOW_BYTES = 4 * 1024 * 1024;
+var DEBUG_BYTES_MAX = 256;
+var HTTP2_CODES = [
+  "NO_ERROR",
+  "PROTOCOL_ERROR",
+  "INTERNAL_ERROR",
+  "FLOW_CONTROL_ERROR",
+  "SETTINGS_TIMEOUT",
+  "STREAM_CLOSED",
+  "FRAME_SIZE_ERROR",
+  "REFUSED_STREAM",
+  "CANCEL",
+  "COMPRESSION_ERROR",
+  "CONNECT_ERROR",
+  "ENHANCE_YOUR_CALM",
+  "INADEQUATE_SECURITY",
+  "HTTP_1_1_REQUIRED"
+];
+var STORE_CHECK = { ...GET_SERVER_INFO };
+var ConnectionUsedUp = class extends Unavailable {
+};
+var Transport = class {
+  constructor(endpoint, network) {
+    this.endpoint = endpoint;
+    this.network = network;
+    this.dialer = new Dialer(endpoint, network);
+    this.dialer.open().then((socket) => this.startHttp2(socket)).catch(this.fail);
+  }
+  endpoint;
+  network;
+  /** Set if the connection has failed or was closed. */
+  error;
+  /** The peer has reset a stream, but has kept the connection. */
+  hasResetStream = false;
+  dialer;
+  /** Calls without a stream, oldest first. */
+  waiting = /* @__PURE__ */ new Set();
+  running = /* @__PURE__ */ new Set();
+  /** The peer's limit for concurrent streams. No call starts before its SETTINGS have arrived. */
+  streamsMax = 0;
+  hasSettings = false;
+  hasStartedCall = false;
+  storeCheck = "none";
+  /** Describes the peer's GOAWAY, if it has sent one. */
+  goaway;
+  http2;
+  /** The IP address of the peer, as soon as it is connected. */
+  get address() {
+    return this.dialer.address;
+  }
+  /** The names that were looked up for it. */
+  get names() {
+    return this.dialer.names;
+  }
+  /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
+  get acceptsCalls() {
+    return !this.error && !this.goaway && !this.http2?.closed;
+  }
+  /**
+   * Starts a call as soon as the peer allows another stream. `onOpen` receives a function that sends a message, and ends the request if
+   * `isLast` is set. Neither it nor the listener is called before this method has returned.
+   */
+  open(method, headers, listener, onOpen) {
+    const start = () => {
+      try {
+        call.stream = this.http2.request(this.headersOf(method.name, headers));
+      } catch (error) {
+        this.end(
+          call,
+          new Unavailable("UNAVAILABLE", error.message)
+        );
+        return;
+      }
+      this.hasStartedCall = true;
+      const onMessage = (response) => {
+        if (this.running.has(call)) {
+          listener.onMessage(response);
+        }
+      };
+      this.read(
+        call.stream,
+        method,
+        onMessage,
+        (error) => this.end(call, error)
+      );
+      onOpen(sender(call.stream, method));
+    };
+    const call = { method, headers, listener, start };
+    this.waiting.add(call);
+    queueMicrotask(this.startWaiting);
+  }
+  /** Makes a call with one response. If the server is silent, the whole connection is closed. */
+  call(method, headers, request2) {
+    return new Promise((resolve2, reject) => {
+      const onSilence = () => this.close(this.silenceError());
+      const onLongWait = () => {
+        if (this.running.size > 0) {
+          cancel = afterRunning(SILENCE_MS, onLongWait);
+        } else {
+          onSilence();
+        }
+      };
+      let cancel = afterRunning(SILENCE_MS, onLongWait);
+      let response;
+      const onEnd = (error) => {
+        cancel();
+        if (response && !error) {
+          resolve2(response);
+        } else {
+          reject(error ?? endedEarly());
+        }
+      };
+      const onMessage = (message2) => {
+        response = message2;
+      };
+      const isLast = true;
+      this.open(method, headers, { onMessage, onEnd }, (send) => {
+        cancel();
+        cancel = afterRunning(SILENCE_MS, onSilence);
+        send(request2, isLast);
+      });
+    });
+  }
+  /** Sends a call to the same peer without the event loop, and ignores its result. */
+  sendNow(method, headers, request2) {
+    const { route } = this.dialer;
+    if (route && this.isTrusted) {
+      const frame = toFrame(new Writer(), method, request2);
+      sendByCourier(route, this.headersOf(method.name, headers), frame);
+    }
+  }
+  /** Returns the error for a server that has not responded in time. */
+  silenceError() {
+    return noResponse(this.dialer.problems);
+  }
+  ping(onResponse) {
+    if (this.http2 && !this.http2.destroyed) {
+      this.http2.ping(onResponse);
+    }
+  }
+  /** Ends all calls with this error. */
+  close(error = new Unavailable(
+    "UNAVAILABLE",
+    "the connection was closed"
+  )) {
+    if (!this.error && !this.hasSettings) {
+      this.dialer.preferOtherWay();
+    }
+    this.error ??= error;
+    this.http2?.destroy();
+    this.dialer.close();
+    for (const call of [...this.running, ...this.waiting]) {
+      this.end(call, error);
+    }
+  }
+  get isTrusted() {
+    return !this.dialer.isRemembered || this.storeCheck === "passed";
+  }
+  /** Lets the calls start if the peer has the known store. Otherwise, fails them without passing on its refusal or referral. */
+  async checkStore(headers) {
+    if (this.storeCheck !== "none") {
+      return;
+    }
+    this.storeCheck = "running";
+    let problem = "has another store";
+    try {
+      const { storeId } = await this.call(STORE_CHECK, headers, {});
+      if (storeId && this.network.storeId?.equals(storeId)) {
+        this.storeCheck = "passed";
+        this.startWaiting();
+        return;
+      }
+    } catch (error) {
+      problem = `does not show its store: ${messageOf(error)}`;
+    }
+    const text2 = `the lookup of ${this.names.join(" or ")} is slow or has failed, and the server at its earlier address ${problem}`;
+    this.close(this.unavailable(text2));
+  }
+  headersOf(name, headers) {
+    return {
+      "user-agent": USER_AGENT,
+      ...headers,
+      ":method": "POST",
+      ":path": `/ticketlock.v1.LockService/${name}`,
+      // Node.js would leave out the brackets of an IPv6 address.
+      ":authority": authorityOf(this.endpoint),
+      "content-type": "application/grpc",
+      te: "trailers"
+    };
+  }
+  startHttp2(socket) {
+    if (this.error) {
+      socket.destroy();
+      return;
+    }
+    socket.on("error", this.fail);
+    const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
+    this.http2 = connect3(this.endpoint.origin, {
+      createConnection: () => socket,
+      settings
+    });
+    this.http2.on("remoteSettings", ({ maxConcurrentStreams = Infinity }) => {
+      this.hasSettings = true;
+      this.streamsMax = maxConcurrentStreams;
+      setImmediate(this.startWaiting);
+    });
+    this.http2.on("goaway", this.onGoaway);
+    this.http2.on("error", this.fail);
+    this.http2.on("close", () => setImmediate(this.onClosed));
+    this.http2.setLocalWindowSize(WINDOW_BYTES);
+  }
+  /** Starts as many calls as the peer allows. Fails them if the connection takes no more. */
+  startWaiting = () => {
+    for (const call of this.waiting) {
+      if (this.error) {
+        this.end(call, this.error);
+      } else if (this.goaway) {
+        this.end(call, this.unavailable(this.goaway));
+      } else if (this.running.size >= this.streamsMax) {
+        break;
+      } else if (this.isTrusted || call.method === STORE_CHECK) {
+        this.waiting.delete(call);
+        this.running.add(call);
+        call.start();
+      } else {
+        void this.checkStore(call.headers);
+      }
+    }
+  };
+  /** Reports the end of a call, unless it has ended before. */
+  end(call, error) {
+    const wasOpen = this.running.delete(call) || this.waiting.delete(call);
+    if (!wasOpen) {
+      return;
+    }
+    if (this.waiting.size > 0) {
+      queueMicrotask(this.startWaiting);
+    }
+    call.listener.onEnd(error);
+  }
+  /** Ends the calls that the peer will not execute. Without an error code, it finishes those up to `lastStreamId`. */
+  onGoaway = (code, lastStreamId, debugData) => {
+    this.goaway = `the peer has sent GOAWAY with ${nameOfCode(code)}`;
+    if (debugData?.length) {
+      const text2 = debugData.toString("latin1", 0, DEBUG_BYTES_MAX);
+      this.goaway += `: ${text2.replace(/[^ -~]/g, "?")}`;
+    }
+    if (code !== constants.NGHTTP2_NO_ERROR) {
+      this.close(this.unavailable(this.goaway));
+      return;
+    }
+    const isUsedUp = this.hasStartedCall && lastStreamId > 0;
+    const kind = isUsedUp ? ConnectionUsedUp : Unavailable;
+    const error = new kind(
+      "UNAVAILABLE",
+      `${this.endpoint.host}: ${this.goaway}`
+    );
+    for (const call of [...this.running, ...this.waiting]) {
+      const id = call.stream?.id ?? Infinity;
+      if (id > lastStreamId) {
+        this.end(call, error);
+      }
+    }
+  };
+  onClosed = () => {
+    this.fail(new Error("the connection was closed"));
+  };
+  fail = (error) => {
+    const problems = [describe(error)];
+    const explanation = this.goaway ?? this.remedyFor(error);
+    if (explanation) {
+      problems.push(explanation);
+    }
+    this.close(this.unavailable(problems.join("; ")));
+  };
+  /** Only a peer that was reached, but has never spoken HTTP/2, needs a remedy. */
+  remedyFor(error) {
+    if (this.hasSettings) {
+      return void 0;
+    }
+    if (this.endpoint.protocol === "https:") {
+      return handshakeRemedy(error);
+    }
+    return this.http2 ? USE_HTTPS : void 0;
+  }
+  unavailable(problem) {
+    return new Unavailable("UNAVAILABLE", `${this.endpoint.host}: ${problem}`);
+  }
+  /** Decodes the responses of a stream for `onMessage`, and calls `end` with its status. It can call `end` more than once. */
+  read(stream, method, onMessage, end) {
+    let unread;
+    let trailers;
+    let streamError;
+    const finish = () => {
+      if (trailers) {
+        end(readStatus(trailers));
+      } else if (this.http2.destroyed) {
+        this.fail(streamError ?? new Error("the connection was closed"));
+      } else if (stream.rstCode) {
+        this.hasResetStream = true;
+        end(
+          this.unavailable(
+            `the stream was ended by RST_STREAM with ${nameOfCode(stream.rstCode)}`
+          )
+        );
+      } else {
+        end(endedEarly());
+      }
+    };
+    stream.on("response", (headers) => {
+      if (headers["grpc-status"] !== void 0) {
+        end(readStatus(headers));
+      } else if (headers[":status"] !== 200 || !headers["content-type"]?.startsWith("application/grpc")) {
+        end(
+          new Unavailable(
+            "UNAVAILABLE",
+            `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`
+          )
+        );
+      }
+    });
+    stream.on("data", (chunk) => {
+      const data = unread ? Buffer.concat([unread, chunk]) : chunk;
+      let start = 0;
+      while (start + PREFIX_BYTES <= data.length) {
+        const next = start + PREFIX_BYTES + data.readUInt32BE(start + 1);
+        let response;
+        try {
+          if (data[start] !== 0 || next - start > WINDOW_BYTES) {
+            throw new RangeError("the message is compressed or too long");
+          } else if (next > data.length) {
+            break;
+          }
+          response = method.response.decode(
+            data.subarray(start + PREFIX_BYTES, next)
+          );
+        } catch (error) {
+          const text2 = `${this.endpoint.host}: invalid response: ${error.message}`;
+          this.close(new Unavailable("INTERNAL", text2));
+          return;
+        }
+        start = next;
+        onMessage(response);
+      }
+      unread = start < data.length ? data.subarray(start) : void 0;
+    });
+    stream.on("trailers", (headers) => {
+      trailers = headers;
+    });
+    stream.on("error", (error) => {
+      streamError = error;
+    });
+    stream.on("end", () => {
+      if (trailers) {
+        finish();
+      } else {
+        setImmediate(finish);
+      }
+    });
+    stream.on("close", () => setImmediate(finish));
+  }
+};
+function sender(stream, method) {
+  const writer = new Writer();
+  return (request2, isLast) => {
+    const frame = toFrame(writer, method, request2);
+    if (isLast) {
+      stream.end(frame);
+    } else {
+      stream.write(frame);
+    }
+  };
+}
+function toFrame(writer, method, request2) {
+  writer.position = PREFIX_BYTES;
+  method.request.encode(writer, request2);
+  const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
+  frame.writeUInt8(0, 0);
+  frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
+  return frame;
+}
+function nameOfCode(code) {
+  return HTTP2_CODES[code] ?? `code ${code}`;
+}
+function endedEarly() {
+  return new Unavailable("UNKNOWN", "the stream has ended without a result");
+}
+function readStatus(trailers) {
+  const header = (name) => trailers[name]?.toString() ?? "";
+  if (header("grpc-status") === "0") {
+    return void 0;
+  }
+  const status = {
+    code: Number(header("grpc-status") || NaN),
+    reason: header("ticketlock-reason"),
+    message: unescape2(header("grpc-message"))
+  };
+  try {
+    const encoded = Buffer.from(header("grpc-status-details-bin"), "base64");
+    const { details = [] } = STATUS.decode(encoded);
+    for (const { typeUrl = "", value = Buffer.of() } of details) {
+      if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
+        const { reason, domain, metadata } = ERROR_INFO.decode(value);
+        if (!status.reason && domain === "ticketlock") {
+          status.reason = reason;
+        }
+        status.metadata = metadata;
+      } else if (typeUrl.endsWith("/google.rpc.RetryInfo")) {
+        status.retryAfter = RETRY_INFO.decode(value).retryDelay ?? 0;
+      }
+    }
+  } catch {
+  }
+  return fromStatus(status);
+}
+
+// ../../clients/typescript/src/servers.ts
+var RETRY_MS = 200;
+var PROBE_MS = 1e3;
+var Servers = class {
+  /** Throws if an address is invalid, or if the token must not go there. */
+  constructor(urls, identity) {
+    this.identity = identity;
+    this.network = {
+      addresses: new Addresses(),
+      firstWays: /* @__PURE__ */ new Map(),
+      tls: identity.tls
+    };
+    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
+    this.current = this.endpoints[0];
+  }
+  identity;
+  endpoints;
+  current;
+  /** The active server according to a standby. It may be unreachable, so it is only used after a successful probe. */
+  advertised;
+  /** The last configured server that has named another one as active. */
+  standby;
+  /** Addresses that are being probed, or were probed a moment ago. */
+  probes = /* @__PURE__ */ new Set();
+  /** For each failed attempt whose lookup still runs: its name and its endpoint. */
+  lateProbes = /* @__PURE__ */ new Set();
+  /** The open connections of all probes. */
+  transports = /* @__PURE__ */ new Set();
+  network;
+  isClosed = false;
+  get hasSlowLookup() {
+    return this.network.addresses.slowNames.length > 0;
+  }
+  /** True if neither a server nor a lookup has ever answered. */
+  get lacksDns() {
+    return !this.network.storeId && this.network.addresses.lacksDns;
+  }
+  /** Connects to the server that is most likely the active one. */
+  connect(endpoint = this.current) {
+    return new Transport(new URL(endpoint), this.network);
+  }
+  /** Returns the headers for a call. Throws `Unavailable` if the application's function has not supplied any token yet. */
+  async introduction() {
+    const token = await this.identity.token.current();
+    const headers = this.identity.metadata.toHttp2Headers();
     if (token.value) {
-      this.#lastValid = token.value;
-    } else if (this.#lastValid && !this.#hasFailed) {
-      process.emitWarning(`the previous token is used: ${token.problem}`);
+      headers.authorization ??= `Bearer ${token.value}`;
     }
-    this.#hasFailed = !token.value;
-    this.#result = void 0;
-    return token;
+    return { headers, tokenProblem: token.problem };
+  }
+  /** Records the store that a server has shown. From now on, remembered addresses have to show the same. */
+  rememberStore(storeId) {
+    if (storeId) {
+      this.network.storeId = Buffer.from(storeId);
+    }
+  }
+  /** Asks a server with a name for its store. A client without a session would not learn it otherwise. */
+  async learnStore(transport, headers) {
+    if (transport.names.length > 0) {
+      const info = await transport.call(GET_SERVER_INFO, headers, {}).catch(() => void 0);
+      this.rememberStore(info?.storeId);
+    }
+  }
+  /** Looks up the servers that were not needed yet, so that a take-over does not depend on DNS. */
+  prepareAddresses() {
+    for (const endpoint of this.endpoints) {
+      const url = new URL(endpoint);
+      const { host } = hostAndPort(url);
+      if (!isIP3(host) && !proxyFor(url)) {
+        this.network.addresses.prepare(host);
+      }
+    }
+  }
+  /** Adds the slow lookups to the error of an attempt. They can also be why the client has not found another server. */
+  explain(error) {
+    const { slowNames } = this.network.addresses;
+    if (slowNames.length === 0 || !(error instanceof Unavailable)) {
+      return error;
+    }
+    const lookups = slowNames.map(
+      (name) => `the lookup of ${name} has not finished`
+    );
+    const text2 = [messageOf(error), ...lookups].join("; ");
+    return new Unavailable(error.reason, text2, error);
+  }
+  /** Makes the next connection go elsewhere, and looks for the active server. */
+  failOver(transport, error) {
+    const { endpoint, address } = transport;
+    this.network.addresses.demote(address);
+    if (endpoint.href === this.current) {
+      this.current = this.successorOf(this.current);
+    }
+    if (error.metadata.active_server && this.endpoints.includes(endpoint.href)) {
+      this.standby = endpoint.href;
+    }
+    this.advertise(error.metadata.active_server);
+    this.probeAfterLookups(transport);
+  }
+  close() {
+    this.isClosed = true;
+    this.transports.forEach((transport) => transport.close());
+  }
+  successorOf(endpoint) {
+    const index = this.endpoints.indexOf(endpoint);
+    if (index < 0 && this.standby) {
+      return this.standby;
+    }
+    return this.endpoints[(index + 1) % this.endpoints.length];
+  }
+  /** Probes the address that a standby has named as the active server. Without a valid one, probes the one that was named before. */
+  advertise(url) {
+    try {
+      if (url && !this.exposesHeaders(url)) {
+        this.advertised = this.parse(url);
+      }
+    } catch {
+    }
+    void this.probe(this.advertised);
+  }
+  /** Returns true if a client that uses TLS would send its own headers to this address without encryption. */
+  exposesHeaders(url) {
+    return this.identity.hasOwnHeaders && this.endpoints.some(isEncrypted) && !protectsToken(parseEndpoint(url));
+  }
+  /** Asks the server at this address, unless that has happened a moment ago. */
+  async probe(endpoint) {
+    if (!endpoint || this.probes.has(endpoint) || this.isClosed) {
+      return;
+    }
+    this.probes.add(endpoint);
+    const transport = this.connect(endpoint);
+    if (!await this.ask(transport)) {
+      this.probeAfterLookups(transport);
+    }
+    await sleep(PROBE_MS);
+    this.probes.delete(endpoint);
+  }
+  /** Tries a failed connection again when a late answer arrives. The client may be waiting for another server by then. */
+  probeAfterLookups({ endpoint, names }) {
+    for (const name of names) {
+      void this.probeAfterLookup(name, endpoint.href);
+    }
+  }
+  async probeAfterLookup(name, endpoint) {
+    const id = `${name} ${endpoint}`;
+    if (this.lateProbes.has(id)) {
+      return;
+    }
+    this.lateProbes.add(id);
+    const isAnswered = await this.network.addresses.of(name).getsLateAnswer();
+    if (isAnswered && !this.isClosed) {
+      await this.ask(this.connect(endpoint));
+    }
+    this.lateProbes.delete(id);
+  }
+  /** Switches to this server if it is active. If it is a standby, probes the address that it names. Returns false without a response. */
+  async ask(transport) {
+    this.transports.add(transport);
+    const info = await this.introduction().then(({ headers }) => transport.call(GET_SERVER_INFO, headers, {})).catch(() => void 0);
+    transport.close();
+    this.transports.delete(transport);
+    if (!info) {
+      this.network.addresses.demote(transport.address);
+      return false;
+    }
+    if (info.active || !this.network.storeId) {
+      this.rememberStore(info.storeId);
+    }
+    if (info.active) {
+      this.current = transport.endpoint.href;
+    } else {
+      this.advertise(info.activeServer);
+    }
+    return true;
+  }
+  /** Checks an address, and returns its normal form. */
+  parse(url) {
+    const endpoint = parseEndpoint(url);
+    if (endpoint.protocol === "https:") {
+      this.identity.tls();
+    } else if (this.identity.token.isSet && !protectsToken(endpoint)) {
+      throw new TypeError(
+        `endpoint "${url}": the token would be sent without encryption; use https`
+      );
+    }
+    return endpoint.href;
   }
 };
-function explainRefusal(error, tokenProblem) {
-  if (!tokenProblem || error.reason !== "UNAUTHENTICATED") {
-    return error;
-  }
-  return new Unavailable("UNAVAILABLE", describeRefusal(tokenProblem));
-}
-function describeRefusal(tokenProblem) {
-  return `${tokenProblem}, and the server refuses the previous token`;
-}
-function within(milliseconds, result) {
-  return new Promise((resolve2) => {
-    const cancelTimeout = afterRunning(milliseconds, () => resolve2(LATE));
-    void result.finally(cancelTimeout).then(resolve2);
-  });
-}
-async function askForToken(supply) {
-  let result;
-  try {
-    result = await supply();
-  } catch (error) {
-    const kind = error instanceof Error ? error.name : typeof error;
-    return { value: "", problem: `tokenFunction: it has thrown ${kind}` };
-  }
-  let value;
-  try {
-    value = typeof result === "string" ? cleanToken(result, "tokenFunction") : "";
-  } catch (error) {
-    return { value: "", problem: error.message };
-  }
-  if (!value) {
-    const problem = "tokenFunction: expected a string that is not empty as its result";
-    return { value, problem };
-  }
-  return { value };
-}
-
-// ../../clients/typescript/src/hooks.ts
-var RESERVED_HEADER = /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
-function ownTokenSource(options, timeoutMs) {
-  const { tokenFunction } = options;
-  if (tokenFunction === void 0 || tokenFunction === null) {
-    return void 0;
-  }
-  if (typeof tokenFunction !== "function") {
-    throw new TypeError(
-      `tokenFunction: expected a function, but its type is ${typeof tokenFunction}`
-    );
-  }
-  if (options.token || options.tokenFile) {
-    throw new TypeError(
-      "tokenFunction: the client has only one token; remove `token` and `tokenFile`"
-    );
-  }
-  return new TokenFunction(tokenFunction, timeoutMs);
-}
-function ownTlsSource(options) {
-  if (!isObject(options.tls)) {
-    return void 0;
-  }
-  checkRecord("tls", options.tls);
-  if (options.ca || options.cert || options.certKey) {
-    throw new TypeError(
-      "tls: these settings replace `ca`, `cert` and `certKey`; remove those options"
-    );
-  }
-  const settings = { ...options.tls };
-  try {
-    settings.secureContext ??= createContext(settings);
-  } catch (error) {
-    const { code } = error;
-    throw new TypeError(
-      `tls: ${code ?? "invalid settings"}; expected options for tls.connect`
-    );
-  }
-  return () => settings;
-}
-function addHeaders(metadata, headers, token) {
-  if (!isObject(headers)) {
-    return;
-  }
-  checkRecord("headers", headers);
-  for (const [spelling, value] of Object.entries(headers)) {
-    const name = spelling.toLowerCase();
-    const shownName = name.replace(/(?<=.):.*/s, ":\u2026");
-    const setting = `headers: ${JSON.stringify(shownName)}`;
-    if (!/^[\w.-]+$/.test(name)) {
-      throw new TypeError(
-        `${setting} is not a valid name; use letters, digits, "-", "_" and "."`
-      );
-    }
-    if (RESERVED_HEADER.test(name)) {
-      throw new TypeError(`${setting} belongs to the protocol; remove it`);
-    }
-    if (name === "authorization" && token.isSet) {
-      throw new TypeError(
-        `${setting} would replace the token; remove one of them`
-      );
-    }
-    if (metadata.get(name).length > 0) {
-      throw new TypeError(`${setting} occurs twice; remove one spelling`);
-    }
-    if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
-      throw new TypeError(`${setting} needs a string of printable ASCII`);
-    }
-    let text2 = value.trim();
-    if (name === "user-agent") {
-      text2 = `${USER_AGENT} ${text2}`.trim();
-    }
-    metadata.set(name, text2);
-  }
-}
-function isObject(value) {
-  return typeof value === "object" && value !== null;
-}
-function checkRecord(name, value) {
-  if (Symbol.iterator in value) {
-    throw new TypeError(`${name}: expected a plain object`);
-  }
-}
-
-// ../../clients/typescript/src/info.ts
-function toWaitDetails({
-  freeze: freeze2,
-  promotion: promotion2
-} = {}) {
-  return {
-    freeze: freeze2 && {
-      prefix: "",
-      isExact: false,
-      by: "",
-      reason: "",
-      ...freeze2,
-      until: new Date(freeze2.until ?? 0)
-    },
-    promotion: promotion2 && {
-      ticket: 0,
-      owner: "",
-      by: "",
-      reason: "",
-      ...promotion2
-    }
-  };
-}
-function toLockInfo({
-  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
-}) {
-  const toTicket = ({
-    owner = "",
-    mode: mode2,
-    metadata
-  }) => ({
-    owner,
-    mode: mode2,
-    metadata: toRecord(metadata)
-  });
-  return {
-    holders: holders.map((holder2) => ({
-      ...toTicket(holder2),
-      fencingToken: holder2.fencingToken ?? 0,
-      leaseLeftMs: holder2.leaseLeft ?? 0
-    })),
-    waiters: waiters.map((waiter2) => ({
-      ...toTicket(waiter2),
-      waitedMs: waiter2.waited ?? 0
-    })),
-    waitersTotal
-  };
-}
 
 // ../../clients/typescript/src/leases.ts
-var LEASE_PART2 = 0.98;
+var LEASE_PART = 0.98;
 var RENEW_MS = 50;
 var UNSENT = Infinity;
 function certainUntil(sentAt, leaseMs) {
-  return sentAt + leaseMs * LEASE_PART2 - CLOCK_MS;
+  return sentAt + leaseMs * LEASE_PART - CLOCK_MS;
 }
 var Leases = class {
   constructor(outbox) {
@@ -1546,7 +2296,7 @@ var Leases = class {
   quietMs = 0;
   /** Records a lease that the server has confirmed, and plans its renewal. It never shortens an earlier one. */
   extend(ticket, sentAt, leaseMs, now) {
-    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART2) {
+    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
       ticket.expiryReason = "MAX_HOLD";
     }
     ticket.heldUntil = Math.max(
@@ -1662,8 +2412,1481 @@ var Leases = class {
   }
 };
 function isKeptByHeartbeats(ticket) {
-  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART2;
+  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
 }
+
+// ../../clients/typescript/src/margin.ts
+var TTL_MIN_MS = 3e3;
+var LEASE_PART2 = 1 / 6;
+var MARGIN_MAX_MS = 5e3;
+var DOUBT_MAX_MS = 1e3;
+var LATE_MS = 100;
+var Margin = class {
+  constructor(lease) {
+    this.lease = lease;
+  }
+  lease;
+  /** The time at which `maxHoldMs` or a revoke ends the lock, whatever the client does. */
+  deadline = Infinity;
+  /** The server has shortened a lease because of that deadline. */
+  isLeaseCut = false;
+  /** Set while the client waits for a renewal for the last time. */
+  doubt;
+  /** The time at which a doubt has to begin, so that it ends when the margin begins. */
+  get doubtFrom() {
+    return this.lease.heldUntil - this.marginMs - this.doubtMs;
+  }
+  /** A request can get several grants before its work begins, each with its own end of `maxHoldMs`. */
+  onGranted(deadline) {
+    this.deadline = deadline;
+    this.isLeaseCut = false;
+  }
+  onRevokeRequested(deadline) {
+    this.deadline = Math.min(this.deadline, deadline);
+  }
+  onConfirmed(leaseMs) {
+    this.doubt = void 0;
+    if (this.deadline < Infinity && leaseMs + CLOCK_MS < this.lease.ttlMs) {
+      this.isLeaseCut = true;
+    }
+  }
+  /** Shortens the pause before a renewal, so that the margin costs no outage that the lock would survive without it. */
+  shorten(pauseMs3, heartbeatMs) {
+    const { marginMs } = this;
+    if (marginMs === 0) {
+      return pauseMs3;
+    }
+    const usualMs = Math.min(pauseMs3, heartbeatMs);
+    return usualMs - Math.min(marginMs, usualMs / 2);
+  }
+  /** Returns the time of the next check. If that has come, the lock is lost. Otherwise, the caller must start a renewal that is due. */
+  check(now) {
+    if (this.marginMs === 0) {
+      return Infinity;
+    }
+    if (now < this.doubtFrom) {
+      return this.doubtFrom;
+    }
+    if (!this.doubt) {
+      this.doubt = { end: now + this.doubtMs, isRepeated: false };
+    } else if (now > this.doubt.end + LATE_MS && !this.doubt.isRepeated) {
+      this.doubt = { end: now + this.doubtMs, isRepeated: true };
+    }
+    return this.doubt.end;
+  }
+  get marginMs() {
+    const { ttlMs, leaseEnd } = this.lease;
+    const isLastLease = this.isLeaseCut || leaseEnd >= this.deadline;
+    if (isLastLease || ttlMs < TTL_MIN_MS) {
+      return 0;
+    }
+    return Math.min(ttlMs * LEASE_PART2, MARGIN_MAX_MS);
+  }
+  get doubtMs() {
+    return Math.min(this.marginMs / 2, DOUBT_MAX_MS);
+  }
+};
+
+// ../../clients/typescript/src/ticket.ts
+function dependsOnArrival({ message: message2 }) {
+  return Boolean(message2.newest) && message2.sequence === void 0;
+}
+function hasMissedGrant(ticket, reason, now) {
+  if (ticket.phase === "held") {
+    return false;
+  }
+  if (reason === "EXPIRED" || reason === "DISCONNECTED") {
+    return !ticket.wasFree || now < ticket.request.waitEnd;
+  }
+  return reason === "MAX_HOLD" && !ticket.wasFree;
+}
+var Ticket = class {
+  constructor(request2, requestId, observer) {
+    this.request = request2;
+    this.requestId = requestId;
+    this.observer = observer;
+    this.ttlMs = request2.message.ttl ?? 0;
+    if (request2.isForWork && request2.autoRenew) {
+      this.margin = new Margin(this);
+    }
+  }
+  request;
+  requestId;
+  observer;
+  phase = "waiting";
+  attachment = "none";
+  /** The id of the `lock` call, and the time at which it was sent. */
+  callId = 0;
+  sentAt = 0;
+  /** The number of `lock` calls that a server may have executed. */
+  attempts = 0;
+  /** A server has reported a position or a grant, has asked for a pause, or has refused a message for its size. */
+  hasReachedServer = false;
+  /** A server has reported a position or a grant. */
+  wasInQueue = false;
+  /** The lock was granted without a wait. */
+  wasFree = false;
+  /** The `lock` call waits for a retry. */
+  isPaused = false;
+  /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
+  createdAt = 0;
+  failingSince;
+  /** On the session's `runMs`: since when the current stream has owed the end of the wait. */
+  owedSince;
+  token = 0;
+  lowestValid = 0;
+  previousOutcome;
+  slot;
+  members = [];
+  /** The lock is certainly held until this time. The server ends the lease by `leaseEnd`. */
+  heldUntil = 0;
+  leaseEnd = 0;
+  /** The next renewal is due at `renewAt`. From `renewFrom` on, it joins those of other locks. */
+  renewFrom = Infinity;
+  renewAt = Infinity;
+  isRenewing = false;
+  /** The length of the lease that a renewal asks for, and of the one in the grant, which a heartbeat repeats. */
+  ttlMs;
+  grantedMs = 0;
+  /** The number of the last message that was sent before the lease became certain on this stream. Only later heartbeats count. */
+  confirmedAfter = Infinity;
+  expiryReason = "EXPIRED";
+  unlock;
+  /** Only set for a lock of work that is renewed automatically. */
+  margin;
+};
+function comesAfterLease(reason) {
+  return reason === "EXPIRED" || reason === "MAX_HOLD" || reason === "DISCONNECTED";
+}
+
+// ../../clients/typescript/src/outbox.ts
+var IN_FLIGHT_MAX = 1e3;
+var MESSAGE_BYTES = 16 * 1024;
+var ENCLOSING_ITEM_BYTES = 8;
+var PAUSE_MS = 200;
+var ATTACH_ONLY = { mode: "ONLY" };
+var Outbox = class {
+  constructor(limits, onFull) {
+    this.limits = limits;
+    this.onFull = onFull;
+  }
+  limits;
+  onFull;
+  /** The calls to send, in the order of their priority. `resumes` has held locks that the current stream does not know yet. */
+  unlocks = /* @__PURE__ */ new Set();
+  resumes = /* @__PURE__ */ new Set();
+  renewals = /* @__PURE__ */ new Set();
+  probes = /* @__PURE__ */ new Set();
+  requests = /* @__PURE__ */ new Set();
+  /** The `lock` calls that the server has not ended on this stream, also those of locks that the client has given up. */
+  attached = /* @__PURE__ */ new Map();
+  /** The other calls without a response. */
+  calls = /* @__PURE__ */ new Map();
+  /** The time of the next retry. */
+  retryAt = Infinity;
+  retries = [];
+  /** The number of attached tickets in each state. */
+  counts = {
+    none: 0,
+    unanswered: 0,
+    queued: 0,
+    granted: 0
+  };
+  lastId = 0;
+  messageBytes = MESSAGE_BYTES;
+  /** Lowered if the server refuses a call for its size. `enclosing` only explains waits, so it must not make a request fail. */
+  enclosingBytesMax = Infinity;
+  /** The largest message on this stream, and the id of its call if it had only one. */
+  largest = { bytes: 0, id: 0 };
+  /** The calls that `take` has chosen so far, and their size. */
+  batch = [];
+  batchBytes = 0;
+  get inFlight() {
+    return this.calls.size + this.counts.unanswered;
+  }
+  /** True if the server would accept another `lock` call after `others`. */
+  hasRoom(others = 0) {
+    return this.attached.size + others < this.limits.locksMax && this.counts.queued < this.limits.waitersMax;
+  }
+  /** Schedules the `lock` call of a ticket. */
+  add(ticket) {
+    if (ticket.phase === "held") {
+      this.resumes.add(ticket);
+    } else {
+      this.requests.add(ticket);
+    }
+  }
+  /** Schedules an unlock or a renewal. A probe is dropped, because it is never repeated. */
+  addCall(call) {
+    if (call.kind === "unlock") {
+      this.unlocks.add(call);
+    } else if (call.kind === "renew") {
+      this.renewals.add(call);
+    }
+  }
+  /** Schedules a call again after a pause. */
+  repeat(call, error, now) {
+    this.retry(now + pauseMs(error), () => this.addCall(call));
+  }
+  retry(at, action) {
+    this.retries.push({ at, action });
+    this.retryAt = Math.min(this.retryAt, at);
+  }
+  runRetries(now) {
+    if (now >= this.retryAt) {
+      const { retries } = this;
+      this.retries = [];
+      this.retryAt = Infinity;
+      for (const { at, action } of retries) {
+        if (at <= now) {
+          action();
+        } else {
+          this.retry(at, action);
+        }
+      }
+      this.retryAt = Math.max(this.retryAt, now + CLOCK_MS);
+    }
+  }
+  /** Drops the `lock` call of a ticket if it has not been sent yet. */
+  remove(ticket) {
+    if (ticket.attachment === "none") {
+      this.requests.delete(ticket);
+      this.resumes.delete(ticket);
+    }
+  }
+  /** Records the state of a ticket's `lock` call. With `none`, the stream forgets the call. */
+  setAttachment(ticket, attachment) {
+    this.counts[ticket.attachment] -= 1;
+    this.counts[attachment] += 1;
+    ticket.attachment = attachment;
+    if (attachment === "none") {
+      this.attached.delete(ticket.callId);
+      ticket.confirmedAfter = Infinity;
+    }
+  }
+  /** Returns the calls for one message, which count as sent from now on. */
+  take(now) {
+    this.batch = [];
+    this.batchBytes = 0;
+    let hasRoom = this.takeUnlocks();
+    if (hasRoom) {
+      hasRoom = this.takeLocks(this.resumes, IN_FLIGHT_MAX, now);
+    }
+    if (hasRoom) {
+      hasRoom = this.takeRenewals(now);
+    }
+    if (hasRoom) {
+      this.takeProbes();
+      this.takeLocks(this.requests, IN_FLIGHT_MAX / 2, now);
+    }
+    if (this.batchBytes > this.largest.bytes) {
+      this.largest = {
+        bytes: this.batchBytes,
+        id: this.batch.length === 1 ? this.lastId : 0
+      };
+    }
+    return this.batch;
+  }
+  /** Makes further messages smaller after the server has refused one. If it had a single call that cannot shrink, returns its id instead. */
+  onMessageTooLarge() {
+    const message2 = this.attached.get(this.largest.id)?.request.message;
+    if (message2?.enclosing) {
+      this.enclosingBytesMax = enclosingBytes(message2) / 2;
+      return 0;
+    }
+    if (!this.largest.id) {
+      this.messageBytes = this.largest.bytes / 2;
+    }
+    return this.largest.id;
+  }
+  /** Schedules everything again that the stream has carried. Requests keep their order. */
+  onStreamLost() {
+    const unsent = this.requests;
+    this.requests = /* @__PURE__ */ new Set();
+    for (const ticket of this.attached.values()) {
+      this.setAttachment(ticket, "none");
+      if (ticket.phase !== "unlocking" && ticket.phase !== "ended") {
+        this.add(ticket);
+      }
+    }
+    for (const ticket of unsent) {
+      this.requests.add(ticket);
+    }
+    for (const call of this.calls.values()) {
+      if (call.kind === "unlock") {
+        call.isRepeated = true;
+      }
+      this.addCall(call);
+    }
+    this.calls.clear();
+    this.probes.clear();
+    this.largest = { bytes: 0, id: 0 };
+  }
+  /** Returns true if the message has room for a call of this size, and counts it. A call that is too large goes alone. */
+  reserve(bytes2, inFlightMax = IN_FLIGHT_MAX) {
+    const { length } = this.batch;
+    if (this.inFlight >= inFlightMax || length >= this.limits.callsMax || length > 0 && this.batchBytes + bytes2 > this.messageBytes) {
+      return false;
+    }
+    this.batchBytes += bytes2;
+    return true;
+  }
+  /** Remembers a call until its response arrives, and returns its id. */
+  register(call) {
+    this.lastId += 1;
+    this.calls.set(this.lastId, call);
+    return this.lastId;
+  }
+  /** Moves unlocks into the message. Returns false if some do not fit. */
+  takeUnlocks() {
+    for (const call of this.unlocks) {
+      const { ticket, outcome: outcome2 } = call;
+      if (ticket.phase === "unlocking") {
+        const noteBytes = 3 * (outcome2?.note?.length ?? 0);
+        if (!this.reserve(ticket.request.bytes + noteBytes)) {
+          return false;
+        }
+        this.batch.push(toSessionCall(this.register(call), call));
+      }
+      this.unlocks.delete(call);
+    }
+    return true;
+  }
+  /** Moves renewals into the message, and drops those of locks that have ended. Returns false if some do not fit. */
+  takeRenewals(now) {
+    for (const call of this.renewals) {
+      const { ticket } = call;
+      if (ticket.phase === "held" || ticket.phase === "granted") {
+        if (!this.reserve(ticket.request.bytes)) {
+          return false;
+        }
+        call.sentAt = now;
+        this.batch.push({
+          id: this.register(call),
+          renew: {
+            key: ticket.request.key,
+            fencingToken: ticket.token,
+            ttl: call.ttlMs
+          }
+        });
+      } else {
+        ticket.isRenewing = false;
+      }
+      this.renewals.delete(call);
+    }
+    return true;
+  }
+  /** Moves probes into the message, and drops those that do not fit. */
+  takeProbes() {
+    for (const call of this.probes) {
+      if (this.reserve(call.ticket.request.bytes)) {
+        this.batch.push({
+          id: this.register(call),
+          get: { key: call.ticket.request.key, waitersLimit: 1 }
+        });
+      }
+      this.probes.delete(call);
+    }
+  }
+  /** Moves the `lock` calls of these tickets into the message. Returns false if some have to wait for a later one. */
+  takeLocks(tickets, inFlightMax, now) {
+    const { counts } = this;
+    for (const ticket of tickets) {
+      if (ticket.attempts === 0 && !this.hasRoom()) {
+        this.onFull(ticket);
+        continue;
+      }
+      const { message: message2, waitEnd } = ticket.request;
+      if (enclosingBytes(message2) > this.enclosingBytesMax) {
+        message2.enclosing = void 0;
+      }
+      const bytes2 = ticket.request.bytes + enclosingBytes(message2);
+      const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
+      if (mustWait || !this.reserve(bytes2, inFlightMax)) {
+        return false;
+      }
+      tickets.delete(ticket);
+      message2.requestId = ticket.requestId;
+      const mustExist = ticket.phase === "held" || ticket.wasInQueue && dependsOnArrival(ticket.request);
+      message2.attach = mustExist ? ATTACH_ONLY : void 0;
+      message2.waitTimeout = waitTimeoutMs(waitEnd, now);
+      this.lastId += 1;
+      ticket.callId = this.lastId;
+      ticket.sentAt = now;
+      ticket.attempts += 1;
+      ticket.owedSince = void 0;
+      this.attached.set(ticket.callId, ticket);
+      this.setAttachment(ticket, "unanswered");
+      this.batch.push({ id: ticket.callId, lock: message2 });
+    }
+    return true;
+  }
+};
+function enclosingBytes({ enclosing }) {
+  if (!enclosing?.keys) {
+    return 0;
+  }
+  let bytes2 = 0;
+  for (const key of enclosing.keys) {
+    bytes2 += ENCLOSING_ITEM_BYTES + Buffer.byteLength(key);
+  }
+  return bytes2;
+}
+function toSessionCall(id, { ticket, outcome: outcome2, isAbandoned, isDetach }) {
+  const { token: fencingToken, requestId } = ticket;
+  const { key } = ticket.request;
+  if (isDetach) {
+    return { id, renew: { key, fencingToken, detach: true } };
+  }
+  const abandoned = isAbandoned || void 0;
+  return { id, unlock: { key, fencingToken, requestId, outcome: outcome2, abandoned } };
+}
+function waitTimeoutMs(waitEnd, now) {
+  if (waitEnd === Infinity) {
+    return void 0;
+  }
+  if (waitEnd === -Infinity) {
+    return 0;
+  }
+  return Math.max(1, waitEnd - now);
+}
+function pauseMs(error) {
+  return (error.retryAfterMs ?? PAUSE_MS) * (1 + Math.random() / 2);
+}
+
+// ../../clients/typescript/src/unlocks.ts
+var Unlocks = class {
+  constructor(outbox, onFinished) {
+    this.outbox = outbox;
+    this.onFinished = onFinished;
+  }
+  outbox;
+  onFinished;
+  pending = /* @__PURE__ */ new Set();
+  start(ticket, ending) {
+    const call = this.create(ticket, ending);
+    this.outbox.addCall(call);
+  }
+  /** Ends a lock that is given up, because a server that restarts would start its lease again. The holder keeps the rest of that lease. */
+  abandon(ticket, now) {
+    const outcome2 = ticket.request.message.lockDelay ? { status: "LOST" } : void 0;
+    const call = this.create(ticket, { outcome: outcome2, wasHeld: false });
+    call.isAbandoned = true;
+    if (now < ticket.heldUntil) {
+      call.awaitsWork = true;
+      this.outbox.retry(ticket.leaseEnd, () => this.stopAwaitingWork(ticket));
+    } else {
+      this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
+    }
+  }
+  /** Schedules the unlock of a lock that was given up within its margin, unless that has happened before. */
+  stopAwaitingWork({ unlock }) {
+    if (unlock?.awaitsWork) {
+      unlock.awaitsWork = false;
+      this.outbox.addCall(unlock);
+    }
+  }
+  /** Reports the unlocks whose callers have waited long enough, each only once. The unlocks themselves continue. */
+  reportOverdue(runMs, report2) {
+    for (const call of this.pending) {
+      if (runMs >= call.overdueAt) {
+        call.overdueAt = Infinity;
+        const step = call.isDetach ? "hand-over" : "release";
+        const text2 = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
+        report2(call.ticket, new Unavailable("UNAVAILABLE", text2));
+      }
+    }
+  }
+  /** Gives up all unlocks. Their locks end with their leases. */
+  fail(error) {
+    for (const { ticket } of this.pending) {
+      this.onFinished(ticket, error);
+    }
+  }
+  /**
+   * Records a loss in case the response to the unlock never arrives, or does not know of it. The event `unlocked` proves none, because
+   * the unlock itself causes it, too.
+   */
+  onLockEvent({ unlock, request: request2 }, lost, refused2) {
+    if (unlock && refused2) {
+      unlock.earlyLoss = forgotten(request2.key);
+    } else if (unlock && lost && !comesAfterLease(lost.reason)) {
+      const text2 = `the lock ${request2.key} was lost`;
+      unlock.earlyLoss = new LockLost(lost.reason ?? "UNSPECIFIED", text2);
+    }
+  }
+  /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
+  onResponse(call, response) {
+    call.endedBy = response.endedBy;
+    this.onFinished(call.ticket, errorOf(call, response) ?? call.error);
+  }
+  onDetached({ ticket }, { status }) {
+    if (status === "RENEWED") {
+      this.onFinished(ticket);
+    } else {
+      const text2 = `the lock ${ticket.request.key} has ended`;
+      this.onFinished(ticket, new LockLost("EXPIRED", text2));
+    }
+  }
+  /** Repeats an unlock after a temporary error. After another error, tries once more without the outcome, and then gives up. */
+  onError(call, error, now) {
+    call.isDelayed = true;
+    if (error instanceof Unavailable) {
+      call.isRepeated = true;
+    }
+    if (isTemporary(error)) {
+      this.outbox.repeat(call, error, now);
+    } else if (call.outcome && !call.isAbandoned) {
+      call.outcome = void 0;
+      call.error = error;
+      this.outbox.addCall(call);
+    } else {
+      this.onFinished(call.ticket, error);
+    }
+  }
+  /** Moves a ticket to the phase `unlocking`, and returns its unlock, which the caller has to schedule. */
+  create(ticket, { outcome: outcome2, wasHeld, isDetach = false }) {
+    this.outbox.remove(ticket);
+    ticket.phase = "unlocking";
+    ticket.unlock = {
+      kind: "unlock",
+      ticket,
+      outcome: outcome2,
+      wasHeld,
+      isAbandoned: false,
+      awaitsWork: false,
+      isDetach,
+      isRepeated: false,
+      isDelayed: false,
+      overdueAt: Infinity,
+      error: void 0,
+      endedBy: void 0,
+      earlyLoss: void 0
+    };
+    this.pending.add(ticket.unlock);
+    return ticket.unlock;
+  }
+};
+function errorOf({ ticket, outcome: outcome2, wasHeld, isRepeated }, { result, endedBy, releasedBy }) {
+  if (result === "RELEASED" || !ticket.token) {
+    return void 0;
+  }
+  const { key, message: message2 } = ticket.request;
+  if (releasedBy === "OTHER") {
+    return unlockedByOther(key);
+  }
+  if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
+    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+  }
+  if (!isRepeated && releasedBy === "UNKNOWN") {
+    return forgotten(key);
+  }
+  if (!isRepeated) {
+    return unlockedByOther(key);
+  }
+  if (outcome2?.status === "SUCCESS" && isJob(message2)) {
+    const text2 = `the lock ${key} has ended, but no server has confirmed the success of its job`;
+    return new Unavailable("UNAVAILABLE", text2);
+  }
+  return void 0;
+}
+function forgotten(key) {
+  const text2 = `the server does not know the lock ${key} any more`;
+  return new LockLost("DISCONNECTED", text2);
+}
+function unlockedByOther(key) {
+  return new LockLost(
+    "UNLOCKED",
+    `another program has released the lock ${key}`
+  );
+}
+
+// ../../clients/typescript/src/session.ts
+var CONNECT_MS = 5e3;
+var EXTRA_MS = 3e3;
+var OWED_MS = 5e3;
+var LOOKUPS_MS = 12e3;
+var SEARCH_MS = 500;
+var TEST_MS = 500;
+var ACK_PATIENCE_MS = 15e3;
+var SENT_TIMES_MAX = 1024;
+var DEFAULT_LIMITS = {
+  locksMax: 1e4,
+  waitersMax: 1e4,
+  callsMax: 1e3
+};
+var Session = class {
+  constructor(owner, timeoutMs, limits = DEFAULT_LIMITS) {
+    this.owner = owner;
+    this.timeoutMs = timeoutMs;
+    this.outbox = new Outbox(
+      limits,
+      (ticket) => this.end(ticket, { kind: "full" })
+    );
+    this.leases = new Leases(this.outbox);
+    this.unlocks = new Unlocks(
+      this.outbox,
+      (ticket, error) => this.end(ticket, { kind: "unlocked", error })
+    );
+  }
+  owner;
+  timeoutMs;
+  notifications = [];
+  /** The time in which the program could run. Only `tick` advances it, by at most one step. */
+  runMs = 0;
+  /** The server has answered the first message of the current stream. */
+  isWelcomed = false;
+  /** All tickets that have not ended. */
+  tickets = /* @__PURE__ */ new Set();
+  outbox;
+  leases;
+  unlocks;
+  tickedAt = 0;
+  /** On `runMs`: the time of the last event. */
+  answeredAt = 0;
+  /** On `runMs`: the time of the last test of a silent server. */
+  testedAt = 0;
+  /** On `runMs`: the last time at which the session had no server, and a lookup was slow. */
+  slowLookupAt = -Infinity;
+  /** The time of the next `failOverdue`. */
+  searchAt = 0;
+  /** A `lock` call has had an event since the last `failOverdue`. */
+  hasProgress = false;
+  /** That has found a request whose wait is over. */
+  hasLateRequest = false;
+  /** The latest reason why a renewal may have failed. */
+  lastError;
+  storeId = "";
+  /** The number of streams that this session has opened. */
+  streams = 0;
+  isOpen = false;
+  /** The numbers of the latest messages on the current stream. */
+  lastSent = 0;
+  lastReceived = 0;
+  /** The times of the latest messages, by their numbers modulo the length. */
+  sentTimes = new Float64Array(SENT_TIMES_MAX);
+  /** The time at which a quiet stream gets a message. */
+  quietEnd = Infinity;
+  isMessageDue = false;
+  /** False after the server has refused a probe for good. */
+  mayProbe = true;
+  get limits() {
+    return this.outbox.limits;
+  }
+  get hasRoom() {
+    return this.outbox.hasRoom(
+      this.outbox.requests.size + this.outbox.resumes.size
+    );
+  }
+  get isEmpty() {
+    return this.tickets.size === 0;
+  }
+  /** The number of calls on the stream that have no response yet. */
+  get inFlight() {
+    return this.outbox.inFlight;
+  }
+  /** True if a server that works would send something now. */
+  get isAwaiting() {
+    return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== void 0;
+  }
+  /** Returns true if this is the id of a `lock` call that was granted on the current stream. */
+  isGranted(id) {
+    return this.outbox.attached.get(id)?.attachment === "granted";
+  }
+  /** Returns an object that stands for the call with this id, and stays the same if another stream repeats the call. */
+  requestOf(id) {
+    return this.outbox.attached.get(id) ?? this.outbox.calls.get(id);
+  }
+  lock(ticket) {
+    ticket.createdAt = this.runMs;
+    this.tickets.add(ticket);
+    this.outbox.add(ticket);
+  }
+  /** Leaves the queue, or releases a grant that the caller has not received. */
+  cancel(ticket) {
+    if (ticket.attempts === 0) {
+      this.end(ticket, { kind: "unlocked" });
+      return;
+    }
+    ticket.token = 0;
+    this.unlocks.start(ticket, { wasHeld: false });
+  }
+  /** Releases a held lock. If that has begun already, its timeout starts again. */
+  unlock(ticket, outcome2, now) {
+    if (ticket.phase === "held") {
+      this.unlocks.start(ticket, { outcome: outcome2, wasHeld: now < ticket.heldUntil });
+    }
+    this.startTimeout(ticket);
+  }
+  /** Schedules a renewal for the application. The notification `extended` has its result. */
+  extend(ticket, ttlMs) {
+    const call = {
+      kind: "renew",
+      ticket,
+      isExtension: true,
+      ttlMs,
+      sentAt: 0
+    };
+    this.outbox.addCall(call);
+    return call;
+  }
+  /** Leaves a held lock to its lease, and tells the server. The notification `unlocked` has the result. */
+  detach(ticket) {
+    this.unlocks.start(ticket, { wasHeld: true, isDetach: true });
+    this.startTimeout(ticket);
+  }
+  /** Leaves a held lock to its lease, without telling the server. */
+  forget(ticket) {
+    this.end(ticket);
+  }
+  /** Call this when nothing runs under a lost lock any more. If it was given up within its margin, the next holder need not wait. */
+  onWorkEnded(ticket) {
+    this.unlocks.stopAwaitingWork(ticket);
+  }
+  /** Gives up all unlocks that are left. */
+  close() {
+    this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
+  }
+  /** Gives the present requests more time to reach a server, as far as the timeout of the client allows. */
+  onSlowLookup() {
+    this.slowLookupAt = this.runMs;
+  }
+  onStreamOpened() {
+    this.isOpen = true;
+    this.streams += 1;
+    this.lastSent = 0;
+    this.lastReceived = 0;
+  }
+  onMessage({ number = 0, welcome, events, heartbeat }, now) {
+    this.lastReceived = number;
+    if (welcome) {
+      this.onWelcome(welcome, now);
+    }
+    this.onEvents(events ?? [], now);
+    if (heartbeat) {
+      this.leases.onHeartbeatDone(heartbeat, now);
+    }
+  }
+  /** Handles the events of a message, or those that the caller has taken out of an earlier message on this stream. */
+  onEvents(events, now) {
+    for (const event of events) {
+      this.answeredAt = this.runMs;
+      const id = event.id ?? 0;
+      const ticket = this.outbox.attached.get(id);
+      if (ticket) {
+        this.hasProgress = true;
+        this.onLockEvent(ticket, event, now);
+      } else {
+        const error = event.error ? fromStatus(event.error) : void 0;
+        this.onResponse(id, event, error, now);
+      }
+    }
+  }
+  /** Call this also if a stream could not be opened. Requests fail if no server can be expected in time; held locks keep their leases. */
+  onStreamLost(error, now) {
+    if (error.reason === "MESSAGE_TOO_LARGE") {
+      this.onMessageTooLarge(error, now);
+    }
+    const isRefused = !this.isWelcomed && !isTemporary(error);
+    this.lastError = error;
+    this.isOpen = false;
+    this.isWelcomed = false;
+    this.quietEnd = Infinity;
+    this.leases.heartbeat = void 0;
+    for (const ticket of this.tickets) {
+      if (ticket.phase === "granted") {
+        ticket.phase = "waiting";
+      }
+      if (ticket.phase === "waiting" && (isRefused || this.hasFailedTooLong(ticket, now))) {
+        this.giveUp(ticket, error);
+      }
+    }
+    this.outbox.onStreamLost();
+    if (isRefused) {
+      this.unlocks.fail(error);
+    }
+  }
+  /** Does the work that is due. */
+  tick(now) {
+    this.runMs += Math.min(now - this.tickedAt, STEP_MS);
+    this.tickedAt = now;
+    this.outbox.runRetries(now);
+    if (now >= this.leases.checkAt) {
+      const expired = this.leases.check(this.tickets, now);
+      for (const ticket of expired) {
+        this.expire(ticket, now);
+      }
+    }
+    this.unlocks.reportOverdue(
+      this.runMs,
+      (ticket, error) => this.notify(ticket, { kind: "overdue", error })
+    );
+    if (now >= this.searchAt) {
+      this.searchAt = now + SEARCH_MS;
+      this.failOverdue(now);
+    }
+    if (now >= this.quietEnd) {
+      this.keepStreamAlive();
+    }
+  }
+  /**
+   * Renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new one, the locks would
+   * need the disk.
+   */
+  testServer(silentSince) {
+    if (this.runMs - Math.max(silentSince, this.testedAt) >= TEST_MS) {
+      this.testedAt = this.runMs;
+      this.leases.renewAny();
+    }
+  }
+  /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
+  nextMessage(now) {
+    if (this.isOpen && this.lastSent === 0) {
+      this.lastSent += 1;
+      this.sentTimes[this.lastSent] = now;
+      return {
+        number: this.lastSent,
+        hello: {
+          owner: this.owner,
+          attach: this.streams,
+          ackPatience: ACK_PATIENCE_MS,
+          acceptsFinalGrants: true
+        }
+      };
+    }
+    if (!this.isWelcomed) {
+      return void 0;
+    }
+    if (now >= this.leases.checkAt) {
+      this.leases.check(this.tickets, now);
+    }
+    const calls = this.outbox.take(now);
+    const hasHeartbeat = this.leases.heartbeat?.number === UNSENT;
+    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue) {
+      return void 0;
+    }
+    this.lastSent += 1;
+    const number = this.lastSent;
+    this.sentTimes[number % SENT_TIMES_MAX] = now;
+    if (hasHeartbeat) {
+      this.leases.heartbeat = { number, sentAt: now };
+    }
+    this.isMessageDue = false;
+    this.quietEnd = now + this.leases.quietMs;
+    const heartbeat = hasHeartbeat ? true : void 0;
+    return { number, seen: this.lastReceived, heartbeat, calls };
+  }
+  /** Returns the time by which the caller must call `tick`. */
+  nextDeadline(now) {
+    const hasTimeout = this.unlocks.pending.size > 0 || this.isAwaiting && !this.isEmpty;
+    const step = hasTimeout || this.hasLateRequest ? now + STEP_MS : Infinity;
+    return Math.min(
+      step,
+      this.outbox.retryAt,
+      this.leases.checkAt,
+      this.quietEnd
+    );
+  }
+  /**
+   * Keeps the time limits of requests while the disk of the server hangs. It still answers renewals then, so the stream
+   * does not fail. The time before a request is sent does not count while the server answers others.
+   */
+  failOverdue(now) {
+    this.hasLateRequest = false;
+    if (!this.isWelcomed) {
+      return;
+    }
+    for (const ticket of this.tickets) {
+      const isWaiting = ticket.phase === "waiting" || ticket.phase === "granted";
+      if (!isWaiting || now < ticket.request.waitEnd) {
+        continue;
+      }
+      this.hasLateRequest = true;
+      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
+      if (ticket.owedSince === void 0 || isBehindOthers) {
+        ticket.owedSince = this.runMs;
+      } else if (this.runMs - ticket.owedSince >= OWED_MS) {
+        this.giveUp(ticket, noResponse());
+      }
+    }
+    this.hasProgress = false;
+  }
+  startTimeout({ unlock }) {
+    if (unlock) {
+      unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
+    }
+  }
+  /** Schedules a message for a quiet stream. It gets a heartbeat or a probe if possible, so that the server has to respond. */
+  keepStreamAlive() {
+    this.isMessageDue = true;
+    this.quietEnd = Infinity;
+    const hasHeartbeat = this.leases.startHeartbeat();
+    const [ticket] = this.outbox.attached.values();
+    if (!hasHeartbeat && ticket && this.mayProbe) {
+      this.outbox.probes.add({ kind: "probe", ticket });
+    }
+  }
+  /** Fails the call that was too large for a message of its own. If the message had several calls, the outbox sends smaller ones. */
+  onMessageTooLarge(error, now) {
+    for (const ticket2 of this.tickets) {
+      ticket2.hasReachedServer = true;
+    }
+    const id = this.outbox.onMessageTooLarge();
+    const ticket = this.outbox.attached.get(id);
+    if (ticket) {
+      this.onLockError(ticket, error, now);
+    }
+    this.onResponse(id, {}, error, now);
+  }
+  onWelcome({
+    storeId,
+    heartbeat = 1e4,
+    locksMax = 1,
+    waitersMax = 1,
+    callsMax = 1
+  }, now) {
+    const store = storeId?.toString("hex") ?? "";
+    if (store !== this.storeId) {
+      this.onStoreChanged();
+    }
+    this.storeId = store;
+    this.outbox.limits = { locksMax, waitersMax, callsMax };
+    this.isWelcomed = true;
+    this.lastError = void 0;
+    this.leases.quietMs = heartbeat;
+    this.quietEnd = now + heartbeat;
+  }
+  /** Ends all locks that were granted with another store, because the present one does not know them. */
+  onStoreChanged() {
+    for (const ticket of this.tickets) {
+      if (ticket.phase === "held" || ticket.phase === "unlocking" && ticket.token) {
+        const error = new LockLost(
+          "STORE_CHANGED",
+          `the server does not know the lock ${ticket.request.key} any more`
+        );
+        this.end(ticket, {
+          kind: ticket.phase === "held" ? "lost" : "unlocked",
+          error
+        });
+      }
+    }
+  }
+  /** Handles an event of a ticket's `lock` call. */
+  onLockEvent(ticket, {
+    queued,
+    waitDetails,
+    granted,
+    asOf = 0,
+    isFinalGrant,
+    contended,
+    revokeRequested,
+    lost,
+    refused: refused2,
+    unlocked,
+    error
+  }, now) {
+    const { key } = ticket.request;
+    const isImmediate = ticket.attachment === "unanswered" && ticket.attempts === 1;
+    if (error) {
+      this.onLockError(ticket, fromStatus(error), now);
+      return;
+    }
+    if (queued || granted) {
+      this.outbox.setAttachment(ticket, queued ? "queued" : "granted");
+      ticket.wasInQueue = true;
+      ticket.hasReachedServer = true;
+      ticket.failingSince = void 0;
+    } else if (lost || refused2 || unlocked) {
+      this.outbox.setAttachment(ticket, "none");
+    }
+    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
+      this.unlocks.onLockEvent(ticket, lost, refused2);
+      return;
+    }
+    if (granted) {
+      const finalAsOf = isFinalGrant ? asOf : void 0;
+      this.onGranted(ticket, granted, isImmediate, finalAsOf, now);
+    } else if (queued) {
+      ticket.phase = "waiting";
+      this.notify(ticket, {
+        kind: "queued",
+        ahead: queued.position ?? 0,
+        details: waitDetails
+      });
+    } else if (contended) {
+      this.notify(ticket, {
+        kind: "contended",
+        waiters: contended.waiters ?? 0
+      });
+    } else if (revokeRequested) {
+      const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
+      ticket.margin?.onRevokeRequested(now + timeLeft);
+      this.notify(ticket, {
+        kind: "releaseRequested",
+        request: { by, message: reason, withinMs: timeLeft }
+      });
+    } else if (lost) {
+      const text2 = lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`;
+      const { reason = "UNSPECIFIED" } = lost;
+      const isMissed = hasMissedGrant(ticket, reason, now);
+      this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text2);
+    } else if (unlocked) {
+      this.lose(
+        ticket,
+        "UNLOCKED",
+        `another program has released the lock ${key}`
+      );
+    } else if (refused2 && ticket.phase === "held") {
+      this.lose(
+        ticket,
+        ticket.expiryReason,
+        `the lock ${key} has ended while the connection was lost`
+      );
+    } else if (refused2?.reason === "DISCONNECTED" && ticket.request.message.queuesAgain) {
+      this.lose(
+        ticket,
+        "NOT_ACKED",
+        `the request for ${key} has lost its place`
+      );
+    } else if (refused2) {
+      this.end(ticket, { kind: "failed", error: notAcquired(key, refused2) });
+    }
+  }
+  /**
+   * Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call.
+   * A final grant counts from the message `finalAsOf`.
+   */
+  onGranted(ticket, {
+    fencingToken = 0,
+    lowestValid = 0,
+    previousOutcome,
+    ttl = 0,
+    maxHoldLeft = Infinity,
+    slot,
+    member,
+    members
+  }, isImmediate, finalAsOf, now) {
+    ticket.grantedMs = ttl;
+    if (ticket.phase !== "held") {
+      ticket.phase = "granted";
+      ticket.token = fencingToken;
+      ticket.lowestValid = lowestValid;
+      ticket.previousOutcome = previousOutcome;
+      ticket.slot = slot;
+      ticket.members = members ?? (member ? [member] : []);
+      ticket.heldUntil = 0;
+      ticket.margin?.onGranted(now + maxHoldLeft);
+      if (finalAsOf !== void 0) {
+        this.onFinalGrant(ticket, finalAsOf, now);
+        return;
+      }
+      ticket.wasFree = isImmediate;
+    }
+    const isLate = !isImmediate || now > ticket.sentAt + ttl / 2;
+    if (ticket.phase === "granted" && isLate) {
+      this.leases.renew(ticket);
+    } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
+      this.confirm(ticket, ticket.sentAt, ttl, now);
+    }
+  }
+  /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
+  onFinalGrant(ticket, asOf, now) {
+    const sentAt = this.sentAt(asOf);
+    const freshMs = this.leases.pauseMs(ticket, ticket.grantedMs);
+    const isFresh = sentAt !== void 0 && now < sentAt + freshMs;
+    if (isFresh && ticket.request.autoRenew) {
+      this.confirm(ticket, sentAt, ticket.grantedMs, now);
+    } else {
+      this.leases.renew(ticket);
+    }
+  }
+  /** Returns the time at which a message of the current stream was sent, if that is still known. */
+  sentAt(number) {
+    const age = this.lastSent - number;
+    const isKnown = number > 0 && age >= 0 && age < SENT_TIMES_MAX;
+    return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : void 0;
+  }
+  /** Records a lease. The caller gets a new lock as soon as it is certainly held, but work does not begin within a doubt. */
+  confirm(ticket, sentAt, leaseMs, now) {
+    this.leases.extend(ticket, sentAt, leaseMs, now);
+    if (ticket.attachment === "granted") {
+      ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
+    }
+    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
+    if (ticket.phase === "granted" && now < usableUntil) {
+      ticket.phase = "held";
+      this.notify(ticket, { kind: "granted" });
+    } else if (ticket.phase === "granted") {
+      this.leases.renew(ticket);
+    }
+  }
+  /** Handles a failed `lock` call: repeats it after a pause, or gives up a request that cannot succeed in time. */
+  onLockError(ticket, error, now) {
+    if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
+      error = new TicketlockError(
+        "UNIMPLEMENTED",
+        "the server is too old for once and sequence: update it"
+      );
+    }
+    const isRefusal = !(error instanceof Unavailable);
+    if (isRefusal && ticket.attachment === "unanswered") {
+      ticket.attempts -= 1;
+    }
+    this.outbox.setAttachment(ticket, "none");
+    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
+      return;
+    }
+    const retryAt = now + pauseMs(error);
+    if (ticket.phase === "held") {
+      this.leases.checkAt = now;
+    } else {
+      const mustGiveUp = isRefusal ? !isTemporary(error) || retryAt >= ticket.request.waitEnd : this.hasFailedTooLong(ticket, now);
+      if (mustGiveUp) {
+        this.giveUp(ticket, error);
+        return;
+      }
+      ticket.phase = "waiting";
+    }
+    if (isRefusal) {
+      ticket.hasReachedServer = true;
+      ticket.failingSince = void 0;
+    }
+    ticket.isPaused = true;
+    this.outbox.retry(retryAt, () => {
+      ticket.isPaused = false;
+      if (ticket.phase === "waiting" || ticket.phase === "held") {
+        this.outbox.add(ticket);
+      }
+    });
+  }
+  /** Handles the response to a call other than `lock`. */
+  onResponse(id, { renew, unlock }, error, now) {
+    const call = this.outbox.calls.get(id);
+    this.outbox.calls.delete(id);
+    if (call?.kind === "probe") {
+      if (error && !isTemporary(error)) {
+        this.mayProbe = false;
+      }
+    } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
+      if (error) {
+        this.unlocks.onError(call, error, now);
+      } else if (call.isDetach) {
+        this.unlocks.onDetached(call, renew ?? {});
+      } else {
+        this.unlocks.onResponse(call, unlock ?? {});
+      }
+    } else if (call?.kind === "renew") {
+      this.onRenewed(call, renew ?? {}, error, now);
+    }
+  }
+  /** Handles the response to a `renew` call, which confirms a lease or reveals that the lock has ended. */
+  onRenewed(call, { status, ttl = 0 }, error, now) {
+    const { ticket } = call;
+    const isActive = ticket.phase === "held" || ticket.phase === "granted";
+    const isAutomaticRenewal = ticket.phase === "held" && !call.isExtension;
+    if (isActive && error && (isTemporary(error) || isAutomaticRenewal)) {
+      this.lastError = error;
+      this.outbox.repeat(call, error, now);
+      return;
+    }
+    if (!call.isExtension) {
+      ticket.isRenewing = false;
+    }
+    if (!isActive) {
+      return;
+    }
+    if (error && !call.isExtension) {
+      this.giveUp(ticket, error);
+      return;
+    }
+    if (status === "RENEWED") {
+      ticket.ttlMs = call.ttlMs ?? ticket.ttlMs;
+      this.confirm(ticket, call.sentAt, ttl, now);
+    } else if (!error && status !== "INVALID_TTL") {
+      const reason = ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED";
+      this.lose(ticket, reason, `the lock ${ticket.request.key} has ended`);
+      return;
+    }
+    if (call.isExtension) {
+      this.notify(ticket, {
+        kind: "extended",
+        renewal: call,
+        error: status === "INVALID_TTL" ? invalidTtl(call.ttlMs) : error
+      });
+    }
+  }
+  /** Tells the holder that its lease was not renewed in time, and gives the lock up. Returns the loss. */
+  expire(ticket, now) {
+    let problem;
+    if (ticket.expiryReason === "MAX_HOLD") {
+      problem = "has reached the end of maxHoldMs";
+    } else if (ticket.request.autoRenew) {
+      problem = `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`;
+    } else {
+      problem = "was not extended in time";
+    }
+    const error = new LockLost(
+      ticket.expiryReason,
+      `the lock ${ticket.request.key} ${problem}`
+    );
+    this.notify(ticket, { kind: "lost", error });
+    this.unlocks.abandon(ticket, now);
+    return error;
+  }
+  /**
+   * Records a failure of a waiting request, and returns true if no server has answered it for too long. The time that a request spends in
+   * the outbox does not count while the server answers others.
+   */
+  hasFailedTooLong(ticket, now) {
+    let since;
+    if (ticket.failingSince !== void 0) {
+      since = ticket.failingSince;
+    } else if (ticket.attachment === "queued" || ticket.attachment === "granted") {
+      since = this.runMs;
+    } else {
+      since = Math.max(ticket.createdAt, this.answeredAt);
+    }
+    ticket.failingSince = ticket.attempts > 0 ? since : void 0;
+    let limitMs = Math.min(
+      ticket.hasReachedServer ? Infinity : CONNECT_MS,
+      now > ticket.request.waitEnd ? EXTRA_MS : Infinity
+    );
+    if (this.slowLookupAt > since) {
+      limitMs = Math.max(limitMs, LOOKUPS_MS);
+    }
+    return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
+  }
+  giveUp(ticket, error) {
+    this.notify(ticket, { kind: "failed", error });
+    this.cancel(ticket);
+  }
+  lose(ticket, reason, text2) {
+    this.end(ticket, {
+      kind: ticket.phase === "held" ? "lost" : "failed",
+      error: new LockLost(reason, text2)
+    });
+  }
+  end(ticket, notification) {
+    ticket.phase = "ended";
+    this.tickets.delete(ticket);
+    this.outbox.remove(ticket);
+    if (ticket.unlock) {
+      this.unlocks.pending.delete(ticket.unlock);
+    }
+    if (notification) {
+      this.notify(ticket, notification);
+    }
+  }
+  notify(ticket, notification) {
+    this.notifications.push({ ticket, notification });
+  }
+};
+
+// ../../clients/typescript/src/tokens.ts
+var PREVIOUS_MS = 1e3;
+var FIRST_MS = 5e3;
+var CALL_MAX_MS = 6e4;
+var LATE = {
+  value: "",
+  problem: "tokenFunction: it has not returned in time"
+};
+var TokenFunction = class {
+  isSet = true;
+  // Unlike `private` fields, these do not appear if the client is logged.
+  #supply;
+  #lastValid = "";
+  #hasFailed = false;
+  /** Set while a call runs. All attempts share it, and so wait no longer than the first one. */
+  #result;
+  /** The time after which a call is given up, so that the next attempt starts another one. */
+  callMs;
+  constructor(supply, timeoutMs) {
+    this.#supply = supply;
+    this.callMs = Math.min(Math.max(timeoutMs, FIRST_MS), CALL_MAX_MS);
+  }
+  /** Throws `Unavailable` if the function has not returned any valid token yet, so that the attempt is repeated. */
+  async current() {
+    const patienceMs = this.#lastValid ? PREVIOUS_MS : FIRST_MS;
+    this.#result ??= within(patienceMs, this.call());
+    const { problem } = await this.#result;
+    if (problem && !this.#lastValid) {
+      throw new Unavailable("UNAVAILABLE", problem);
+    }
+    return { value: this.#lastValid, problem };
+  }
+  async call() {
+    const token = await within(this.callMs, askForToken(this.#supply));
+    if (token.value) {
+      this.#lastValid = token.value;
+    } else if (this.#lastValid && !this.#hasFailed) {
+      process.emitWarning(`the previous token is used: ${token.problem}`);
+    }
+    this.#hasFailed = !token.value;
+    this.#result = void 0;
+    return token;
+  }
+};
+function explainRefusal(error, tokenProblem) {
+  if (!tokenProblem || error.reason !== "UNAUTHENTICATED") {
+    return error;
+  }
+  return new Unavailable("UNAVAILABLE", describeRefusal(tokenProblem));
+}
+function describeRefusal(tokenProblem) {
+  return `${tokenProblem}, and the server refuses the previous token`;
+}
+function within(milliseconds, result) {
+  return new Promise((resolve2) => {
+    const cancelTimeout = afterRunning(milliseconds, () => resolve2(LATE));
+    void result.finally(cancelTimeout).then(resolve2);
+  });
+}
+async function askForToken(supply) {
+  let result;
+  try {
+    result = await supply();
+  } catch (error) {
+    const kind = error instanceof Error ? error.name : typeof error;
+    return { value: "", problem: `tokenFunction: it has thrown ${kind}` };
+  }
+  let value;
+  try {
+    value = typeof result === "string" ? cleanToken(result, "tokenFunction") : "";
+  } catch (error) {
+    return { value: "", problem: error.message };
+  }
+  if (!value) {
+    const problem = "tokenFunction: expected a string that is not empty as its result";
+    return { value, problem };
+  }
+  return { value };
+}
+
+// ../../clients/typescript/src/calls.ts
+var DEFAULT_TIMEOUT_MS = 3e4;
+var CALLS_MAX = 64;
+var Calls = class {
+  constructor(servers, timeoutMs) {
+    this.servers = servers;
+    this.timeoutMs = timeoutMs;
+  }
+  servers;
+  timeoutMs;
+  transport;
+  /** The number of calls in progress on each connection. One that was replaced stays open until its last call has ended. */
+  users = /* @__PURE__ */ new Map();
+  running = 0;
+  waiting = [];
+  /** The time of the first failure since a server has last responded. */
+  failingSince = Infinity;
+  isClosed = false;
+  /** Repeats a call until a server answers, or none has done so for the timeout. */
+  async call(method, request2) {
+    const started = clock();
+    if (this.running < CALLS_MAX) {
+      this.running += 1;
+    } else {
+      await new Promise((resolve2) => this.waiting.push(resolve2));
+    }
+    try {
+      let since = Infinity;
+      while (!this.isClosed) {
+        try {
+          return await this.attempt(method, request2);
+        } catch (error) {
+          if (error instanceof ConnectionUsedUp) {
+            continue;
+          }
+          since = Math.min(since, Math.max(started, this.failingSince));
+          if (!(error instanceof Unavailable) || clock() + RETRY_MS > this.deadline(started, since)) {
+            throw error;
+          }
+        }
+        await sleep(RETRY_MS);
+      }
+      throw new Unavailable("UNAVAILABLE", "the client is closed");
+    } finally {
+      const next = this.waiting.shift();
+      if (next) {
+        next();
+      } else {
+        this.running -= 1;
+      }
+    }
+  }
+  close() {
+    this.isClosed = true;
+    for (const transport of this.users.keys()) {
+      transport.close();
+    }
+  }
+  /** Returns the time at which a call gives up. Without DNS, that is as soon as for a lock, unless the caller has chosen a timeout. */
+  deadline(started, failingSince) {
+    if (!this.servers.lacksDns) {
+      return failingSince + this.timeoutMs;
+    }
+    const isDefault = this.timeoutMs === DEFAULT_TIMEOUT_MS;
+    return started + (isDefault ? LOOKUPS_MS : this.timeoutMs);
+  }
+  /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
+  async attempt(method, request2) {
+    const { headers, tokenProblem } = await this.introduction();
+    const previous = this.transport;
+    if (!this.transport?.acceptsCalls) {
+      this.transport = this.servers.connect();
+    }
+    const { transport } = this;
+    this.count(transport, 1);
+    try {
+      const response = await transport.call(method, headers, request2);
+      this.failingSince = Infinity;
+      if (transport !== previous) {
+        void this.servers.learnStore(transport, headers);
+      }
+      return response;
+    } catch (cause) {
+      if (cause instanceof ConnectionUsedUp) {
+        throw cause;
+      }
+      if (cause instanceof Unavailable && transport === this.transport && !this.isClosed) {
+        this.transport = void 0;
+        this.servers.failOver(transport, cause);
+      }
+      const explained = this.servers.explain(cause);
+      const error = explainRefusal(explained, tokenProblem);
+      if (error instanceof Unavailable) {
+        this.failingSince = Math.min(this.failingSince, clock());
+      }
+      throw error;
+    } finally {
+      this.count(transport, -1);
+    }
+  }
+  /** Returns the headers for an attempt. A missing token counts for the timeout, but is no reason to try another server. */
+  async introduction() {
+    let introduction;
+    try {
+      introduction = await this.servers.introduction();
+    } catch (error) {
+      this.failingSince = Math.min(this.failingSince, clock());
+      throw error;
+    }
+    if (this.isClosed) {
+      throw new Unavailable("UNAVAILABLE", "the client is closed");
+    }
+    return introduction;
+  }
+  /** Changes the number of calls on a connection, and closes the connections that were replaced and have no calls left. */
+  count(transport, change) {
+    this.users.set(transport, (this.users.get(transport) ?? 0) + change);
+    for (const [candidate, calls] of this.users) {
+      if (calls === 0 && candidate !== this.transport) {
+        this.users.delete(candidate);
+        candidate.close();
+      }
+    }
+  }
+};
 
 // ../../clients/typescript/src/liveness.ts
 import { getEventListeners } from "node:events";
@@ -1718,8 +3941,57 @@ function keepAliveForListeners(signal2) {
 // ../../clients/typescript/src/lock.ts
 import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { setImmediate } from "node:timers";
+import { setImmediate as setImmediate2 } from "node:timers";
 import { inspect as inspect3, isDeepStrictEqual } from "node:util";
+
+// ../../clients/typescript/src/info.ts
+function toWaitDetails({
+  freeze: freeze2,
+  promotion: promotion2
+} = {}) {
+  return {
+    freeze: freeze2 && {
+      prefix: "",
+      isExact: false,
+      by: "",
+      reason: "",
+      ...freeze2,
+      until: new Date(freeze2.until ?? 0)
+    },
+    promotion: promotion2 && {
+      ticket: 0,
+      owner: "",
+      by: "",
+      reason: "",
+      ...promotion2
+    }
+  };
+}
+function toLockInfo({
+  lock: { holders = [], waiters = [], waitersTotal = 0 } = {}
+}) {
+  const toTicket = ({
+    owner = "",
+    mode: mode2,
+    metadata
+  }) => ({
+    owner,
+    mode: mode2,
+    metadata: toRecord(metadata)
+  });
+  return {
+    holders: holders.map((holder2) => ({
+      ...toTicket(holder2),
+      fencingToken: holder2.fencingToken ?? 0,
+      leaseLeftMs: holder2.leaseLeft ?? 0
+    })),
+    waiters: waiters.map((waiter2) => ({
+      ...toTicket(waiter2),
+      waitedMs: waiter2.waited ?? 0
+    })),
+    waitersTotal
+  };
+}
 
 // ../../clients/typescript/src/options.ts
 import { inspect as inspect2 } from "node:util";
@@ -1822,7 +4094,8 @@ function toRequest(key, options, now, waitMode) {
     once: once3,
     sequence,
     recordRun,
-    enclosing: void 0
+    enclosing: void 0,
+    queuesAgain: void 0
   };
   let bytes2 = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {
@@ -2150,6 +4423,7 @@ function dropEndedScopes(scope) {
 // ../../clients/typescript/src/lock.ts
 var LEAVE_MS = 5e3;
 var REQUEST_ID_BYTES = 16;
+var UNLOCK_REPORT = /* @__PURE__ */ Symbol("unlockReport");
 var Pending = class {
   resolve;
   reject;
@@ -2220,6 +4494,10 @@ var Lock = class {
   /** @internal */
   get isJob() {
     return isJob(this.ticket.request.message);
+  }
+  /** @internal */
+  get [UNLOCK_REPORT]() {
+    return this.ticket.unlock;
   }
   get key() {
     return this.ticket.request.key;
@@ -2610,7 +4888,7 @@ var Lock = class {
       }
     };
     this.grant.promise.then(
-      () => setImmediate(callIfHeld),
+      () => setImmediate2(callIfHeld),
       () => void 0
     );
   }
@@ -2683,2651 +4961,104 @@ function newRequestId() {
   return randomPool.subarray(start, randomUsed);
 }
 
-// ../../clients/typescript/src/metadata.ts
-import { inspect as inspect4 } from "node:util";
-var Metadata = class _Metadata {
-  values = /* @__PURE__ */ new Map();
-  get(name) {
-    return this.values.get(name.toLowerCase()) ?? [];
-  }
-  set(name, value) {
-    this.values.set(name.toLowerCase(), [checked(name, value)]);
-  }
-  add(name, value) {
-    this.values.set(name.toLowerCase(), [
-      ...this.get(name),
-      checked(name, value)
-    ]);
-  }
-  remove(name) {
-    this.values.delete(name.toLowerCase());
-  }
-  /** Adds all values of `other`. */
-  merge(other) {
-    for (const [name, values] of Object.entries(other.toJSON())) {
-      for (const value of values) {
-        this.add(name, value);
-      }
-    }
-  }
-  clone() {
-    const copy = new _Metadata();
-    copy.merge(this);
-    return copy;
-  }
-  /** Returns the first value of each name. */
-  getMap() {
-    return Object.fromEntries(
-      [...this.values].map(([name, values]) => [name, values[0]])
-    );
-  }
-  toJSON() {
-    return Object.fromEntries(this.values);
-  }
-  /** @internal Values can be secrets, so a log only shows the names. */
-  [inspect4.custom]() {
-    return { names: [...this.values.keys()] };
-  }
-  toHttp2Headers() {
-    const toText2 = (value) => typeof value === "string" ? value : value.toString("base64");
-    return Object.fromEntries(
-      [...this.values].map(([name, values]) => [name, values.map(toText2)])
-    );
-  }
-};
-function checked(name, value) {
-  const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
-  if (!/^[\w.-]+$/.test(name) || !isValid) {
-    throw new TypeError(
-      `metadata "${name}": expected a header name with printable ASCII text, or a name that ends with -bin with a Buffer`
-    );
-  }
-  return Buffer.isBuffer(value) ? value : String(value);
-}
-
-// ../../clients/typescript/src/sockets.ts
-import { randomUUID } from "node:crypto";
-import { lookup } from "node:dns";
-import { once } from "node:events";
-import {
-  request
-} from "node:http";
-import { connect, isIP as isIP2 } from "node:net";
-import { unescape } from "node:querystring";
-import * as tls3 from "node:tls";
-
-// ../../clients/typescript/src/proxies.ts
-import { BlockList, isIP, isIPv4 } from "node:net";
-var PROXY_VARIABLES = [
-  "grpc_proxy",
-  "https_proxy",
-  "HTTPS_PROXY",
-  "http_proxy"
-];
-var BINDING_VARIABLES = ["grpc_proxy", "https_proxy", "http_proxy"];
-var EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy", "NO_PROXY"];
-var BINDING_EXCEPTION_VARIABLES = ["no_grpc_proxy", "no_proxy"];
-function proxyFor(endpoint) {
-  const setting = PROXY_VARIABLES.find(variable);
-  const hostname2 = endpoint.hostname.replace(/\.$/, "");
-  if (!setting || isLoopback({ hostname: hostname2 })) {
-    return void 0;
-  }
-  const firstWay = isExcepted(endpoint) ? "direct" : "proxy";
-  const binding = BINDING_VARIABLES.find(variable);
-  const bindingUrl = binding ? parseProxy(variable(binding)) : void 0;
-  if (binding && bindingUrl) {
-    const bindingWay = isLiterallyExcepted(endpoint) ? "direct" : "proxy";
-    if (firstWay === "direct" && bindingWay === "direct") {
-      return void 0;
-    }
-    const isOptional = firstWay !== bindingWay;
-    return { setting: binding, url: bindingUrl, isOptional, firstWay };
-  }
-  if (firstWay === "direct") {
-    return void 0;
-  }
-  const value = variable(setting);
-  const url = parseProxy(value.includes("://") ? value : `http://${value}`);
-  return { setting, url, isOptional: true, firstWay };
-}
-function parseProxy(value) {
-  if (!/^http:\/\//i.test(value) || !URL.canParse(value)) {
-    return void 0;
-  }
-  const url = new URL(value);
-  const rest = url.pathname + url.search + url.hash;
-  return rest.includes("@") ? void 0 : url;
-}
-function isExcepted(endpoint) {
-  const list = EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
-  const entries2 = list.toLowerCase().split(/[\s,]+/);
-  return entries2.filter(Boolean).some((entry) => matches(entry, endpoint));
-}
-function isLiterallyExcepted(endpoint) {
-  const { host } = hostAndPort(endpoint);
-  const list = BINDING_EXCEPTION_VARIABLES.map(variable).find(Boolean) ?? "";
-  const entries2 = list.split(",").map((entry) => entry.trim());
-  const matchesHost = (entry) => entry === "*" || host.endsWith(entry) || isIPv4(host) && isInRange(host, entry);
-  return entries2.filter(Boolean).some(matchesHost);
-}
-function matches(entry, endpoint) {
-  const { host, port } = hostAndPort(endpoint);
-  const withPort = /^(\[.*\]|[^:]*):(\d+)$/.exec(entry);
-  if (withPort && Number(withPort[2]) !== port) {
-    return false;
-  }
-  const pattern = (withPort?.[1] ?? entry).replace(/\.$/, "");
-  if (pattern === "*") {
-    return true;
-  }
-  if (isIP(host)) {
-    return isInRange(host, pattern.replace(/[[\]]/g, ""));
-  }
-  const domain = pattern.replace(/^\*?\./, "");
-  const name = host.replace(/\.$/, "");
-  return name === domain || name.endsWith(`.${domain}`);
-}
-function isInRange(address, range) {
-  const [, network = "", bitsText] = /^([^/]+)(?:\/(\d+))?$/.exec(range) ?? [];
-  const family = isIP(address) === 4 ? "ipv4" : "ipv6";
-  const bitsMax = family === "ipv4" ? 32 : 128;
-  const bits = Number(bitsText ?? bitsMax);
-  if (isIP(network) !== isIP(address) || bits > bitsMax) {
-    return false;
-  }
-  const list = new BlockList();
-  list.addSubnet(network, bits, family);
-  return list.check(address, family);
-}
-
-// ../../clients/typescript/src/sockets.ts
-var ATTEMPT_MS = 500;
-var WAY_MS = 1e3;
-var Addresses = class {
-  known = /* @__PURE__ */ new Map();
-  /** Resolves a name for `connect`. If the lookup fails or is slow, it answers with the earlier addresses of that name. */
-  lookup = (host, options, callback) => {
-    let isAnswered = false;
-    const answer = (error) => {
-      const addresses = this.known.get(host);
-      if (!isAnswered && (addresses || error)) {
-        isAnswered = true;
-        cancel();
-        callback(addresses ? null : error, addresses ?? []);
-      }
-    };
-    const cancel = afterRunning(ATTEMPT_MS, () => answer(null));
-    lookup(host, { ...options, all: true }, (error, found) => {
-      if (!error) {
-        const earlier = this.known.get(host) ?? [];
-        const rank = ({ address }) => earlier.findIndex((known) => known.address === address);
-        found.sort((one, other) => rank(one) - rank(other));
-        this.known.set(host, found);
-      }
-      answer(error);
-    });
-  };
-  /** Moves an address that has failed to the end. A server that hangs still accepts connections, so `connect` would not skip it. */
-  demote(failed) {
-    const rank = ({ address }) => address === failed ? 1 : 0;
-    for (const addresses of this.known.values()) {
-      addresses.sort((one, other) => rank(one) - rank(other));
-    }
-  }
-};
-var Dialer = class {
-  constructor(endpoint, network) {
-    this.endpoint = endpoint;
-    this.network = network;
-    this.proxy = proxyFor(endpoint);
-  }
-  endpoint;
-  network;
-  /** The IP address of the peer, as soon as it is connected. */
-  address;
-  /** Set as soon as the socket is ready. */
-  route;
-  proxy;
-  sockets = /* @__PURE__ */ new Set();
-  /** For each way that was tried, why it has not led to the endpoint. */
-  problemsOfWays = /* @__PURE__ */ new Map();
-  /** The way that has reached the endpoint first. */
-  way;
-  isClosed = false;
-  /** Describes the ways that were tried, if there is a proxy and no way has led to the endpoint. Otherwise, it is empty. */
-  get problems() {
-    if (!this.proxy || this.way) {
-      return "";
-    }
-    const names = {
-      proxy: `through the proxy in ${this.proxy.setting}`,
-      direct: "directly"
-    };
-    const texts = [...this.problemsOfWays].map(
-      ([way, problem]) => `${names[way]}: ${problem}`
-    );
-    return texts.join("; ");
-  }
-  /** Returns a socket that is ready for HTTP/2. */
-  async open() {
-    const socket = await this.reachEndpoint();
-    const proxy = this.way === "proxy" ? this.proxy?.url : void 0;
-    const route = {
-      id: randomUUID(),
-      origin: this.endpoint.origin,
-      peer: { host: socket.remoteAddress, port: socket.remotePort },
-      tunnel: proxy && tunnelRequest(proxy, this.endpoint)
-    };
-    if (this.endpoint.protocol !== "https:") {
-      this.route = route;
-      return socket;
-    }
-    const { host } = hostAndPort(this.endpoint);
-    const name = isIP2(host) ? void 0 : host.replace(/\.$/, "");
-    const settings = this.network.tls();
-    const options = {
-      ...settings,
-      host,
-      servername: settings.servername ?? name,
-      ALPNProtocols: ["h2"]
-    };
-    const secure = tls3.connect({ ...options, socket });
-    this.own(secure);
-    await once(secure, "secureConnect");
-    this.route = { ...route, secure: toPortable(options, secure) };
-    return secure;
-  }
-  /** Call this if no server has answered on the socket. A proxy can open a tunnel, and then block or intercept it. */
-  preferOtherWay() {
-    if (this.way && this.proxy?.isOptional) {
-      this.network.firstWays.set(this.endpoint.origin, otherWay(this.way));
-    }
-  }
-  close() {
-    this.isClosed = true;
-    this.destroySockets();
-  }
-  /** Returns a direct connection or a tunnel. */
-  async reachEndpoint() {
-    if (!this.proxy) {
-      return this.tryWay("direct");
-    }
-    const ways = this.proxy.isOptional ? this.tryBothWays(this.proxy) : [this.tryWay("proxy")];
-    try {
-      return await Promise.any(ways);
-    } catch {
-      throw new Error(this.problems);
-    }
-  }
-  /** Starts the second way if the first one fails or is slow. The first one continues, because it may be the only one that works. */
-  tryBothWays({ firstWay }) {
-    const way = this.network.firstWays.get(this.endpoint.origin) ?? firstWay;
-    const first = this.tryWay(way);
-    const turn = Promise.race([first.catch(() => void 0), sleep(WAY_MS)]);
-    const second = turn.then(() => this.tryWay(otherWay(way)));
-    return [first, second];
-  }
-  async tryWay(way) {
-    this.checkNeeded();
-    this.problemsOfWays.set(way, "no response");
-    let socket;
-    try {
-      socket = way === "proxy" ? await this.tunnel() : await this.connectTo(this.endpoint);
-    } catch (error) {
-      this.problemsOfWays.set(way, describe(error));
-      throw error;
-    }
-    this.checkNeeded();
-    this.way = way;
-    this.address = socket.remoteAddress;
-    if (this.proxy?.isOptional) {
-      this.network.firstWays.set(this.endpoint.origin, way);
-    }
-    this.destroySockets(socket);
-    return socket;
-  }
-  checkNeeded() {
-    if (this.way || this.isClosed) {
-      throw new Error("the connection is not needed any more");
-    }
-  }
-  async tunnel() {
-    const url = this.proxy?.url;
-    if (!url) {
-      throw new Error(
-        "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]"
-      );
-    }
-    const socket = await this.connectTo(url);
-    await openTunnel(socket, url, this.endpoint);
-    return socket;
-  }
-  async connectTo(peer) {
-    const socket = connect({
-      ...hostAndPort(peer),
-      lookup: this.network.addresses.lookup,
-      autoSelectFamily: true,
-      autoSelectFamilyAttemptTimeout: ATTEMPT_MS,
-      noDelay: true
-    });
-    this.own(socket);
-    await once(socket, "connect");
-    this.address = socket.remoteAddress;
-    return socket;
-  }
-  own(socket) {
-    socket.unref();
-    socket.on("error", () => void 0);
-    this.sockets.add(socket);
-  }
-  destroySockets(except) {
-    for (const socket of this.sockets) {
-      if (socket !== except) {
-        socket.destroy();
-      }
-    }
-  }
-};
-function otherWay(way) {
-  return way === "proxy" ? "direct" : "proxy";
-}
-function describe(error) {
-  const causes = error.errors ?? [error];
-  return causes.map(describeCause).join("; ");
-}
-function describeCause(cause) {
-  if (String(cause.code).startsWith("ERR_SSL_") && cause.reason) {
-    return `TLS: ${cause.reason}`;
-  }
-  return cause.message.trim();
-}
-function authorityOf(endpoint) {
-  return `${endpoint.hostname}:${hostAndPort(endpoint).port}`;
-}
-function tunnelRequest({ username, password }, endpoint) {
-  const path = authorityOf(endpoint);
-  const headers = { host: path, "user-agent": USER_AGENT };
-  if (username || password) {
-    const login = Buffer.from(unescape(`${username}:${password}`));
-    headers["proxy-authorization"] = `Basic ${login.toString("base64")}`;
-  }
-  return { method: "CONNECT", path, headers };
-}
-async function openTunnel(socket, proxy, endpoint) {
-  const call = request({
-    ...tunnelRequest(proxy, endpoint),
-    createConnection: () => socket
-  });
-  call.end();
-  const [{ statusCode }, , head] = await once(call, "connect");
-  if (statusCode === 407) {
-    throw new Error(
-      "the HTTP proxy has answered with status 407; check the user and password for the proxy"
-    );
-  }
-  if (statusCode < 200 || statusCode > 299) {
-    throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
-  }
-  socket.unshift(head);
-}
-
-// ../../clients/typescript/src/transport.ts
-import {
-  connect as connect3,
-  constants
-} from "node:http2";
-import { unescape as unescape2 } from "node:querystring";
-import { setImmediate as setImmediate2 } from "node:timers";
-
-// ../../clients/typescript/src/courier.ts
-import { Worker } from "node:worker_threads";
-var WAIT_MS = 5e3;
-var IDLE_MS = 2 * WAIT_MS;
-var PROGRAM = `
-const { once } = require("node:events");
-const { parentPort, workerData: { unsent, unanswered } } = require("node:worker_threads");
-const connections = new Map();
-const ignore = () => undefined;
-
-async function connect({ origin, peer, tunnel, secure }, signal) {
-  let socket = require("node:net").connect({ ...peer, noDelay: true, signal }).on("error", ignore);
-  await once(socket, "connect");
-
-  if (tunnel) {
-    const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
-    const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
-    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy has refused the tunnel");
-    socket.unshift(head);
-  }
-
-  if (secure) {
-    socket = require("node:tls").connect({ ...secure.options, socket }).on("error", ignore);
-    await once(socket, "secureConnect", { signal });
-    const { fingerprint256 } = socket.getPeerCertificate();
-    const isKnown = fingerprint256 && fingerprint256 === secure.fingerprint;
-    if (!isKnown && !(secure.canVerify && socket.authorized)) throw new Error("the certificate is not trusted");
-  }
-  return require("node:http2").connect(origin, { createConnection: () => socket }).on("error", ignore);
-}
-
-function sessionFor(route) {
-  let connection = connections.get(route.id);
-  if (!connection) {
-    const controller = new AbortController();
-    const session = connect(route, controller.signal);
-    const forget = () => connections.get(route.id) === connection && connections.delete(route.id);
-    session.then((open) => open.on("goaway", forget).on("close", forget), forget);
-    connection = { session, idle: setTimeout(() => controller.abort(), ${IDLE_MS}) };
-    connections.set(route.id, connection);
-  }
-  connection.idle.refresh();
-  return connection.session;
-}
-
-function countDown(counter) {
-  Atomics.sub(counter, 0, 1);
-  Atomics.notify(counter, 0);
-}
-
-parentPort.on("message", ({ route, headers, body }) => {
-  const opened = sessionFor(route).then((session) => session.request(headers).on("error", ignore).resume());
-  const closed = opened.then((stream) => once(stream, "close"));
-  const written = opened.then((stream) => once(stream.end(body), "finish"));
-  Promise.race([written, closed]).catch(ignore).then(() => countDown(unsent));
-  closed.catch(ignore).then(() => countDown(unanswered));
-});
-`;
-var Courier = class {
-  unsent = newCounter();
-  unanswered = newCounter();
-  worker = new Worker(PROGRAM, {
-    eval: true,
-    workerData: { unsent: this.unsent, unanswered: this.unanswered },
-    // The modules that the application preloads must not run again.
-    execArgv: [],
-    env: {}
-  });
-  constructor() {
-    this.worker.on("error", () => void 0).unref();
-    process.on("exit", () => waitForZero(this.unanswered));
-  }
-  send(route, headers, body) {
-    const isStuck = Atomics.load(this.unsent, 0) > 0;
-    this.worker.postMessage({ route, headers, body });
-    Atomics.add(this.unsent, 0, 1);
-    Atomics.add(this.unanswered, 0, 1);
-    if (!isStuck) {
-      const isExiting = "_exiting" in process && process._exiting;
-      waitForZero(isExiting ? this.unanswered : this.unsent);
-    }
-  }
-};
-var courier;
-function sendByCourier(route, headers, body) {
-  try {
-    courier ??= new Courier();
-    courier.send(route, headers, body);
-  } catch {
-  }
-}
-function newCounter() {
-  return new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
-}
-function waitForZero(counter) {
-  const end = clock() + WAIT_MS;
-  let count = Atomics.load(counter, 0);
-  while (count > 0 && clock() < end) {
-    Atomics.wait(counter, 0, count, end - clock());
-    count = Atomics.load(counter, 0);
-  }
-}
-
-// ../../clients/typescript/src/transport.ts
-var SILENCE_MS = 2e3;
-var PREFIX_BYTES = 5;
-var WINDOW_BYTES = 4 * 1024 * 1024;
-var DEBUG_BYTES_MAX = 256;
-var HTTP2_CODES = [
-  "NO_ERROR",
-  "PROTOCOL_ERROR",
-  "INTERNAL_ERROR",
-  "FLOW_CONTROL_ERROR",
-  "SETTINGS_TIMEOUT",
-  "STREAM_CLOSED",
-  "FRAME_SIZE_ERROR",
-  "REFUSED_STREAM",
-  "CANCEL",
-  "COMPRESSION_ERROR",
-  "CONNECT_ERROR",
-  "ENHANCE_YOUR_CALM",
-  "INADEQUATE_SECURITY",
-  "HTTP_1_1_REQUIRED"
-];
-var ConnectionUsedUp = class extends Unavailable {
-};
-var Transport = class {
-  constructor(endpoint, network) {
-    this.endpoint = endpoint;
-    this.dialer = new Dialer(endpoint, network);
-    this.dialer.open().then((socket) => this.startHttp2(socket)).catch(this.fail);
-  }
-  endpoint;
-  /** Set if the connection has failed or was closed. */
-  error;
-  /** The peer has reset a stream, but has kept the connection. */
-  hasResetStream = false;
-  dialer;
-  /** Calls without a stream, oldest first. */
-  waiting = /* @__PURE__ */ new Set();
-  running = /* @__PURE__ */ new Set();
-  /** The peer's limit for concurrent streams. No call starts before its SETTINGS have arrived. */
-  streamsMax = 0;
-  hasSettings = false;
-  hasStartedCall = false;
-  /** Describes the peer's GOAWAY, if it has sent one. */
-  goaway;
-  http2;
-  /** The IP address of the peer, as soon as it is connected. */
-  get address() {
-    return this.dialer.address;
-  }
-  /** False after a failure, and after the peer has asked for a new connection. Open calls continue in the second case. */
-  get acceptsCalls() {
-    return !this.error && !this.goaway && !this.http2?.closed;
-  }
-  /**
-   * Starts a call as soon as the peer allows another stream. `onOpen` receives a function that sends a message, and ends the request if
-   * `isLast` is set. Neither it nor the listener is called before this method has returned.
-   */
-  open(method, headers, listener, onOpen) {
-    const start = () => {
-      try {
-        call.stream = this.http2.request(this.headersOf(method.name, headers));
-      } catch (error) {
-        this.end(
-          call,
-          new Unavailable("UNAVAILABLE", error.message)
-        );
-        return;
-      }
-      this.hasStartedCall = true;
-      const onMessage = (response) => {
-        if (this.running.has(call)) {
-          listener.onMessage(response);
-        }
-      };
-      this.read(
-        call.stream,
-        method,
-        onMessage,
-        (error) => this.end(call, error)
-      );
-      onOpen(sender(call.stream, method));
-    };
-    const call = { listener, start };
-    this.waiting.add(call);
-    queueMicrotask(this.startWaiting);
-  }
-  /** Makes a call with one response. If the server is silent, the whole connection is closed. */
-  call(method, headers, request2) {
-    return new Promise((resolve2, reject) => {
-      const onSilence = () => this.close(this.silenceError());
-      const onLongWait = () => {
-        if (this.running.size > 0) {
-          cancel = afterRunning(SILENCE_MS, onLongWait);
-        } else {
-          onSilence();
-        }
-      };
-      let cancel = afterRunning(SILENCE_MS, onLongWait);
-      let response;
-      const onEnd = (error) => {
-        cancel();
-        if (response && !error) {
-          resolve2(response);
-        } else {
-          reject(error ?? endedEarly());
-        }
-      };
-      const onMessage = (message2) => {
-        response = message2;
-      };
-      const isLast = true;
-      this.open(method, headers, { onMessage, onEnd }, (send) => {
-        cancel();
-        cancel = afterRunning(SILENCE_MS, onSilence);
-        send(request2, isLast);
-      });
-    });
-  }
-  /** Sends a call to the same peer without the event loop, and ignores its result. */
-  sendNow(method, headers, request2) {
-    const { route } = this.dialer;
-    if (route) {
-      const frame = toFrame(new Writer(), method, request2);
-      sendByCourier(route, this.headersOf(method.name, headers), frame);
-    }
-  }
-  /** Returns the error for a server that has not responded in time. */
-  silenceError() {
-    return noResponse(this.dialer.problems);
-  }
-  ping(onResponse) {
-    if (this.http2 && !this.http2.destroyed) {
-      this.http2.ping(onResponse);
-    }
-  }
-  /** Ends all calls with this error. */
-  close(error = new Unavailable(
-    "UNAVAILABLE",
-    "the connection was closed"
-  )) {
-    if (!this.error && !this.hasSettings) {
-      this.dialer.preferOtherWay();
-    }
-    this.error ??= error;
-    this.http2?.destroy();
-    this.dialer.close();
-    for (const call of [...this.running, ...this.waiting]) {
-      this.end(call, error);
-    }
-  }
-  headersOf(name, headers) {
-    return {
-      "user-agent": USER_AGENT,
-      ...headers,
-      ":method": "POST",
-      ":path": `/ticketlock.v1.LockService/${name}`,
-      // Node.js would leave out the brackets of an IPv6 address.
-      ":authority": authorityOf(this.endpoint),
-      "content-type": "application/grpc",
-      te: "trailers"
-    };
-  }
-  startHttp2(socket) {
-    if (this.error) {
-      socket.destroy();
-      return;
-    }
-    socket.on("error", this.fail);
-    const settings = { enablePush: false, initialWindowSize: WINDOW_BYTES };
-    this.http2 = connect3(this.endpoint.origin, {
-      createConnection: () => socket,
-      settings
-    });
-    this.http2.on("remoteSettings", ({ maxConcurrentStreams = Infinity }) => {
-      this.hasSettings = true;
-      this.streamsMax = maxConcurrentStreams;
-      setImmediate2(this.startWaiting);
-    });
-    this.http2.on("goaway", this.onGoaway);
-    this.http2.on("error", this.fail);
-    this.http2.on("close", () => setImmediate2(this.onClosed));
-    this.http2.setLocalWindowSize(WINDOW_BYTES);
-  }
-  /** Starts as many calls as the peer allows. Fails them if the connection takes no more. */
-  startWaiting = () => {
-    for (const call of this.waiting) {
-      if (this.error) {
-        this.end(call, this.error);
-      } else if (this.goaway) {
-        this.end(call, this.unavailable(this.goaway));
-      } else if (this.running.size < this.streamsMax) {
-        this.waiting.delete(call);
-        this.running.add(call);
-        call.start();
-      } else {
-        break;
-      }
-    }
-  };
-  /** Reports the end of a call, unless it has ended before. */
-  end(call, error) {
-    const wasOpen = this.running.delete(call) || this.waiting.delete(call);
-    if (!wasOpen) {
-      return;
-    }
-    if (this.waiting.size > 0) {
-      queueMicrotask(this.startWaiting);
-    }
-    call.listener.onEnd(error);
-  }
-  /** Ends the calls that the peer will not execute. Without an error code, it finishes those up to `lastStreamId`. */
-  onGoaway = (code, lastStreamId, debugData) => {
-    this.goaway = `the peer has sent GOAWAY with ${nameOfCode(code)}`;
-    if (debugData?.length) {
-      const text2 = debugData.toString("latin1", 0, DEBUG_BYTES_MAX);
-      this.goaway += `: ${text2.replace(/[^ -~]/g, "?")}`;
-    }
-    if (code !== constants.NGHTTP2_NO_ERROR) {
-      this.close(this.unavailable(this.goaway));
-      return;
-    }
-    const isUsedUp = this.hasStartedCall && lastStreamId > 0;
-    const kind = isUsedUp ? ConnectionUsedUp : Unavailable;
-    const error = new kind(
-      "UNAVAILABLE",
-      `${this.endpoint.host}: ${this.goaway}`
-    );
-    for (const call of [...this.running, ...this.waiting]) {
-      const id = call.stream?.id ?? Infinity;
-      if (id > lastStreamId) {
-        this.end(call, error);
-      }
-    }
-  };
-  onClosed = () => {
-    this.fail(new Error("the connection was closed"));
-  };
-  fail = (error) => {
-    const problems = [describe(error)];
-    const explanation = this.goaway ?? this.remedyFor(error);
-    if (explanation) {
-      problems.push(explanation);
-    }
-    this.close(this.unavailable(problems.join("; ")));
-  };
-  /** Only a peer that was reached, but has never spoken HTTP/2, needs a remedy. */
-  remedyFor(error) {
-    if (this.hasSettings) {
-      return void 0;
-    }
-    if (this.endpoint.protocol === "https:") {
-      return handshakeRemedy(error);
-    }
-    return this.http2 ? USE_HTTPS : void 0;
-  }
-  unavailable(problem) {
-    return new Unavailable("UNAVAILABLE", `${this.endpoint.host}: ${problem}`);
-  }
-  /** Decodes the responses of a stream for `onMessage`, and calls `end` with its status. It can call `end` more than once. */
-  read(stream, method, onMessage, end) {
-    let unread;
-    let trailers;
-    let streamError;
-    const finish = () => {
-      if (trailers) {
-        end(readStatus(trailers));
-      } else if (this.http2.destroyed) {
-        this.fail(streamError ?? new Error("the connection was closed"));
-      } else if (stream.rstCode) {
-        this.hasResetStream = true;
-        end(
-          this.unavailable(
-            `the stream was ended by RST_STREAM with ${nameOfCode(stream.rstCode)}`
-          )
-        );
-      } else {
-        end(endedEarly());
-      }
-    };
-    stream.on("response", (headers) => {
-      if (headers["grpc-status"] !== void 0) {
-        end(readStatus(headers));
-      } else if (headers[":status"] !== 200 || !headers["content-type"]?.startsWith("application/grpc")) {
-        end(
-          new Unavailable(
-            "UNAVAILABLE",
-            `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`
-          )
-        );
-      }
-    });
-    stream.on("data", (chunk) => {
-      const data = unread ? Buffer.concat([unread, chunk]) : chunk;
-      let start = 0;
-      while (start + PREFIX_BYTES <= data.length) {
-        const next = start + PREFIX_BYTES + data.readUInt32BE(start + 1);
-        let response;
-        try {
-          if (data[start] !== 0 || next - start > WINDOW_BYTES) {
-            throw new RangeError("the message is compressed or too long");
-          } else if (next > data.length) {
-            break;
-          }
-          response = method.response.decode(
-            data.subarray(start + PREFIX_BYTES, next)
-          );
-        } catch (error) {
-          const text2 = `${this.endpoint.host}: invalid response: ${error.message}`;
-          this.close(new Unavailable("INTERNAL", text2));
-          return;
-        }
-        start = next;
-        onMessage(response);
-      }
-      unread = start < data.length ? data.subarray(start) : void 0;
-    });
-    stream.on("trailers", (headers) => {
-      trailers = headers;
-    });
-    stream.on("error", (error) => {
-      streamError = error;
-    });
-    stream.on("end", () => {
-      if (trailers) {
-        finish();
-      } else {
-        setImmediate2(finish);
-      }
-    });
-    stream.on("close", () => setImmediate2(finish));
-  }
-};
-function sender(stream, method) {
-  const writer = new Writer();
-  return (request2, isLast) => {
-    const frame = toFrame(writer, method, request2);
-    if (isLast) {
-      stream.end(frame);
-    } else {
-      stream.write(frame);
-    }
-  };
-}
-function toFrame(writer, method, request2) {
-  writer.position = PREFIX_BYTES;
-  method.request.encode(writer, request2);
-  const frame = Buffer.from(writer.bytes.subarray(0, writer.position));
-  frame.writeUInt8(0, 0);
-  frame.writeUInt32BE(frame.length - PREFIX_BYTES, 1);
-  return frame;
-}
-function nameOfCode(code) {
-  return HTTP2_CODES[code] ?? `code ${code}`;
-}
-function endedEarly() {
-  return new Unavailable("UNKNOWN", "the stream has ended without a result");
-}
-function readStatus(trailers) {
-  const header = (name) => trailers[name]?.toString() ?? "";
-  if (header("grpc-status") === "0") {
-    return void 0;
-  }
-  const status = {
-    code: Number(header("grpc-status") || NaN),
-    reason: header("ticketlock-reason"),
-    message: unescape2(header("grpc-message"))
-  };
-  try {
-    const encoded = Buffer.from(header("grpc-status-details-bin"), "base64");
-    const { details = [] } = STATUS.decode(encoded);
-    for (const { typeUrl = "", value = Buffer.of() } of details) {
-      if (typeUrl.endsWith("/google.rpc.ErrorInfo")) {
-        const { reason, domain, metadata } = ERROR_INFO.decode(value);
-        if (!status.reason && domain === "ticketlock") {
-          status.reason = reason;
-        }
-        status.metadata = metadata;
-      } else if (typeUrl.endsWith("/google.rpc.RetryInfo")) {
-        status.retryAfter = RETRY_INFO.decode(value).retryDelay ?? 0;
-      }
-    }
-  } catch {
-  }
-  return fromStatus(status);
-}
-
-// ../../clients/typescript/src/servers.ts
-var RETRY_MS = 200;
-var PROBE_MS = 1e3;
-var Servers = class {
-  /** Throws if an address is invalid, or if the token must not go there. */
-  constructor(urls, identity) {
-    this.identity = identity;
-    this.network = {
-      addresses: new Addresses(),
-      firstWays: /* @__PURE__ */ new Map(),
-      tls: identity.tls
-    };
-    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
-    this.current = this.endpoints[0];
-  }
-  identity;
-  endpoints;
-  current;
-  /** The active server according to a standby. It may be unreachable, so it is only used after a successful probe. */
-  advertised;
-  /** Addresses that are being probed, or were probed a moment ago. */
-  probes = /* @__PURE__ */ new Map();
-  network;
-  /** Connects to the server that is most likely the active one. */
-  connect(endpoint = this.current) {
-    return new Transport(new URL(endpoint), this.network);
-  }
-  /** Returns the headers for a call. Throws `Unavailable` if the application's function has not supplied any token yet. */
-  async introduction() {
-    const token = await this.identity.token.current();
-    const headers = this.identity.metadata.toHttp2Headers();
-    if (token.value) {
-      headers.authorization ??= `Bearer ${token.value}`;
-    }
-    return { headers, tokenProblem: token.problem };
-  }
-  /** Makes the next connection go elsewhere, and looks for the active server. */
-  failOver({ endpoint, address }, error) {
-    this.network.addresses.demote(address);
-    if (endpoint.href === this.current) {
-      const next = this.endpoints.indexOf(this.current) + 1;
-      this.current = this.endpoints[next % this.endpoints.length];
-    }
-    this.advertise(error.metadata.active_server);
-  }
-  close() {
-    this.probes.forEach((transport) => transport.close());
-  }
-  /** Probes the address that a standby has named as the active server. Without a valid one, probes the one that was named before. */
-  advertise(url) {
-    try {
-      if (url && !this.exposesHeaders(url)) {
-        this.advertised = this.parse(url);
-      }
-    } catch {
-    }
-    void this.probe(this.advertised);
-  }
-  /** Returns true if a client that uses TLS would send its own headers to this address without encryption. */
-  exposesHeaders(url) {
-    return this.identity.hasOwnHeaders && this.endpoints.some(isEncrypted) && !protectsToken(parseEndpoint(url));
-  }
-  /** Switches to this address if the active server responds there. If a standby does, probes the address that it names. */
-  async probe(endpoint) {
-    if (!endpoint || this.probes.has(endpoint)) {
-      return;
-    }
-    const transport = this.connect(endpoint);
-    this.probes.set(endpoint, transport);
-    const info = await this.introduction().then(({ headers }) => transport.call(GET_SERVER_INFO, headers, {})).catch(() => void 0);
-    transport.close();
-    if (info?.active) {
-      this.current = endpoint;
-    } else if (info) {
-      this.advertise(info.activeServer);
-    } else {
-      this.network.addresses.demote(transport.address);
-    }
-    await sleep(PROBE_MS);
-    this.probes.delete(endpoint);
-  }
-  /** Checks an address, and returns its normal form. */
-  parse(url) {
-    const endpoint = parseEndpoint(url);
-    if (endpoint.protocol === "https:") {
-      this.identity.tls();
-    } else if (this.identity.token.isSet && !protectsToken(endpoint)) {
-      throw new TypeError(
-        `endpoint "${url}": the token would be sent without encryption; use https`
-      );
-    }
-    return endpoint.href;
-  }
-};
-
-// ../../clients/typescript/src/calls.ts
-var CALLS_MAX = 64;
-var Calls = class {
-  constructor(servers, timeoutMs) {
-    this.servers = servers;
-    this.timeoutMs = timeoutMs;
-  }
-  servers;
-  timeoutMs;
-  transport;
-  /** The number of calls in progress on each connection. One that was replaced stays open until its last call has ended. */
-  users = /* @__PURE__ */ new Map();
-  running = 0;
-  waiting = [];
-  /** The time of the first failure since a server has last responded. */
-  failingSince = Infinity;
-  isClosed = false;
-  /** Repeats a call until a server answers, or none has done so for the timeout. */
-  async call(method, request2) {
-    const started = clock();
-    if (this.running < CALLS_MAX) {
-      this.running += 1;
-    } else {
-      await new Promise((resolve2) => this.waiting.push(resolve2));
-    }
-    try {
-      let since = Infinity;
-      while (!this.isClosed) {
-        try {
-          return await this.attempt(method, request2);
-        } catch (error) {
-          if (error instanceof ConnectionUsedUp) {
-            continue;
-          }
-          since = Math.min(since, Math.max(started, this.failingSince));
-          if (!(error instanceof Unavailable) || clock() + RETRY_MS > since + this.timeoutMs) {
-            throw error;
-          }
-        }
-        await sleep(RETRY_MS);
-      }
-      throw new Unavailable("UNAVAILABLE", "the client is closed");
-    } finally {
-      const next = this.waiting.shift();
-      if (next) {
-        next();
-      } else {
-        this.running -= 1;
-      }
-    }
-  }
-  close() {
-    this.isClosed = true;
-    for (const transport of this.users.keys()) {
-      transport.close();
-    }
-  }
-  /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
-  async attempt(method, request2) {
-    const { headers, tokenProblem } = await this.introduction();
-    if (!this.transport?.acceptsCalls) {
-      this.transport = this.servers.connect();
-    }
-    const { transport } = this;
-    this.count(transport, 1);
-    try {
-      const response = await transport.call(method, headers, request2);
-      this.failingSince = Infinity;
-      return response;
-    } catch (cause) {
-      if (cause instanceof ConnectionUsedUp) {
-        throw cause;
-      }
-      if (cause instanceof Unavailable && transport === this.transport && !this.isClosed) {
-        this.transport = void 0;
-        this.servers.failOver(transport, cause);
-      }
-      const error = explainRefusal(cause, tokenProblem);
-      if (error instanceof Unavailable) {
-        this.failingSince = Math.min(this.failingSince, clock());
-      }
-      throw error;
-    } finally {
-      this.count(transport, -1);
-    }
-  }
-  /** Returns the headers for an attempt. A missing token counts for the timeout, but is no reason to try another server. */
-  async introduction() {
-    let introduction;
-    try {
-      introduction = await this.servers.introduction();
-    } catch (error) {
-      this.failingSince = Math.min(this.failingSince, clock());
-      throw error;
-    }
-    if (this.isClosed) {
-      throw new Unavailable("UNAVAILABLE", "the client is closed");
-    }
-    return introduction;
-  }
-  /** Changes the number of calls on a connection, and closes the connections that were replaced and have no calls left. */
-  count(transport, change) {
-    this.users.set(transport, (this.users.get(transport) ?? 0) + change);
-    for (const [candidate, calls] of this.users) {
-      if (calls === 0 && candidate !== this.transport) {
-        this.users.delete(candidate);
-        candidate.close();
-      }
-    }
-  }
-};
-
-// ../../clients/typescript/src/connection.ts
-import { clearTimeout as clearTimeout3, setImmediate as setImmediate3, setTimeout as setTimeout3 } from "node:timers";
-
-// ../../clients/typescript/src/stalls.ts
-var STALL_MIN_MS = 30;
-var STALLS_MAX = 16;
-var LEASE_PART3 = 1 / 3;
-var Stalls = class {
-  recent = [];
-  dueAt = Infinity;
-  /** Call this when the timer is set, and with `Infinity` when it has run. */
-  expectTimer(dueAt, now) {
-    if (now - this.dueAt >= STALL_MIN_MS) {
-      this.recent.push({ start: this.dueAt, end: now });
-      if (this.recent.length > STALLS_MAX) {
-        this.recent.shift();
-      }
-    }
-    this.dueAt = dueAt;
-  }
-  /** Returns the length of a stall that explains the end of this lease, if there is one. */
-  during(lease, now) {
-    const current = { start: this.dueAt, end: now };
-    for (const { start, end } of [current, ...this.recent]) {
-      const overlapMs = Math.min(end, lease.end) - Math.max(start, lease.start);
-      if (overlapMs >= (lease.end - lease.start) * LEASE_PART3) {
-        return end - start;
-      }
-    }
-    return void 0;
-  }
-};
-
-// ../../clients/typescript/src/connection.ts
-var PING_MS = 3e3;
-var IDLE_MS2 = 3e5;
-var SPLIT_MIN = 16;
-var UNAVAILABLE = 14;
-var Connection = class {
-  constructor(session, servers) {
-    this.session = session;
-    this.servers = servers;
-  }
-  session;
-  servers;
-  stalls = new Stalls();
-  stream;
-  /** The next stream waits for its token. */
-  isConnecting = false;
-  /** The earliest time of the next attempt to connect. */
-  connectAt = 0;
-  /** The last time at which the session had a ticket. */
-  usedAt = 0;
-  timer;
-  timerAt = Infinity;
-  isFlushPlanned = false;
-  /** Results that wait for the next turn of the event loop; see `deliver`. */
-  postponed = [];
-  /** The requests whose denials were held back. A function can return a new token for each call, so each request gets only one more try. */
-  denied = /* @__PURE__ */ new WeakSet();
-  onEmpty = [];
-  /** Call this after a call of the session. All calls that the program makes until it waits share a message. */
-  wake() {
-    if (!this.isFlushPlanned) {
-      this.isFlushPlanned = true;
-      process.nextTick(this.flush);
-    }
-  }
-  /** Sends a call with the credentials of the session before it returns, if a server is connected. It has no result. */
-  sendNow(method, request2) {
-    this.stream?.transport.sendNow(method, this.stream.headers, request2);
-  }
-  /** Waits until the session has neither locks nor unlocks. */
-  emptied() {
-    this.wake();
-    return new Promise((resolve2) => this.onEmpty.push(resolve2));
-  }
-  close() {
-    this.session.close();
-    this.disconnect(new Unavailable("UNAVAILABLE", "the client is closed"));
-    this.deliver();
-  }
-  /** Connects if needed, sends all that the session has pending, sets the timer, and delivers the notifications. */
-  flush = () => {
-    this.isFlushPlanned = false;
-    const { session } = this;
-    this.leaveOldCredentials();
-    const now = clock();
-    if (!session.isEmpty) {
-      this.usedAt = now;
-      if (!this.stream && !this.isConnecting && now >= this.connectAt) {
-        void this.connect(now);
-      }
-    }
-    const { stream } = this;
-    if (stream?.send && stream.replaceAt === void 0) {
-      let message2 = session.nextMessage(now);
-      while (message2) {
-        stream.send(message2);
-        message2 = session.nextMessage(now);
-      }
-    }
-    const deadline = Math.min(session.nextDeadline(now), this.nextCheck(now));
-    this.setTimer(deadline, now);
-    this.deliver();
-  };
-  /** Returns the time at which the stream has to be checked, or at which a missing one has to be opened. */
-  nextCheck(now) {
-    const { session, stream } = this;
-    if (!stream) {
-      return session.isEmpty || this.isConnecting ? Infinity : this.connectAt;
-    }
-    if (session.isAwaiting || stream.isPinging) {
-      return now + STEP_MS;
-    }
-    return stream.heardAt + PING_MS;
-  }
-  /** Passes the notifications of the session to the owners of their tickets, and wakes the callers of `emptied` if no ticket is left. */
-  deliver() {
-    const { notifications } = this.session;
-    if (notifications.length > 0) {
-      this.session.notifications = [];
-      this.deliverPostponed();
-      if (notifications.length >= SPLIT_MIN && !this.session.isAwaiting && notifications.every(isResult)) {
-        const half = Math.floor(notifications.length / 2);
-        this.postponed = notifications.splice(half);
-        setImmediate3(this.deliverPostponed);
-      }
-      notifications.forEach(notify);
-    }
-    if (this.onEmpty.length > 0 && this.session.isEmpty) {
-      for (const resolve2 of this.onEmpty.splice(0)) {
-        resolve2();
-      }
-    }
-  }
-  deliverPostponed = () => {
-    const deliveries = this.postponed.splice(0);
-    deliveries.forEach(notify);
-  };
-  /** Makes `onTimer` run by this time at the latest. */
-  setTimer(at, now) {
-    if (at < this.timerAt) {
-      clearTimeout3(this.timer);
-      this.timerAt = at;
-      const delayMs = Math.min(Math.max(1, at - now), PING_MS);
-      this.timer = setTimeout3(this.onTimer, Math.ceil(delayMs)).unref();
-      this.stalls.expectTimer(now + delayMs, now);
-    }
-  }
-  onTimer = () => {
-    this.flush();
-    setImmediate3(this.tick);
-  };
-  tick = () => {
-    const { session, stream } = this;
-    const now = clock();
-    this.timerAt = Infinity;
-    this.stalls.expectTimer(Infinity, now);
-    const wasAwaiting = session.isAwaiting;
-    session.tick(now);
-    if (stream) {
-      if (!wasAwaiting && !stream.isPinging || stream.heldBack > 0) {
-        stream.silentSince = session.runMs;
-      }
-      this.watch(stream, now);
-    }
-    this.flush();
-  };
-  /** Ends a stream that is silent, is unused or has old credentials. Otherwise, pings the server if nothing has arrived for some time. */
-  watch(stream, now) {
-    const { session } = this;
-    if (session.runMs - stream.silentSince > SILENCE_MS) {
-      this.fail(stream, stream.transport.silenceError());
-      return;
-    }
-    session.testServer(stream.silentSince);
-    if (session.isEmpty && now > this.usedAt + IDLE_MS2) {
-      this.disconnect(endedEarly());
-      return;
-    }
-    if (now >= stream.checkedAt + PING_MS && stream.checks === 0) {
-      void this.checkCredentials(stream, []);
-    }
-    if (now >= stream.heardAt + PING_MS && !session.isAwaiting && !stream.isPinging) {
-      stream.isPinging = true;
-      stream.transport.ping(() => {
-        stream.isPinging = false;
-        stream.heardAt = clock();
-      });
-    }
-  }
-  /** Gets the token, and opens a stream. Leases are watched meanwhile, because a function of the application can take long. */
-  async connect(now) {
-    this.connectAt = now + RETRY_MS;
-    this.isConnecting = true;
-    try {
-      const introduction = await this.servers.introduction();
-      if (!this.session.isEmpty) {
-        this.stream = this.openStream(introduction, clock());
-      }
-    } catch (error) {
-      this.disconnect(error);
-    }
-    this.isConnecting = false;
-    this.wake();
-  }
-  openStream({ headers, tokenProblem }, now) {
-    const transport = this.servers.connect();
-    const stream = {
-      transport,
-      headers,
-      tokenProblem,
-      isPinging: false,
-      silentSince: this.session.runMs,
-      heardAt: now,
-      checkedAt: now,
-      checks: 0,
-      heldBack: 0
-    };
-    const listener = {
-      onMessage: (response) => this.onMessage(stream, response),
-      onEnd: (error = endedEarly()) => this.fail(stream, error)
-    };
-    transport.open(SESSION, headers, listener, (send) => {
-      stream.send = send;
-      stream.silentSince = this.session.runMs;
-      this.session.onStreamOpened();
-      this.wake();
-    });
-    return stream;
-  }
-  onMessage(stream, response) {
-    const now = clock();
-    const errors = response.events?.filter((event) => event.error).map((event) => event.error) ?? [];
-    if (errors.some(isDenial)) {
-      const passed = [];
-      const heldBack = [];
-      for (const event of response.events) {
-        if (this.holdBack(event)) {
-          heldBack.push(event);
-        } else {
-          passed.push(event);
-        }
-      }
-      response.events = passed;
-      void this.checkCredentials(stream, heldBack);
-    }
-    stream.heardAt = now;
-    stream.silentSince = this.session.runMs;
-    this.session.onMessage(response, now);
-    const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
-    if (standby) {
-      this.fail(stream, fromStatus(standby));
-    }
-    this.deliver();
-    queueMicrotask(() => this.wake());
-  }
-  /** Returns true for the first denial of a request, and records it. A new token may help, so that request does not fail yet. */
-  holdBack({ id = 0, error }) {
-    if (!isDenial(error) || this.session.isGranted(id)) {
-      return false;
-    }
-    const request2 = this.session.requestOf(id);
-    if (!request2 || this.denied.has(request2)) {
-      return false;
-    }
-    this.denied.add(request2);
-    return true;
-  }
-  /** Gives the session the denials that were held back. If it repeats their requests, a later token can still help them. */
-  passDenials(denials, tokenProblem) {
-    for (const denial of denials) {
-      const request2 = this.session.requestOf(denial.id ?? 0);
-      if (request2) {
-        this.denied.delete(request2);
-      }
-      if (tokenProblem && denial.error?.reason === "UNAUTHENTICATED") {
-        const message2 = describeRefusal(tokenProblem);
-        denial.error = { code: UNAVAILABLE, message: message2 };
-      }
-    }
-    this.session.onEvents(denials, clock());
-    this.wake();
-  }
-  /**
-   * A stream keeps the token with which it was opened. Plans its end if there is a new one, and the next stream repeats the calls that were denied.
-   * Otherwise, passes the denials to the session.
-   */
-  async checkCredentials(stream, denials) {
-    stream.checkedAt = clock();
-    stream.checks += 1;
-    stream.heldBack += denials.length;
-    const { headers, tokenProblem } = await this.servers.introduction();
-    stream.checks -= 1;
-    if (stream !== this.stream) {
-      return;
-    }
-    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
-      stream.heldBack -= denials.length;
-      this.passDenials(denials, tokenProblem);
-    } else {
-      stream.replaceAt ??= this.session.runMs + SILENCE_MS;
-      this.wake();
-    }
-  }
-  /** First waits for the responses on the stream, because only they can confirm the success of a job. */
-  leaveOldCredentials() {
-    const { session, stream } = this;
-    if (stream?.replaceAt === void 0) {
-      return;
-    }
-    const isAnswered = session.inFlight <= stream.heldBack;
-    if (isAnswered || session.runMs >= stream.replaceAt) {
-      this.disconnect(
-        new Unavailable("UNAVAILABLE", "the credentials have changed")
-      );
-    }
-  }
-  /** Ends a stream that has failed, unless it was already replaced. If the server is unavailable, the next stream goes to another one. */
-  fail(stream, error) {
-    if (stream !== this.stream) {
-      return;
-    }
-    const hasOnlyStreamEnded = stream.transport.hasResetStream || ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
-    const isReset = this.session.isWelcomed && !stream.transport.error && hasOnlyStreamEnded;
-    if (error instanceof Unavailable && !isReset) {
-      this.servers.failOver(stream.transport, error);
-    }
-    this.disconnect(explainRefusal(error, stream.tokenProblem));
-  }
-  disconnect(error) {
-    const { stream } = this;
-    const now = clock();
-    this.stream = void 0;
-    stream?.transport.close();
-    this.connectAt = Math.max(this.connectAt, now + CLOCK_MS);
-    this.session.onStreamLost(error, now);
-    this.wake();
-  }
-};
-function isDenial(error) {
-  return error?.reason === "UNAUTHENTICATED" || error?.reason === "PERMISSION_DENIED";
-}
-function notify({ ticket, notification }) {
-  ticket.observer.onNotification(notification);
-}
-function isResult({ notification }) {
-  return notification.kind === "granted" || notification.kind === "unlocked";
-}
-
-// ../../clients/typescript/src/outbox.ts
-var IN_FLIGHT_MAX = 1e3;
-var MESSAGE_BYTES = 16 * 1024;
-var ENCLOSING_ITEM_BYTES = 8;
-var PAUSE_MS = 200;
-var ATTACH_ONLY = { mode: "ONLY" };
-var Outbox = class {
-  constructor(limits, onFull) {
-    this.limits = limits;
-    this.onFull = onFull;
-  }
-  limits;
-  onFull;
-  /** The calls to send, in the order of their priority. `resumes` has held locks that the current stream does not know yet. */
-  unlocks = /* @__PURE__ */ new Set();
-  resumes = /* @__PURE__ */ new Set();
-  renewals = /* @__PURE__ */ new Set();
-  probes = /* @__PURE__ */ new Set();
-  requests = /* @__PURE__ */ new Set();
-  /** The `lock` calls that the server has not ended on this stream, also those of locks that the client has given up. */
-  attached = /* @__PURE__ */ new Map();
-  /** The other calls without a response. */
-  calls = /* @__PURE__ */ new Map();
-  /** The time of the next retry. */
-  retryAt = Infinity;
-  retries = [];
-  /** The number of attached tickets in each state. */
-  counts = {
-    none: 0,
-    unanswered: 0,
-    queued: 0,
-    granted: 0
-  };
-  lastId = 0;
-  messageBytes = MESSAGE_BYTES;
-  /** Lowered if the server refuses a call for its size. `enclosing` only explains waits, so it must not make a request fail. */
-  enclosingBytesMax = Infinity;
-  /** The largest message on this stream, and the id of its call if it had only one. */
-  largest = { bytes: 0, id: 0 };
-  /** The calls that `take` has chosen so far, and their size. */
-  batch = [];
-  batchBytes = 0;
-  get inFlight() {
-    return this.calls.size + this.counts.unanswered;
-  }
-  /** True if the server would accept another `lock` call after `others`. */
-  hasRoom(others = 0) {
-    return this.attached.size + others < this.limits.locksMax && this.counts.queued < this.limits.waitersMax;
-  }
-  /** Schedules the `lock` call of a ticket. */
-  add(ticket) {
-    if (ticket.phase === "held") {
-      this.resumes.add(ticket);
-    } else {
-      this.requests.add(ticket);
-    }
-  }
-  /** Schedules an unlock or a renewal. A probe is dropped, because it is never repeated. */
-  addCall(call) {
-    if (call.kind === "unlock") {
-      this.unlocks.add(call);
-    } else if (call.kind === "renew") {
-      this.renewals.add(call);
-    }
-  }
-  /** Schedules a call again after a pause. */
-  repeat(call, error, now) {
-    this.retry(now + pauseMs(error), () => this.addCall(call));
-  }
-  retry(at, action) {
-    this.retries.push({ at, action });
-    this.retryAt = Math.min(this.retryAt, at);
-  }
-  runRetries(now) {
-    if (now >= this.retryAt) {
-      const { retries } = this;
-      this.retries = [];
-      this.retryAt = Infinity;
-      for (const { at, action } of retries) {
-        if (at <= now) {
-          action();
-        } else {
-          this.retry(at, action);
-        }
-      }
-      this.retryAt = Math.max(this.retryAt, now + CLOCK_MS);
-    }
-  }
-  /** Drops the `lock` call of a ticket if it has not been sent yet. */
-  remove(ticket) {
-    if (ticket.attachment === "none") {
-      this.requests.delete(ticket);
-      this.resumes.delete(ticket);
-    }
-  }
-  /** Records the state of a ticket's `lock` call. With `none`, the stream forgets the call. */
-  setAttachment(ticket, attachment) {
-    this.counts[ticket.attachment] -= 1;
-    this.counts[attachment] += 1;
-    ticket.attachment = attachment;
-    if (attachment === "none") {
-      this.attached.delete(ticket.callId);
-      ticket.confirmedAfter = Infinity;
-    }
-  }
-  /** Returns the calls for one message, which count as sent from now on. */
-  take(now) {
-    this.batch = [];
-    this.batchBytes = 0;
-    let hasRoom = this.takeUnlocks();
-    if (hasRoom) {
-      hasRoom = this.takeLocks(this.resumes, IN_FLIGHT_MAX, now);
-    }
-    if (hasRoom) {
-      hasRoom = this.takeRenewals(now);
-    }
-    if (hasRoom) {
-      this.takeProbes();
-      this.takeLocks(this.requests, IN_FLIGHT_MAX / 2, now);
-    }
-    if (this.batchBytes > this.largest.bytes) {
-      this.largest = {
-        bytes: this.batchBytes,
-        id: this.batch.length === 1 ? this.lastId : 0
-      };
-    }
-    return this.batch;
-  }
-  /** Makes further messages smaller after the server has refused one. If it had a single call that cannot shrink, returns its id instead. */
-  onMessageTooLarge() {
-    const message2 = this.attached.get(this.largest.id)?.request.message;
-    if (message2?.enclosing) {
-      this.enclosingBytesMax = enclosingBytes(message2) / 2;
-      return 0;
-    }
-    if (!this.largest.id) {
-      this.messageBytes = this.largest.bytes / 2;
-    }
-    return this.largest.id;
-  }
-  /** Schedules everything again that the stream has carried. Requests keep their order. */
-  onStreamLost() {
-    const unsent = this.requests;
-    this.requests = /* @__PURE__ */ new Set();
-    for (const ticket of this.attached.values()) {
-      this.setAttachment(ticket, "none");
-      if (ticket.phase !== "unlocking" && ticket.phase !== "ended") {
-        this.add(ticket);
-      }
-    }
-    for (const ticket of unsent) {
-      this.requests.add(ticket);
-    }
-    for (const call of this.calls.values()) {
-      if (call.kind === "unlock") {
-        call.isRepeated = true;
-      }
-      this.addCall(call);
-    }
-    this.calls.clear();
-    this.probes.clear();
-    this.largest = { bytes: 0, id: 0 };
-  }
-  /** Returns true if the message has room for a call of this size, and counts it. A call that is too large goes alone. */
-  reserve(bytes2, inFlightMax = IN_FLIGHT_MAX) {
-    const { length } = this.batch;
-    if (this.inFlight >= inFlightMax || length >= this.limits.callsMax || length > 0 && this.batchBytes + bytes2 > this.messageBytes) {
-      return false;
-    }
-    this.batchBytes += bytes2;
-    return true;
-  }
-  /** Remembers a call until its response arrives, and returns its id. */
-  register(call) {
-    this.lastId += 1;
-    this.calls.set(this.lastId, call);
-    return this.lastId;
-  }
-  /** Moves unlocks into the message. Returns false if some do not fit. */
-  takeUnlocks() {
-    for (const call of this.unlocks) {
-      const { ticket, outcome: outcome2 } = call;
-      if (ticket.phase === "unlocking") {
-        const noteBytes = 3 * (outcome2?.note?.length ?? 0);
-        if (!this.reserve(ticket.request.bytes + noteBytes)) {
-          return false;
-        }
-        this.batch.push(toSessionCall(this.register(call), call));
-      }
-      this.unlocks.delete(call);
-    }
-    return true;
-  }
-  /** Moves renewals into the message, and drops those of locks that have ended. Returns false if some do not fit. */
-  takeRenewals(now) {
-    for (const call of this.renewals) {
-      const { ticket } = call;
-      if (ticket.phase === "held" || ticket.phase === "granted") {
-        if (!this.reserve(ticket.request.bytes)) {
-          return false;
-        }
-        call.sentAt = now;
-        this.batch.push({
-          id: this.register(call),
-          renew: {
-            key: ticket.request.key,
-            fencingToken: ticket.token,
-            ttl: call.ttlMs
-          }
-        });
-      } else {
-        ticket.isRenewing = false;
-      }
-      this.renewals.delete(call);
-    }
-    return true;
-  }
-  /** Moves probes into the message, and drops those that do not fit. */
-  takeProbes() {
-    for (const call of this.probes) {
-      if (this.reserve(call.ticket.request.bytes)) {
-        this.batch.push({
-          id: this.register(call),
-          get: { key: call.ticket.request.key, waitersLimit: 1 }
-        });
-      }
-      this.probes.delete(call);
-    }
-  }
-  /** Moves the `lock` calls of these tickets into the message. Returns false if some have to wait for a later one. */
-  takeLocks(tickets, inFlightMax, now) {
-    const { counts } = this;
-    for (const ticket of tickets) {
-      if (ticket.attempts === 0 && !this.hasRoom()) {
-        this.onFull(ticket);
-        continue;
-      }
-      const { message: message2, waitEnd } = ticket.request;
-      if (enclosingBytes(message2) > this.enclosingBytesMax) {
-        message2.enclosing = void 0;
-      }
-      const bytes2 = ticket.request.bytes + enclosingBytes(message2);
-      const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
-      if (mustWait || !this.reserve(bytes2, inFlightMax)) {
-        return false;
-      }
-      tickets.delete(ticket);
-      message2.requestId = ticket.requestId;
-      const mustExist = ticket.phase === "held" || ticket.wasInQueue && dependsOnArrival(ticket.request);
-      message2.attach = mustExist ? ATTACH_ONLY : void 0;
-      message2.waitTimeout = waitTimeoutMs(waitEnd, now);
-      this.lastId += 1;
-      ticket.callId = this.lastId;
-      ticket.sentAt = now;
-      ticket.attempts += 1;
-      ticket.owedSince = void 0;
-      this.attached.set(ticket.callId, ticket);
-      this.setAttachment(ticket, "unanswered");
-      this.batch.push({ id: ticket.callId, lock: message2 });
-    }
-    return true;
-  }
-};
-function enclosingBytes({ enclosing }) {
-  if (!enclosing?.keys) {
-    return 0;
-  }
-  let bytes2 = 0;
-  for (const key of enclosing.keys) {
-    bytes2 += ENCLOSING_ITEM_BYTES + Buffer.byteLength(key);
-  }
-  return bytes2;
-}
-function toSessionCall(id, { ticket, outcome: outcome2, isAbandoned, isDetach }) {
-  const { token: fencingToken, requestId } = ticket;
-  const { key } = ticket.request;
-  if (isDetach) {
-    return { id, renew: { key, fencingToken, detach: true } };
-  }
-  const abandoned = isAbandoned || void 0;
-  return { id, unlock: { key, fencingToken, requestId, outcome: outcome2, abandoned } };
-}
-function waitTimeoutMs(waitEnd, now) {
-  if (waitEnd === Infinity) {
-    return void 0;
-  }
-  if (waitEnd === -Infinity) {
-    return 0;
-  }
-  return Math.max(1, waitEnd - now);
-}
-function pauseMs(error) {
-  return (error.retryAfterMs ?? PAUSE_MS) * (1 + Math.random() / 2);
-}
-
-// ../../clients/typescript/src/unlocks.ts
-var Unlocks = class {
-  constructor(outbox, onFinished) {
-    this.outbox = outbox;
-    this.onFinished = onFinished;
-  }
-  outbox;
-  onFinished;
-  pending = /* @__PURE__ */ new Set();
-  start(ticket, ending) {
-    const call = this.create(ticket, ending);
-    this.outbox.addCall(call);
-  }
-  /** Ends a lock that is given up, because a server that restarts would start its lease again. The holder keeps the rest of that lease. */
-  abandon(ticket, now) {
-    const outcome2 = ticket.request.message.lockDelay ? { status: "LOST" } : void 0;
-    const call = this.create(ticket, { outcome: outcome2, wasHeld: false });
-    call.isAbandoned = true;
-    if (now < ticket.heldUntil) {
-      call.awaitsWork = true;
-      this.outbox.retry(ticket.leaseEnd, () => this.stopAwaitingWork(ticket));
-    } else {
-      this.outbox.retry(ticket.leaseEnd, () => this.outbox.addCall(call));
-    }
-  }
-  /** Schedules the unlock of a lock that was given up within its margin, unless that has happened before. */
-  stopAwaitingWork({ unlock }) {
-    if (unlock?.awaitsWork) {
-      unlock.awaitsWork = false;
-      this.outbox.addCall(unlock);
-    }
-  }
-  /** Reports the unlocks whose callers have waited long enough, each only once. The unlocks themselves continue. */
-  reportOverdue(runMs, report2) {
-    for (const call of this.pending) {
-      if (runMs >= call.overdueAt) {
-        call.overdueAt = Infinity;
-        const step = call.isDetach ? "hand-over" : "release";
-        const text2 = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
-        report2(call.ticket, new Unavailable("UNAVAILABLE", text2));
-      }
-    }
-  }
-  /** Gives up all unlocks. Their locks end with their leases. */
-  fail(error) {
-    for (const { ticket } of this.pending) {
-      this.onFinished(ticket, error);
-    }
-  }
-  /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
-  onResponse(call, response) {
-    this.onFinished(call.ticket, errorOf(call, response) ?? call.error);
-  }
-  onDetached({ ticket }, { status }) {
-    if (status === "RENEWED") {
-      this.onFinished(ticket);
-    } else {
-      const text2 = `the lock ${ticket.request.key} has ended`;
-      this.onFinished(ticket, new LockLost("EXPIRED", text2));
-    }
-  }
-  /** Repeats an unlock after a temporary error. After another error, tries once more without the outcome, and then gives up. */
-  onError(call, error, now) {
-    call.isDelayed = true;
-    if (error instanceof Unavailable) {
-      call.isRepeated = true;
-    }
-    if (isTemporary(error)) {
-      this.outbox.repeat(call, error, now);
-    } else if (call.outcome && !call.isAbandoned) {
-      call.outcome = void 0;
-      call.error = error;
-      this.outbox.addCall(call);
-    } else {
-      this.onFinished(call.ticket, error);
-    }
-  }
-  /** Moves a ticket to the phase `unlocking`, and returns its unlock, which the caller has to schedule. */
-  create(ticket, { outcome: outcome2, wasHeld, isDetach = false }) {
-    this.outbox.remove(ticket);
-    ticket.phase = "unlocking";
-    ticket.unlock = {
-      kind: "unlock",
-      ticket,
-      outcome: outcome2,
-      wasHeld,
-      isAbandoned: false,
-      awaitsWork: false,
-      isDetach,
-      isRepeated: false,
-      isDelayed: false,
-      overdueAt: Infinity,
-      error: void 0
-    };
-    this.pending.add(ticket.unlock);
-    return ticket.unlock;
-  }
-};
-function errorOf({ ticket, outcome: outcome2, wasHeld, isRepeated }, { result, endedBy, releasedBy }) {
-  if (result === "RELEASED" || !ticket.token) {
-    return void 0;
-  }
-  const { key, message: message2 } = ticket.request;
-  if (releasedBy === "OTHER") {
-    return unlockedByOther(key);
-  }
-  if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
-    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
-  }
-  if (!isRepeated && releasedBy === "UNKNOWN") {
-    const text2 = `the server does not know the lock ${key} any more`;
-    return new LockLost("DISCONNECTED", text2);
-  }
-  if (!isRepeated) {
-    return unlockedByOther(key);
-  }
-  if (outcome2?.status === "SUCCESS" && isJob(message2)) {
-    const text2 = `the lock ${key} has ended, but no server has confirmed the success of its job`;
-    return new Unavailable("UNAVAILABLE", text2);
-  }
-  return void 0;
-}
-function unlockedByOther(key) {
-  return new LockLost(
-    "UNLOCKED",
-    `another program has released the lock ${key}`
-  );
-}
-
-// ../../clients/typescript/src/session.ts
-var CONNECT_MS = 5e3;
-var EXTRA_MS = 3e3;
-var OWED_MS = 5e3;
-var SEARCH_MS = 500;
-var TEST_MS = 500;
-var ACK_PATIENCE_MS = 15e3;
-var SENT_TIMES_MAX = 1024;
-var DEFAULT_LIMITS = {
-  locksMax: 1e4,
-  waitersMax: 1e4,
-  callsMax: 1e3
-};
-var Session = class {
-  constructor(owner, timeoutMs, limits = DEFAULT_LIMITS) {
-    this.owner = owner;
-    this.timeoutMs = timeoutMs;
-    this.outbox = new Outbox(
-      limits,
-      (ticket) => this.end(ticket, { kind: "full" })
-    );
-    this.leases = new Leases(this.outbox);
-    this.unlocks = new Unlocks(
-      this.outbox,
-      (ticket, error) => this.end(ticket, { kind: "unlocked", error })
-    );
-  }
-  owner;
-  timeoutMs;
-  notifications = [];
-  /** The time in which the program could run. Only `tick` advances it, by at most one step. */
-  runMs = 0;
-  /** The server has answered the first message of the current stream. */
-  isWelcomed = false;
-  /** All tickets that have not ended. */
-  tickets = /* @__PURE__ */ new Set();
-  outbox;
-  leases;
-  unlocks;
-  tickedAt = 0;
-  /** On `runMs`: the time of the last event. */
-  answeredAt = 0;
-  /** On `runMs`: the time of the last test of a silent server. */
-  testedAt = 0;
-  /** The time of the next `failOverdue`. */
-  searchAt = 0;
-  /** A `lock` call has had an event since the last `failOverdue`. */
-  hasProgress = false;
-  /** That has found a request whose wait is over. */
-  hasLateRequest = false;
-  /** The latest reason why a renewal may have failed. */
-  lastError;
-  storeId = "";
-  /** The number of streams that this session has opened. */
-  streams = 0;
-  isOpen = false;
-  /** The numbers of the latest messages on the current stream. */
-  lastSent = 0;
-  lastReceived = 0;
-  /** The times of the latest messages, by their numbers modulo the length. */
-  sentTimes = new Float64Array(SENT_TIMES_MAX);
-  /** The time at which a quiet stream gets a message. */
-  quietEnd = Infinity;
-  isMessageDue = false;
-  /** False after the server has refused a probe for good. */
-  mayProbe = true;
-  get limits() {
-    return this.outbox.limits;
-  }
-  get hasRoom() {
-    return this.outbox.hasRoom(
-      this.outbox.requests.size + this.outbox.resumes.size
-    );
-  }
-  get isEmpty() {
-    return this.tickets.size === 0;
-  }
-  /** The number of calls on the stream that have no response yet. */
-  get inFlight() {
-    return this.outbox.inFlight;
-  }
-  /** True if a server that works would send something now. */
-  get isAwaiting() {
-    return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== void 0;
-  }
-  /** Returns true if this is the id of a `lock` call that was granted on the current stream. */
-  isGranted(id) {
-    return this.outbox.attached.get(id)?.attachment === "granted";
-  }
-  /** Returns an object that stands for the call with this id, and stays the same if another stream repeats the call. */
-  requestOf(id) {
-    return this.outbox.attached.get(id) ?? this.outbox.calls.get(id);
-  }
-  lock(ticket) {
-    ticket.createdAt = this.runMs;
-    this.tickets.add(ticket);
-    this.outbox.add(ticket);
-  }
-  /** Leaves the queue, or releases a grant that the caller has not received. */
-  cancel(ticket) {
-    if (ticket.attempts === 0) {
-      this.end(ticket, { kind: "unlocked" });
-      return;
-    }
-    ticket.token = 0;
-    this.unlocks.start(ticket, { wasHeld: false });
-  }
-  /** Releases a held lock. If that has begun already, its timeout starts again. */
-  unlock(ticket, outcome2, now) {
-    if (ticket.phase === "held") {
-      this.unlocks.start(ticket, { outcome: outcome2, wasHeld: now < ticket.heldUntil });
-    }
-    this.startTimeout(ticket);
-  }
-  /** Schedules a renewal for the application. The notification `extended` has its result. */
-  extend(ticket, ttlMs) {
-    const call = {
-      kind: "renew",
-      ticket,
-      isExtension: true,
-      ttlMs,
-      sentAt: 0
-    };
-    this.outbox.addCall(call);
-    return call;
-  }
-  /** Leaves a held lock to its lease, and tells the server. The notification `unlocked` has the result. */
-  detach(ticket) {
-    this.unlocks.start(ticket, { wasHeld: true, isDetach: true });
-    this.startTimeout(ticket);
-  }
-  /** Leaves a held lock to its lease, without telling the server. */
-  forget(ticket) {
-    this.end(ticket);
-  }
-  /** Call this when nothing runs under a lost lock any more. If it was given up within its margin, the next holder need not wait. */
-  onWorkEnded(ticket) {
-    this.unlocks.stopAwaitingWork(ticket);
-  }
-  /** Gives up all unlocks that are left. */
-  close() {
-    this.unlocks.fail(new Unavailable("UNAVAILABLE", "the client is closed"));
-  }
-  onStreamOpened() {
-    this.isOpen = true;
-    this.streams += 1;
-    this.lastSent = 0;
-    this.lastReceived = 0;
-  }
-  onMessage({ number = 0, welcome, events, heartbeat }, now) {
-    this.lastReceived = number;
-    if (welcome) {
-      this.onWelcome(welcome, now);
-    }
-    this.onEvents(events ?? [], now);
-    if (heartbeat) {
-      this.leases.onHeartbeatDone(heartbeat, now);
-    }
-  }
-  /** Handles the events of a message, or those that the caller has taken out of an earlier message on this stream. */
-  onEvents(events, now) {
-    for (const event of events) {
-      this.answeredAt = this.runMs;
-      const id = event.id ?? 0;
-      const ticket = this.outbox.attached.get(id);
-      if (ticket) {
-        this.hasProgress = true;
-        this.onLockEvent(ticket, event, now);
-      } else {
-        const error = event.error ? fromStatus(event.error) : void 0;
-        this.onResponse(id, event, error, now);
-      }
-    }
-  }
-  /** Call this also if a stream could not be opened. Requests fail if no server can be expected in time; held locks keep their leases. */
-  onStreamLost(error, now) {
-    if (error.reason === "MESSAGE_TOO_LARGE") {
-      this.onMessageTooLarge(error, now);
-    }
-    const isRefused = !this.isWelcomed && !isTemporary(error);
-    this.lastError = error;
-    this.isOpen = false;
-    this.isWelcomed = false;
-    this.quietEnd = Infinity;
-    this.leases.heartbeat = void 0;
-    for (const ticket of this.tickets) {
-      if (ticket.phase === "granted") {
-        ticket.phase = "waiting";
-      }
-      if (ticket.phase === "waiting" && (isRefused || this.hasFailedTooLong(ticket, now))) {
-        this.giveUp(ticket, error);
-      }
-    }
-    this.outbox.onStreamLost();
-    if (isRefused) {
-      this.unlocks.fail(error);
-    }
-  }
-  /** Does the work that is due. */
-  tick(now) {
-    this.runMs += Math.min(now - this.tickedAt, STEP_MS);
-    this.tickedAt = now;
-    this.outbox.runRetries(now);
-    if (now >= this.leases.checkAt) {
-      const expired = this.leases.check(this.tickets, now);
-      for (const ticket of expired) {
-        this.expire(ticket, now);
-      }
-    }
-    this.unlocks.reportOverdue(
-      this.runMs,
-      (ticket, error) => this.notify(ticket, { kind: "overdue", error })
-    );
-    if (now >= this.searchAt) {
-      this.searchAt = now + SEARCH_MS;
-      this.failOverdue(now);
-    }
-    if (now >= this.quietEnd) {
-      this.keepStreamAlive();
-    }
-  }
-  /**
-   * Renews a lock early. A server whose disk hangs answers that, and so keeps the stream. On a new one, the locks would
-   * need the disk.
-   */
-  testServer(silentSince) {
-    if (this.runMs - Math.max(silentSince, this.testedAt) >= TEST_MS) {
-      this.testedAt = this.runMs;
-      this.leases.renewAny();
-    }
-  }
-  /** Returns a message with all that is pending, as far as it fits. The caller must send it at once. */
-  nextMessage(now) {
-    if (this.isOpen && this.lastSent === 0) {
-      this.lastSent += 1;
-      this.sentTimes[this.lastSent] = now;
-      return {
-        number: this.lastSent,
-        hello: {
-          owner: this.owner,
-          attach: this.streams,
-          ackPatience: ACK_PATIENCE_MS,
-          acceptsFinalGrants: true
-        }
-      };
-    }
-    if (!this.isWelcomed) {
-      return void 0;
-    }
-    if (now >= this.leases.checkAt) {
-      this.leases.check(this.tickets, now);
-    }
-    const calls = this.outbox.take(now);
-    const hasHeartbeat = this.leases.heartbeat?.number === UNSENT;
-    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue) {
-      return void 0;
-    }
-    this.lastSent += 1;
-    const number = this.lastSent;
-    this.sentTimes[number % SENT_TIMES_MAX] = now;
-    if (hasHeartbeat) {
-      this.leases.heartbeat = { number, sentAt: now };
-    }
-    this.isMessageDue = false;
-    this.quietEnd = now + this.leases.quietMs;
-    const heartbeat = hasHeartbeat ? true : void 0;
-    return { number, seen: this.lastReceived, heartbeat, calls };
-  }
-  /** Returns the time by which the caller must call `tick`. */
-  nextDeadline(now) {
-    const hasTimeout = this.unlocks.pending.size > 0 || this.isAwaiting && !this.isEmpty;
-    const step = hasTimeout || this.hasLateRequest ? now + STEP_MS : Infinity;
-    return Math.min(
-      step,
-      this.outbox.retryAt,
-      this.leases.checkAt,
-      this.quietEnd
-    );
-  }
-  /**
-   * Keeps the time limits of requests while the disk of the server hangs. It still answers renewals then, so the stream
-   * does not fail. The time before a request is sent does not count while the server answers others.
-   */
-  failOverdue(now) {
-    this.hasLateRequest = false;
-    if (!this.isWelcomed) {
-      return;
-    }
-    for (const ticket of this.tickets) {
-      const isWaiting = ticket.phase === "waiting" || ticket.phase === "granted";
-      if (!isWaiting || now < ticket.request.waitEnd) {
-        continue;
-      }
-      this.hasLateRequest = true;
-      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
-      if (ticket.owedSince === void 0 || isBehindOthers) {
-        ticket.owedSince = this.runMs;
-      } else if (this.runMs - ticket.owedSince >= OWED_MS) {
-        this.giveUp(ticket, noResponse());
-      }
-    }
-    this.hasProgress = false;
-  }
-  startTimeout({ unlock }) {
-    if (unlock) {
-      unlock.overdueAt = this.runMs + this.timeoutMs + STEP_MS;
-    }
-  }
-  /** Schedules a message for a quiet stream. It gets a heartbeat or a probe if possible, so that the server has to respond. */
-  keepStreamAlive() {
-    this.isMessageDue = true;
-    this.quietEnd = Infinity;
-    const hasHeartbeat = this.leases.startHeartbeat();
-    const [ticket] = this.outbox.attached.values();
-    if (!hasHeartbeat && ticket && this.mayProbe) {
-      this.outbox.probes.add({ kind: "probe", ticket });
-    }
-  }
-  /** Fails the call that was too large for a message of its own. If the message had several calls, the outbox sends smaller ones. */
-  onMessageTooLarge(error, now) {
-    for (const ticket2 of this.tickets) {
-      ticket2.hasReachedServer = true;
-    }
-    const id = this.outbox.onMessageTooLarge();
-    const ticket = this.outbox.attached.get(id);
-    if (ticket) {
-      this.onLockError(ticket, error, now);
-    }
-    this.onResponse(id, {}, error, now);
-  }
-  onWelcome({
-    storeId,
-    heartbeat = 1e4,
-    locksMax = 1,
-    waitersMax = 1,
-    callsMax = 1
-  }, now) {
-    const store = storeId?.toString("hex") ?? "";
-    if (store !== this.storeId) {
-      this.onStoreChanged();
-    }
-    this.storeId = store;
-    this.outbox.limits = { locksMax, waitersMax, callsMax };
-    this.isWelcomed = true;
-    this.lastError = void 0;
-    this.leases.quietMs = heartbeat;
-    this.quietEnd = now + heartbeat;
-  }
-  /** Ends all locks that were granted with another store, because the present one does not know them. */
-  onStoreChanged() {
-    for (const ticket of this.tickets) {
-      if (ticket.phase === "held" || ticket.phase === "unlocking" && ticket.token) {
-        const error = new LockLost(
-          "STORE_CHANGED",
-          `the server does not know the lock ${ticket.request.key} any more`
-        );
-        this.end(ticket, {
-          kind: ticket.phase === "held" ? "lost" : "unlocked",
-          error
-        });
-      }
-    }
-  }
-  /** Handles an event of a ticket's `lock` call. */
-  onLockEvent(ticket, {
-    queued,
-    waitDetails,
-    granted,
-    asOf = 0,
-    isFinalGrant,
-    contended,
-    revokeRequested,
-    lost,
-    refused: refused2,
-    unlocked,
-    error
-  }, now) {
-    const { key } = ticket.request;
-    const isImmediate = ticket.attachment === "unanswered" && ticket.attempts === 1;
-    if (error) {
-      this.onLockError(ticket, fromStatus(error), now);
-      return;
-    }
-    if (queued || granted) {
-      this.outbox.setAttachment(ticket, queued ? "queued" : "granted");
-      ticket.wasInQueue = true;
-      ticket.hasReachedServer = true;
-      ticket.failingSince = void 0;
-    } else if (lost || refused2 || unlocked) {
-      this.outbox.setAttachment(ticket, "none");
-    }
-    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
-      return;
-    }
-    if (granted) {
-      const finalAsOf = isFinalGrant ? asOf : void 0;
-      this.onGranted(ticket, granted, isImmediate, finalAsOf, now);
-    } else if (queued) {
-      ticket.phase = "waiting";
-      this.notify(ticket, {
-        kind: "queued",
-        ahead: queued.position ?? 0,
-        details: waitDetails
-      });
-    } else if (contended) {
-      this.notify(ticket, {
-        kind: "contended",
-        waiters: contended.waiters ?? 0
-      });
-    } else if (revokeRequested) {
-      const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
-      ticket.margin?.onRevokeRequested(now + timeLeft);
-      this.notify(ticket, {
-        kind: "releaseRequested",
-        request: { by, message: reason, withinMs: timeLeft }
-      });
-    } else if (lost) {
-      const text2 = lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`;
-      const { reason = "UNSPECIFIED" } = lost;
-      const isMissed = hasMissedGrant(ticket, reason, now);
-      this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text2);
-    } else if (unlocked) {
-      this.lose(
-        ticket,
-        "UNLOCKED",
-        `another program has released the lock ${key}`
-      );
-    } else if (refused2 && ticket.phase === "held") {
-      this.lose(
-        ticket,
-        ticket.expiryReason,
-        `the lock ${key} has ended while the connection was lost`
-      );
-    } else if (refused2) {
-      this.end(ticket, { kind: "failed", error: notAcquired(key, refused2) });
-    }
-  }
-  /**
-   * Records a grant. `isImmediate` means that it is the first response to the first `lock` call, so its lease counts from that call.
-   * A final grant counts from the message `finalAsOf`.
-   */
-  onGranted(ticket, {
-    fencingToken = 0,
-    lowestValid = 0,
-    previousOutcome,
-    ttl = 0,
-    maxHoldLeft = Infinity,
-    slot,
-    member,
-    members
-  }, isImmediate, finalAsOf, now) {
-    ticket.grantedMs = ttl;
-    if (ticket.phase !== "held") {
-      ticket.phase = "granted";
-      ticket.token = fencingToken;
-      ticket.lowestValid = lowestValid;
-      ticket.previousOutcome = previousOutcome;
-      ticket.slot = slot;
-      ticket.members = members ?? (member ? [member] : []);
-      ticket.heldUntil = 0;
-      ticket.margin?.onGranted(now + maxHoldLeft);
-      if (finalAsOf !== void 0) {
-        this.onFinalGrant(ticket, finalAsOf, now);
-        return;
-      }
-      ticket.wasFree = isImmediate;
-    }
-    const isLate = !isImmediate || now > ticket.sentAt + ttl / 2;
-    if (ticket.phase === "granted" && isLate) {
-      this.leases.renew(ticket);
-    } else if (ticket.phase === "granted" || ticket.request.autoRenew) {
-      this.confirm(ticket, ticket.sentAt, ttl, now);
-    }
-  }
-  /** Renews first if the work would begin with too little of the lease: if its renewal is already due, or if the lock gets no renewals. */
-  onFinalGrant(ticket, asOf, now) {
-    const sentAt = this.sentAt(asOf);
-    const freshMs = this.leases.pauseMs(ticket, ticket.grantedMs);
-    const isFresh = sentAt !== void 0 && now < sentAt + freshMs;
-    if (isFresh && ticket.request.autoRenew) {
-      this.confirm(ticket, sentAt, ticket.grantedMs, now);
-    } else {
-      this.leases.renew(ticket);
-    }
-  }
-  /** Returns the time at which a message of the current stream was sent, if that is still known. */
-  sentAt(number) {
-    const age = this.lastSent - number;
-    const isKnown = number > 0 && age >= 0 && age < SENT_TIMES_MAX;
-    return isKnown ? this.sentTimes[number % SENT_TIMES_MAX] : void 0;
-  }
-  /** Records a lease. The caller gets a new lock as soon as it is certainly held, but work does not begin within a doubt. */
-  confirm(ticket, sentAt, leaseMs, now) {
-    this.leases.extend(ticket, sentAt, leaseMs, now);
-    if (ticket.attachment === "granted") {
-      ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
-    }
-    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
-    if (ticket.phase === "granted" && now < usableUntil) {
-      ticket.phase = "held";
-      this.notify(ticket, { kind: "granted" });
-    } else if (ticket.phase === "granted") {
-      this.leases.renew(ticket);
-    }
-  }
-  /** Handles a failed `lock` call: repeats it after a pause, or gives up a request that cannot succeed in time. */
-  onLockError(ticket, error, now) {
-    if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
-      error = new TicketlockError(
-        "UNIMPLEMENTED",
-        "the server is too old for once and sequence: update it"
-      );
-    }
-    const isRefusal = !(error instanceof Unavailable);
-    if (isRefusal && ticket.attachment === "unanswered") {
-      ticket.attempts -= 1;
-    }
-    this.outbox.setAttachment(ticket, "none");
-    if (ticket.phase === "unlocking" || ticket.phase === "ended") {
-      return;
-    }
-    const retryAt = now + pauseMs(error);
-    if (ticket.phase === "held") {
-      this.leases.checkAt = now;
-    } else {
-      const mustGiveUp = isRefusal ? !isTemporary(error) || retryAt >= ticket.request.waitEnd : this.hasFailedTooLong(ticket, now);
-      if (mustGiveUp) {
-        this.giveUp(ticket, error);
-        return;
-      }
-      ticket.phase = "waiting";
-    }
-    if (isRefusal) {
-      ticket.hasReachedServer = true;
-      ticket.failingSince = void 0;
-    }
-    ticket.isPaused = true;
-    this.outbox.retry(retryAt, () => {
-      ticket.isPaused = false;
-      if (ticket.phase === "waiting" || ticket.phase === "held") {
-        this.outbox.add(ticket);
-      }
-    });
-  }
-  /** Handles the response to a call other than `lock`. */
-  onResponse(id, { renew, unlock }, error, now) {
-    const call = this.outbox.calls.get(id);
-    this.outbox.calls.delete(id);
-    if (call?.kind === "probe") {
-      if (error && !isTemporary(error)) {
-        this.mayProbe = false;
-      }
-    } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
-      if (error) {
-        this.unlocks.onError(call, error, now);
-      } else if (call.isDetach) {
-        this.unlocks.onDetached(call, renew ?? {});
-      } else {
-        this.unlocks.onResponse(call, unlock ?? {});
-      }
-    } else if (call?.kind === "renew") {
-      this.onRenewed(call, renew ?? {}, error, now);
-    }
-  }
-  /** Handles the response to a `renew` call, which confirms a lease or reveals that the lock has ended. */
-  onRenewed(call, { status, ttl = 0 }, error, now) {
-    const { ticket } = call;
-    const isActive = ticket.phase === "held" || ticket.phase === "granted";
-    const isAutomaticRenewal = ticket.phase === "held" && !call.isExtension;
-    if (isActive && error && (isTemporary(error) || isAutomaticRenewal)) {
-      this.lastError = error;
-      this.outbox.repeat(call, error, now);
-      return;
-    }
-    if (!call.isExtension) {
-      ticket.isRenewing = false;
-    }
-    if (!isActive) {
-      return;
-    }
-    if (error && !call.isExtension) {
-      this.giveUp(ticket, error);
-      return;
-    }
-    if (status === "RENEWED") {
-      ticket.ttlMs = call.ttlMs ?? ticket.ttlMs;
-      this.confirm(ticket, call.sentAt, ttl, now);
-    } else if (!error && status !== "INVALID_TTL") {
-      const reason = ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED";
-      this.lose(ticket, reason, `the lock ${ticket.request.key} has ended`);
-      return;
-    }
-    if (call.isExtension) {
-      this.notify(ticket, {
-        kind: "extended",
-        renewal: call,
-        error: status === "INVALID_TTL" ? invalidTtl(call.ttlMs) : error
-      });
-    }
-  }
-  /** Tells the holder that its lease was not renewed in time, and gives the lock up. Returns the loss. */
-  expire(ticket, now) {
-    let problem;
-    if (ticket.expiryReason === "MAX_HOLD") {
-      problem = "has reached the end of maxHoldMs";
-    } else if (ticket.request.autoRenew) {
-      problem = `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`;
-    } else {
-      problem = "was not extended in time";
-    }
-    const error = new LockLost(
-      ticket.expiryReason,
-      `the lock ${ticket.request.key} ${problem}`
-    );
-    this.notify(ticket, { kind: "lost", error });
-    this.unlocks.abandon(ticket, now);
-    return error;
-  }
-  /**
-   * Records a failure of a waiting request, and returns true if no server has answered it for too long. The time that a request spends in
-   * the outbox does not count while the server answers others.
-   */
-  hasFailedTooLong(ticket, now) {
-    let since;
-    if (ticket.failingSince !== void 0) {
-      since = ticket.failingSince;
-    } else if (ticket.attachment === "queued" || ticket.attachment === "granted") {
-      since = this.runMs;
-    } else {
-      since = Math.max(ticket.createdAt, this.answeredAt);
-    }
-    ticket.failingSince = ticket.attempts > 0 ? since : void 0;
-    const limitMs = Math.min(
-      this.timeoutMs,
-      ticket.hasReachedServer ? Infinity : CONNECT_MS,
-      now > ticket.request.waitEnd ? EXTRA_MS : Infinity
-    );
-    return this.runMs - since >= limitMs;
-  }
-  giveUp(ticket, error) {
-    this.notify(ticket, { kind: "failed", error });
-    this.cancel(ticket);
-  }
-  lose(ticket, reason, text2) {
-    this.end(ticket, {
-      kind: ticket.phase === "held" ? "lost" : "failed",
-      error: new LockLost(reason, text2)
-    });
-  }
-  end(ticket, notification) {
-    ticket.phase = "ended";
-    this.tickets.delete(ticket);
-    this.outbox.remove(ticket);
-    if (ticket.unlock) {
-      this.unlocks.pending.delete(ticket.unlock);
-    }
-    if (notification) {
-      this.notify(ticket, notification);
-    }
-  }
-  notify(ticket, notification) {
-    this.notifications.push({ ticket, notification });
-  }
-};
-
-// ../../clients/typescript/src/partitions.ts
-var ROUTES_MAX = 2e3;
-var Partition = class {
-  constructor(servers, owner, timeoutMs) {
-    this.servers = servers;
-    this.owner = owner;
-    this.timeoutMs = timeoutMs;
-    this.calls = new Calls(servers, timeoutMs);
-  }
-  servers;
-  owner;
-  timeoutMs;
-  calls;
-  connections = [];
-  /** Returns a connection whose session has room for another request. */
-  connection() {
-    let connection = this.connections.find(({ session }) => session.hasRoom);
-    if (!connection) {
-      const limits = this.connections[0]?.session.limits;
-      const session = new Session(this.owner, this.timeoutMs, limits);
-      connection = new Connection(session, this.servers);
-      this.connections.push(connection);
-    }
-    return connection;
-  }
-  close() {
-    this.connections.forEach((connection) => connection.close());
-    this.calls.close();
-    this.servers.close();
-  }
-};
-var Partitions = class {
-  constructor(urls, identity, owner, timeoutMs) {
-    this.identity = identity;
-    this.owner = owner;
-    this.timeoutMs = timeoutMs;
-    this.first = this.at(urls);
-  }
-  identity;
-  owner;
-  timeoutMs;
-  /** The partition of the configured endpoints. */
-  first;
-  byEndpoints = /* @__PURE__ */ new Map();
-  byPrefix = /* @__PURE__ */ new Map();
-  get all() {
-    return [...this.byEndpoints.values()];
-  }
-  /** Returns the partition that is remembered for a key, or else the first one. */
-  find(key) {
-    if (this.byPrefix.size === 0) {
-      return this.first;
-    }
-    return this.byPrefix.get(this.longestPrefix(key)) ?? this.first;
-  }
-  /** Remembers the partition that a `WRONG_PARTITION` names. Throws that error if the client cannot or must not go there. */
-  follow(key, from, error) {
-    const { endpoints = "", prefix = key } = error.metadata;
-    let partition;
-    try {
-      const urls = endpoints.split(",");
-      if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
-        throw new TypeError(
-          "the client does not go from https to http; let the servers of that partition advertise https"
-        );
-      }
-      partition = this.at(urls);
-    } catch (cause) {
-      if (!endpoints) {
-        throw error;
-      }
-      const message2 = messageOf(error);
-      const text2 = `${message2} (followPartitions: ${cause.message})`;
-      throw new TicketlockError(error.reason, text2, error);
-    }
-    this.byPrefix.delete(this.longestPrefix(key));
-    if (this.byPrefix.size >= ROUTES_MAX) {
-      this.byPrefix.clear();
-    }
-    this.byPrefix.set(key.startsWith(prefix) ? prefix : key, partition);
-  }
-  longestPrefix(key) {
-    let prefix = key;
-    while (prefix && !this.byPrefix.has(prefix)) {
-      prefix = prefix.slice(0, -1);
-    }
-    return prefix;
-  }
-  /** Returns the partition with these servers, and creates it if it is new. */
-  at(urls) {
-    const servers = new Servers(urls, this.identity);
-    const name = [...servers.endpoints].sort().join();
-    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
-    this.byEndpoints.set(name, partition);
-    return partition;
-  }
-};
-
 // ../../clients/typescript/src/work/group.ts
-import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
+import { clearTimeout as clearTimeout3, setTimeout as setTimeout3 } from "node:timers";
+
+// ../../clients/typescript/src/holds.ts
+var Hold = class {
+  constructor(lock, { message: message2 }) {
+    this.lock = lock;
+    this.mode = message2.mode === "EXCLUSIVE_JOB" ? void 0 : message2.mode;
+    this.permits = message2.permits;
+    this.capacity = message2.capacity;
+  }
+  lock;
+  /** The number of callbacks that run under the lock. The last one releases it. */
+  users = 1;
+  mode;
+  permits;
+  capacity;
+  hasWarned = false;
+  /** Throws if the lock does not satisfy the request. */
+  checkReentry({ key, message: message2 }) {
+    if (this.mode && this.mode !== message2.mode) {
+      throw new TypeError(
+        `reentrant: this task holds ${key} in the mode ${this.mode}; use the same mode, or an exclusive outer lock`
+      );
+    }
+    if (this.mode === "PERMITS" && (this.permits !== message2.permits || this.capacity !== message2.capacity)) {
+      throw new TypeError(
+        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`
+      );
+    }
+    this.lock.checkHeld();
+  }
+  /** Adds a callback, which must later call one of the three functions that leave. */
+  reenter(request2) {
+    this.checkReentry(request2);
+    this.users += 1;
+  }
+  /** `isJob` means that the callback is the job itself, and no re-entry. Its success then needs a confirmation. */
+  leaveWithSuccess(isJob2) {
+    const { lock } = this;
+    this.leave();
+    if (this.users === 0) {
+      return lock.unlock({ success: isJob2 || !lock.isJob });
+    }
+    if (!lock.isHeld) {
+      return lock.unlock(isJob2 ? { success: true } : void 0);
+    }
+    if (isJob2) {
+      lock.failJob();
+      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
+      return Promise.reject(new TypeError(problem));
+    }
+    return Promise.resolve();
+  }
+  async leaveWithFailure(isJob2) {
+    this.leave();
+    if (this.users === 0) {
+      await this.lock.unlock({ success: false });
+    } else if (isJob2) {
+      this.lock.failJob();
+    }
+  }
+  /** For a callback that has never begun. */
+  async leaveWithoutOutcome() {
+    this.leave();
+    if (this.users === 0) {
+      await this.lock.finish(void 0);
+    }
+  }
+  /** Warns once if a task is going to wait for the lock that it holds itself, because that is probably a deadlock. */
+  warnOfWait({ key, message: message2, waitEnd }) {
+    const mayWait = waitEnd > -Infinity;
+    const canHoldTwice = this.mode !== void 0 && this.mode === message2.mode;
+    if (!this.hasWarned && mayWait && !canHoldTwice && this.lock.isHeld) {
+      this.hasWarned = true;
+      const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
+      process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
+    }
+  }
+  leave() {
+    this.users -= 1;
+    if (this.users === 0) {
+      this.lock.onUnused();
+    }
+  }
+};
 
 // ../../clients/typescript/src/work/ending.ts
-var LATER_LOSSES = ["EXPIRED", "MAX_HOLD"];
-function judgeRelease(key, loss, unlockError) {
+function judgeRelease(key, loss, unlockError, { endedBy, earlyLoss } = {}) {
   if (loss) {
     return { kind: "lost", key, loss };
   }
+  const reported = unlockError instanceof LockLost ? unlockError : earlyLoss;
+  if (reported && !comesAfterLease(endedBy)) {
+    return { kind: "lost", key, loss: reported };
+  }
   if (unlockError === void 0) {
     return { kind: "held", key };
-  }
-  if (unlockError instanceof LockLost && !LATER_LOSSES.includes(unlockError.reason)) {
-    return { kind: "lost", key, loss: unlockError };
   }
   return { kind: "unconfirmed", key, cause: unlockError };
 }
@@ -5439,22 +5170,20 @@ var LockGroup = class {
       const { key } = hold.lock;
       const unlock = this.leave(hold, result);
       hold.lock.removeGuard(this.stop);
-      return unlock.then(
-        () => judgeRelease(key, loss),
-        (error) => judgeRelease(key, loss, error)
-      );
+      const judge = (error) => judgeRelease(key, loss, error, hold.lock[UNLOCK_REPORT]);
+      return unlock.then(() => judge(), judge);
     });
   }
   /** Lets the releases end soon, as unconfirmed if no server answers. */
   limitWait() {
-    this.waitLimit ??= setTimeout4(() => {
+    this.waitLimit ??= setTimeout3(() => {
       for (const { lock } of this.holds) {
         lock.stopAwaitingRelease();
       }
     }, UNLOCK_WAIT_MS);
   }
   clearWaitLimit() {
-    clearTimeout4(this.waitLimit);
+    clearTimeout3(this.waitLimit);
   }
   holdToReenter({ key }) {
     const { client, isReentrant } = this.plan;
@@ -5486,7 +5215,7 @@ var LockGroup = class {
 };
 
 // ../../clients/typescript/src/work/stop.ts
-import { clearTimeout as clearTimeout5, setTimeout as setTimeout5 } from "node:timers";
+import { clearTimeout as clearTimeout4, setTimeout as setTimeout4 } from "node:timers";
 var OVERRUN_MS = 5e3;
 var Stop = class {
   constructor(plan) {
@@ -5525,7 +5254,7 @@ var Stop = class {
   }
   endWork() {
     this.scope.signal = void 0;
-    clearTimeout5(this.overrunTimer);
+    clearTimeout4(this.overrunTimer);
   }
   onLost(loss, key) {
     if (this.plan.requests.length > 1) {
@@ -5534,7 +5263,7 @@ var Stop = class {
     this.loss ??= loss;
     const isWorking = this.scope.signal !== void 0;
     if (isWorking) {
-      this.overrunTimer ??= setTimeout5(warnOfOverrun, OVERRUN_MS, key).unref();
+      this.overrunTimer ??= setTimeout4(warnOfOverrun, OVERRUN_MS, key).unref();
     }
     this.tell(loss);
   }
@@ -5697,24 +5426,6 @@ function subscribe(signal2, callback) {
   };
 }
 
-// ../../clients/typescript/src/work/keys.ts
-function toSortedKeys(keys) {
-  const isList = typeof keys === "object" && keys !== null && Symbol.iterator in keys;
-  if (!isList) {
-    throw wrongType("keys", keys, "an array of keys");
-  }
-  const encoded = Array.from(keys, (key) => Buffer.from(toKey(key)));
-  if (encoded.length === 0) {
-    throw new TicketlockError(
-      "INVALID_KEY",
-      "keys: the list is empty; pass at least one key",
-      { metadata: { field: "keys" } }
-    );
-  }
-  encoded.sort(Buffer.compare);
-  return [...new Set(encoded.map((bytes2) => bytes2.toString()))];
-}
-
 // ../../clients/typescript/src/work/leader.ts
 var BACKOFF_MIN_MS = 100;
 var BACKOFF_MAX_MS = 5e3;
@@ -5779,213 +5490,20 @@ function warn(key, text2) {
   });
 }
 
-// ../../clients/typescript/src/client.ts
+// ../../clients/typescript/src/dispatcher.ts
 var HOPS_MAX = 8;
-var Client = class {
+var Dispatcher = class {
+  constructor(owner, partitions, followsPartitions) {
+    this.owner = owner;
+    this.partitions = partitions;
+    this.followsPartitions = followsPartitions;
+  }
   owner;
-  timeoutMs;
-  /** Additional headers for all calls. An open session takes over a change within a few seconds. */
-  metadata = new Metadata();
-  /** Locks that are held or requested. */
-  locks = /* @__PURE__ */ new Set();
   partitions;
   followsPartitions;
   /** The calls of the safe form that have not ended. */
   running = /* @__PURE__ */ new Set();
   closing;
-  constructor(endpoints, options) {
-    options = toObject("options", options);
-    checkCredentials(options);
-    const urls = listEndpoints(endpoints);
-    this.owner = toText(
-      "owner",
-      options.owner ?? `${hostname()}/${process.pid}`
-    );
-    this.timeoutMs = toLimit("timeoutMs", options.timeoutMs ?? 3e4, "INVALID_ARGUMENT") ?? Infinity;
-    this.followsPartitions = toFlag("followPartitions", options.followPartitions) ?? false;
-    const token = ownTokenSource(options, this.timeoutMs) ?? tokenSource(options, urls.map(parseEndpoint));
-    addHeaders(this.metadata, options.headers, token);
-    const identity = {
-      token,
-      tls: ownTlsSource(options) ?? tlsSource(options),
-      metadata: this.metadata,
-      hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0
-    };
-    this.partitions = new Partitions(
-      urls,
-      identity,
-      this.owner,
-      this.timeoutMs
-    );
-  }
-  run(key, second, third) {
-    try {
-      const { options, work } = toRunArguments(second, third);
-      const plan = this.plan(
-        [toKey(key)],
-        options,
-        ([lock], signal2) => work(lock, signal2)
-      );
-      return this.execute(plan);
-    } catch (error) {
-      return Promise.reject(error);
-    }
-  }
-  async runMany(keys, second, third) {
-    const { options, work } = toRunArguments(second, third);
-    const plan = this.plan(toSortedKeys(keys), options, (locks, signal2) => {
-      const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
-      return work(locksByKey, signal2);
-    });
-    return this.execute(plan);
-  }
-  async lead(key, second, third) {
-    const { options, work } = toRunArguments(
-      second,
-      third
-    );
-    if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
-      throw new TypeError(
-        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`"
-      );
-    }
-    const plan = this.plan(
-      [toKey(key)],
-      options,
-      ([lock], signal2) => work(lock, signal2)
-    );
-    return this.execute({ ...plan, isLeader: true });
-  }
-  /** Waits for a lock. It is renewed until it is released or lost. */
-  lock(key, options) {
-    try {
-      const request2 = this.checkRequest(key, options, "wait");
-      return this.acquire(request2, options ?? {});
-    } catch (error) {
-      return Promise.reject(error);
-    }
-  }
-  /**
-   * Returns the lock if it is free, and `null` otherwise. Throws `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the
-   * reason `REPLACED` if `sequence` is outdated.
-   */
-  async tryLock(key, options) {
-    try {
-      const request2 = this.checkRequest(key, options, "try");
-      return await this.acquire(request2, options ?? {});
-    } catch (error) {
-      if (error instanceof NotAcquired && !isSkip(error)) {
-        return null;
-      }
-      throw error;
-    }
-  }
-  async withLock(key, second, third) {
-    const { options, work } = toArguments(second, third);
-    const request2 = toRequest(toKey(key), options, clock(), "wait");
-    const isReentrant = toFlag("reentrant", options.reentrant);
-    let hold = isReentrant ? findHold(this, request2.key) : void 0;
-    let scope = currentScope();
-    if (hold) {
-      hold.reenter(request2);
-    } else {
-      hold = new Hold(await this.acquire(request2, options), request2);
-      scope = new Scope(this);
-      scope.add(hold);
-    }
-    const { lock } = hold;
-    let result;
-    try {
-      result = await inScope(scope, () => work(lock));
-    } catch (error) {
-      await hold.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
-      throw error;
-    }
-    let release2 = hold.leaveWithSuccess(isJob(request2.message));
-    if (hold.users === 0 && !isJob(request2.message)) {
-      release2 = release2.catch(ignoreUnavailable);
-    }
-    await release2;
-    lock.checkNotClosed();
-    return result;
-  }
-  /** Returns who holds the key, and who waits for it. */
-  async get(key) {
-    key = toKey(key);
-    return toLockInfo(await this.call(key, GET_LOCK, { key }));
-  }
-  /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
-  async renew(key, fencingToken, ttlMs) {
-    const item = {
-      key: toKey(key),
-      fencingToken: toFencingToken(fencingToken),
-      ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL")
-    };
-    const sentAt = clock();
-    const response = await this.call(item.key, RENEW, { items: [item] });
-    const result = response.results?.[0];
-    if (result?.status === "INVALID_TTL") {
-      throw invalidTtl(ttlMs);
-    }
-    return Math.max(0, certainUntil(sentAt, result?.ttl ?? 0) - clock());
-  }
-  /** Releases a detached lock. Returns false if it had already ended. The default reports a success, also for a job. */
-  async unlockToken(key, fencingToken, options) {
-    const request2 = {
-      key: toKey(key),
-      fencingToken: toFencingToken(fencingToken),
-      outcome: toOutcome(options),
-      // With the id, the server gives a repetition the answer to the first attempt.
-      unlockId: newRequestId()
-    };
-    const response = await this.call(request2.key, UNLOCK, request2);
-    return response.result === "RELEASED";
-  }
-  /**
-   * Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s. Work of the safe form is told to
-   * stop, and keeps its lock until it ends. If it still runs after those 5 s, its lock is left to the end of its lease.
-   */
-  close() {
-    this.closing ??= Promise.resolve().then(async () => {
-      const connections = this.partitions.all.flatMap(
-        (partition) => partition.connections
-      );
-      const emptied = connections.map((connection) => connection.emptied());
-      const ended = [...this.running].map((call) => call.disposed());
-      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
-      this.locks.forEach((lock) => lock.leaveToLease());
-      this.partitions.all.forEach((partition) => partition.close());
-    });
-    for (const cancellation of [...this.running].reverse()) {
-      cancellation.onClientClosed();
-    }
-    this.locks.forEach((lock) => lock.onClientClosed());
-    return this.closing;
-  }
-  [Symbol.asyncDispose]() {
-    return this.close();
-  }
-  /** @internal The other fields lead to the token and to request ids. */
-  toJSON() {
-    return {
-      owner: this.owner,
-      timeoutMs: this.timeoutMs,
-      endpoints: this.partitions.first.servers.endpoints
-    };
-  }
-  /** @internal */
-  [inspect5.custom]() {
-    return this.toJSON();
-  }
-  checkRequest(key, options, waitMode) {
-    options = toObject("options", options);
-    if (options.reentrant) {
-      throw new TypeError(
-        "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call"
-      );
-    }
-    return toRequest(toKey(key), options, clock(), waitMode);
-  }
   /** Checks and copies the options of the safe form. */
   plan(keys, options, work) {
     const now = clock();
@@ -6021,11 +5539,14 @@ var Client = class {
       cancellation.dispose();
     }
   }
-  /** @internal Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
+  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
   async acquire(request2, options, wait) {
     const { key } = request2;
     const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request2);
+    if (request2.message.mode === "PERMITS" && !dependsOnArrival(request2)) {
+      request2.message.queuesAgain = true;
+    }
     let hops = 0;
     for (; ; ) {
       if (this.closing) {
@@ -6040,7 +5561,7 @@ var Client = class {
       const partition = this.partitions.find(key);
       try {
         const requested = new Lock(
-          this,
+          this.owner,
           partition.connection(),
           request2,
           options
@@ -6055,6 +5576,7 @@ var Client = class {
       } catch (error) {
         const wasTooBusy = error instanceof LockLost && error.reason === "NOT_ACKED";
         if (wasTooBusy && !dependsOnArrival(request2)) {
+          request2.message.queuesAgain = void 0;
           continue;
         }
         const signal2 = wait?.signal ?? options.signal;
@@ -6074,6 +5596,23 @@ var Client = class {
       }
     }
   }
+  close() {
+    this.closing ??= Promise.resolve().then(async () => {
+      const connections = this.partitions.all.flatMap(
+        (partition) => partition.connections
+      );
+      const emptied = connections.map((connection) => connection.emptied());
+      const ended = [...this.running].map((call) => call.disposed());
+      await endsWithin(Promise.all([...emptied, ...ended]), LEAVE_MS);
+      this.owner.locks.forEach((lock) => lock.leaveToLease());
+      this.partitions.all.forEach((partition) => partition.close());
+    });
+    for (const cancellation of [...this.running].reverse()) {
+      cancellation.onClientClosed();
+    }
+    this.owner.locks.forEach((lock) => lock.onClientClosed());
+    return this.closing;
+  }
   /** Throws the error, unless the request can continue in another partition. */
   async follow(key, from, error, hops, signal2) {
     if (!this.followsPartitions || !(error instanceof TicketlockError) || error.reason !== "WRONG_PARTITION" || hops >= HOPS_MAX) {
@@ -6088,6 +5627,831 @@ var Client = class {
     }
   }
 };
+
+// ../../clients/typescript/src/hooks.ts
+var RESERVED_HEADER = /^(grpc-.*|.*-bin|content-type|content-length|te|host|connection|keep-alive|proxy-connection|transfer-encoding|upgrade|http2-settings)$/;
+function ownTokenSource(options, timeoutMs) {
+  const { tokenFunction } = options;
+  if (tokenFunction === void 0 || tokenFunction === null) {
+    return void 0;
+  }
+  if (typeof tokenFunction !== "function") {
+    throw new TypeError(
+      `tokenFunction: expected a function, but its type is ${typeof tokenFunction}`
+    );
+  }
+  if (options.token || options.tokenFile) {
+    throw new TypeError(
+      "tokenFunction: the client has only one token; remove `token` and `tokenFile`"
+    );
+  }
+  return new TokenFunction(tokenFunction, timeoutMs);
+}
+function ownTlsSource(options) {
+  if (!isObject(options.tls)) {
+    return void 0;
+  }
+  checkRecord("tls", options.tls);
+  if (options.ca || options.cert || options.certKey) {
+    throw new TypeError(
+      "tls: these settings replace `ca`, `cert` and `certKey`; remove those options"
+    );
+  }
+  const settings = { ...options.tls };
+  try {
+    settings.secureContext ??= createContext(settings);
+  } catch (error) {
+    const { code } = error;
+    throw new TypeError(
+      `tls: ${code ?? "invalid settings"}; expected options for tls.connect`
+    );
+  }
+  return () => settings;
+}
+function addHeaders(metadata, headers, token) {
+  if (!isObject(headers)) {
+    return;
+  }
+  checkRecord("headers", headers);
+  for (const [spelling, value] of Object.entries(headers)) {
+    const name = spelling.toLowerCase();
+    const shownName = name.replace(/(?<=.):.*/s, ":\u2026");
+    const setting = `headers: ${JSON.stringify(shownName)}`;
+    if (!/^[\w.-]+$/.test(name)) {
+      throw new TypeError(
+        `${setting} is not a valid name; use letters, digits, "-", "_" and "."`
+      );
+    }
+    if (RESERVED_HEADER.test(name)) {
+      throw new TypeError(`${setting} belongs to the protocol; remove it`);
+    }
+    if (name === "authorization" && token.isSet) {
+      throw new TypeError(
+        `${setting} would replace the token; remove one of them`
+      );
+    }
+    if (metadata.get(name).length > 0) {
+      throw new TypeError(`${setting} occurs twice; remove one spelling`);
+    }
+    if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
+      throw new TypeError(`${setting} needs a string of printable ASCII`);
+    }
+    let text2 = value.trim();
+    if (name === "user-agent") {
+      text2 = `${USER_AGENT} ${text2}`.trim();
+    }
+    metadata.set(name, text2);
+  }
+}
+function isObject(value) {
+  return typeof value === "object" && value !== null;
+}
+function checkRecord(name, value) {
+  if (Symbol.iterator in value) {
+    throw new TypeError(`${name}: expected a plain object`);
+  }
+}
+
+// ../../clients/typescript/src/metadata.ts
+import { inspect as inspect4 } from "node:util";
+var Metadata = class _Metadata {
+  values = /* @__PURE__ */ new Map();
+  get(name) {
+    return this.values.get(name.toLowerCase()) ?? [];
+  }
+  set(name, value) {
+    this.values.set(name.toLowerCase(), [checked(name, value)]);
+  }
+  add(name, value) {
+    this.values.set(name.toLowerCase(), [
+      ...this.get(name),
+      checked(name, value)
+    ]);
+  }
+  remove(name) {
+    this.values.delete(name.toLowerCase());
+  }
+  /** Adds all values of `other`. */
+  merge(other) {
+    for (const [name, values] of Object.entries(other.toJSON())) {
+      for (const value of values) {
+        this.add(name, value);
+      }
+    }
+  }
+  clone() {
+    const copy = new _Metadata();
+    copy.merge(this);
+    return copy;
+  }
+  /** Returns the first value of each name. */
+  getMap() {
+    return Object.fromEntries(
+      [...this.values].map(([name, values]) => [name, values[0]])
+    );
+  }
+  toJSON() {
+    return Object.fromEntries(this.values);
+  }
+  /** @internal Values can be secrets, so a log only shows the names. */
+  [inspect4.custom]() {
+    return { names: [...this.values.keys()] };
+  }
+  toHttp2Headers() {
+    const toText2 = (value) => typeof value === "string" ? value : value.toString("base64");
+    return Object.fromEntries(
+      [...this.values].map(([name, values]) => [name, values.map(toText2)])
+    );
+  }
+};
+function checked(name, value) {
+  const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
+  if (!/^[\w.-]+$/.test(name) || !isValid) {
+    throw new TypeError(
+      `metadata "${name}": expected a header name with printable ASCII text, or a name that ends with -bin with a Buffer`
+    );
+  }
+  return Buffer.isBuffer(value) ? value : String(value);
+}
+
+// ../../clients/typescript/src/connection.ts
+import { clearTimeout as clearTimeout5, setImmediate as setImmediate3, setTimeout as setTimeout5 } from "node:timers";
+
+// ../../clients/typescript/src/stalls.ts
+var STALL_MIN_MS = 30;
+var STALLS_MAX = 16;
+var LEASE_PART3 = 1 / 3;
+var Stalls = class {
+  recent = [];
+  dueAt = Infinity;
+  /** Call this when the timer is set, and with `Infinity` when it has run. */
+  expectTimer(dueAt, now) {
+    if (now - this.dueAt >= STALL_MIN_MS) {
+      this.recent.push({ start: this.dueAt, end: now });
+      if (this.recent.length > STALLS_MAX) {
+        this.recent.shift();
+      }
+    }
+    this.dueAt = dueAt;
+  }
+  /** Returns the length of a stall that explains the end of this lease, if there is one. */
+  during(lease, now) {
+    const current = { start: this.dueAt, end: now };
+    for (const { start, end } of [current, ...this.recent]) {
+      const overlapMs = Math.min(end, lease.end) - Math.max(start, lease.start);
+      if (overlapMs >= (lease.end - lease.start) * LEASE_PART3) {
+        return end - start;
+      }
+    }
+    return void 0;
+  }
+};
+
+// ../../clients/typescript/src/connection.ts
+var PING_MS = 3e3;
+var IDLE_MS2 = 3e5;
+var SPLIT_MIN = 16;
+var UNAVAILABLE = 14;
+var Connection = class {
+  constructor(session, servers) {
+    this.session = session;
+    this.servers = servers;
+  }
+  session;
+  servers;
+  stalls = new Stalls();
+  stream;
+  /** The next stream waits for its token. */
+  isConnecting = false;
+  /** The earliest time of the next attempt to connect. */
+  connectAt = 0;
+  /** The last time at which the session had a ticket. */
+  usedAt = 0;
+  timer;
+  timerAt = Infinity;
+  isFlushPlanned = false;
+  /** Results that wait for the next turn of the event loop; see `deliver`. */
+  postponed = [];
+  /** The requests whose denials were held back. A function can return a new token for each call, so each request gets only one more try. */
+  denied = /* @__PURE__ */ new WeakSet();
+  onEmpty = [];
+  /** Call this after a call of the session. All calls that the program makes until it waits share a message. */
+  wake() {
+    if (!this.isFlushPlanned) {
+      this.isFlushPlanned = true;
+      process.nextTick(this.flush);
+    }
+  }
+  /** Sends a call with the credentials of the session before it returns, if a server is connected. It has no result. */
+  sendNow(method, request2) {
+    this.stream?.transport.sendNow(method, this.stream.headers, request2);
+  }
+  /** Waits until the session has neither locks nor unlocks. */
+  emptied() {
+    this.wake();
+    return new Promise((resolve2) => this.onEmpty.push(resolve2));
+  }
+  close() {
+    this.session.close();
+    this.disconnect(new Unavailable("UNAVAILABLE", "the client is closed"));
+    this.deliver();
+  }
+  /** Connects if needed, sends all that the session has pending, sets the timer, and delivers the notifications. */
+  flush = () => {
+    this.isFlushPlanned = false;
+    const { session } = this;
+    this.leaveOldCredentials();
+    const now = clock();
+    if (!session.isEmpty) {
+      this.usedAt = now;
+      if (!this.stream && !this.isConnecting && now >= this.connectAt) {
+        void this.connect(now);
+      }
+    }
+    const { stream } = this;
+    if (stream?.send && stream.replaceAt === void 0) {
+      let message2 = session.nextMessage(now);
+      while (message2) {
+        stream.send(message2);
+        message2 = session.nextMessage(now);
+      }
+    }
+    const deadline = Math.min(session.nextDeadline(now), this.nextCheck(now));
+    this.setTimer(deadline, now);
+    this.deliver();
+  };
+  /** Returns the time at which the stream has to be checked, or at which a missing one has to be opened. */
+  nextCheck(now) {
+    const { session, stream } = this;
+    if (!stream) {
+      return session.isEmpty || this.isConnecting ? Infinity : this.connectAt;
+    }
+    if (session.isAwaiting || stream.isPinging) {
+      return now + STEP_MS;
+    }
+    return stream.heardAt + PING_MS;
+  }
+  /** Passes the notifications of the session to the owners of their tickets, and wakes the callers of `emptied` if no ticket is left. */
+  deliver() {
+    const { notifications } = this.session;
+    if (notifications.length > 0) {
+      this.session.notifications = [];
+      this.deliverPostponed();
+      if (notifications.length >= SPLIT_MIN && !this.session.isAwaiting && notifications.every(isResult)) {
+        const half = Math.floor(notifications.length / 2);
+        this.postponed = notifications.splice(half);
+        setImmediate3(this.deliverPostponed);
+      }
+      notifications.forEach(notify);
+    }
+    if (this.onEmpty.length > 0 && this.session.isEmpty) {
+      for (const resolve2 of this.onEmpty.splice(0)) {
+        resolve2();
+      }
+    }
+  }
+  deliverPostponed = () => {
+    const deliveries = this.postponed.splice(0);
+    deliveries.forEach(notify);
+  };
+  /** Makes `onTimer` run by this time at the latest. */
+  setTimer(at, now) {
+    if (at < this.timerAt) {
+      clearTimeout5(this.timer);
+      this.timerAt = at;
+      const delayMs = Math.min(Math.max(1, at - now), PING_MS);
+      this.timer = setTimeout5(this.onTimer, Math.ceil(delayMs)).unref();
+      this.stalls.expectTimer(now + delayMs, now);
+    }
+  }
+  onTimer = () => {
+    this.flush();
+    setImmediate3(this.tick);
+  };
+  tick = () => {
+    const { session, stream } = this;
+    const now = clock();
+    this.timerAt = Infinity;
+    this.stalls.expectTimer(Infinity, now);
+    const wasAwaiting = session.isAwaiting;
+    session.tick(now);
+    if (!session.isWelcomed && this.servers.hasSlowLookup) {
+      session.onSlowLookup();
+    }
+    if (stream) {
+      if (!wasAwaiting && !stream.isPinging || stream.heldBack > 0) {
+        stream.silentSince = session.runMs;
+      }
+      this.watch(stream, now);
+    }
+    this.flush();
+  };
+  /** Ends a stream that is silent, is unused or has old credentials. Otherwise, pings the server if nothing has arrived for some time. */
+  watch(stream, now) {
+    const { session } = this;
+    if (session.runMs - stream.silentSince > SILENCE_MS) {
+      this.fail(stream, stream.transport.silenceError());
+      return;
+    }
+    session.testServer(stream.silentSince);
+    if (session.isEmpty && now > this.usedAt + IDLE_MS2) {
+      this.disconnect(endedEarly());
+      return;
+    }
+    if (now >= stream.checkedAt + PING_MS && stream.checks === 0) {
+      void this.checkCredentials(stream, []);
+      this.servers.prepareAddresses();
+    }
+    if (now >= stream.heardAt + PING_MS && !session.isAwaiting && !stream.isPinging) {
+      stream.isPinging = true;
+      stream.transport.ping(() => {
+        stream.isPinging = false;
+        stream.heardAt = clock();
+      });
+    }
+  }
+  /** Gets the token, and opens a stream. Leases are watched meanwhile, because a function of the application can take long. */
+  async connect(now) {
+    this.connectAt = now + RETRY_MS;
+    this.isConnecting = true;
+    try {
+      const introduction = await this.servers.introduction();
+      if (!this.session.isEmpty) {
+        this.stream = this.openStream(introduction, clock());
+      }
+    } catch (error) {
+      this.disconnect(error);
+    }
+    this.isConnecting = false;
+    this.wake();
+  }
+  openStream({ headers, tokenProblem }, now) {
+    const transport = this.servers.connect();
+    const stream = {
+      transport,
+      headers,
+      tokenProblem,
+      isPinging: false,
+      silentSince: this.session.runMs,
+      heardAt: now,
+      checkedAt: now,
+      checks: 0,
+      heldBack: 0
+    };
+    const listener = {
+      onMessage: (response) => this.onMessage(stream, response),
+      onEnd: (error = endedEarly()) => this.fail(stream, error)
+    };
+    transport.open(SESSION, headers, listener, (send) => {
+      stream.send = send;
+      stream.silentSince = this.session.runMs;
+      this.session.onStreamOpened();
+      this.wake();
+    });
+    return stream;
+  }
+  onMessage(stream, response) {
+    const now = clock();
+    const errors = response.events?.filter((event) => event.error).map((event) => event.error) ?? [];
+    if (errors.some(isDenial)) {
+      const passed = [];
+      const heldBack = [];
+      for (const event of response.events) {
+        if (this.holdBack(event)) {
+          heldBack.push(event);
+        } else {
+          passed.push(event);
+        }
+      }
+      response.events = passed;
+      void this.checkCredentials(stream, heldBack);
+    }
+    stream.heardAt = now;
+    stream.silentSince = this.session.runMs;
+    this.servers.rememberStore(response.welcome?.storeId);
+    this.session.onMessage(response, now);
+    const standby = errors.find(({ reason }) => reason === "NOT_ACTIVE");
+    if (standby) {
+      this.fail(stream, fromStatus(standby));
+    }
+    this.deliver();
+    queueMicrotask(() => this.wake());
+  }
+  /** Returns true for the first denial of a request, and records it. A new token may help, so that request does not fail yet. */
+  holdBack({ id = 0, error }) {
+    if (!isDenial(error) || this.session.isGranted(id)) {
+      return false;
+    }
+    const request2 = this.session.requestOf(id);
+    if (!request2 || this.denied.has(request2)) {
+      return false;
+    }
+    this.denied.add(request2);
+    return true;
+  }
+  /** Gives the session the denials that were held back. If it repeats their requests, a later token can still help them. */
+  passDenials(denials, tokenProblem) {
+    for (const denial of denials) {
+      const request2 = this.session.requestOf(denial.id ?? 0);
+      if (request2) {
+        this.denied.delete(request2);
+      }
+      if (tokenProblem && denial.error?.reason === "UNAUTHENTICATED") {
+        const message2 = describeRefusal(tokenProblem);
+        denial.error = { code: UNAVAILABLE, message: message2 };
+      }
+    }
+    this.session.onEvents(denials, clock());
+    this.wake();
+  }
+  /**
+   * A stream keeps the token with which it was opened. Plans its end if there is a new one, and the next stream repeats the calls that were denied.
+   * Otherwise, passes the denials to the session.
+   */
+  async checkCredentials(stream, denials) {
+    stream.checkedAt = clock();
+    stream.checks += 1;
+    stream.heldBack += denials.length;
+    const { headers, tokenProblem } = await this.servers.introduction();
+    stream.checks -= 1;
+    if (stream !== this.stream) {
+      return;
+    }
+    if (JSON.stringify(headers) === JSON.stringify(stream.headers)) {
+      stream.heldBack -= denials.length;
+      this.passDenials(denials, tokenProblem);
+    } else {
+      stream.replaceAt ??= this.session.runMs + SILENCE_MS;
+      this.wake();
+    }
+  }
+  /** First waits for the responses on the stream, because only they can confirm the success of a job. */
+  leaveOldCredentials() {
+    const { session, stream } = this;
+    if (stream?.replaceAt === void 0) {
+      return;
+    }
+    const isAnswered = session.inFlight <= stream.heldBack;
+    if (isAnswered || session.runMs >= stream.replaceAt) {
+      this.disconnect(
+        new Unavailable("UNAVAILABLE", "the credentials have changed")
+      );
+    }
+  }
+  /** Ends a stream that has failed, unless it was already replaced. If the server is unavailable, the next stream goes to another one. */
+  fail(stream, error) {
+    if (stream !== this.stream) {
+      return;
+    }
+    const hasOnlyStreamEnded = stream.transport.hasResetStream || ["CANCELLED", "INTERNAL", "UNKNOWN"].includes(error.reason);
+    const isReset = this.session.isWelcomed && !stream.transport.error && hasOnlyStreamEnded;
+    if (error instanceof Unavailable && !isReset) {
+      this.servers.failOver(stream.transport, error);
+    }
+    const explained = this.servers.explain(error);
+    this.disconnect(explainRefusal(explained, stream.tokenProblem));
+  }
+  disconnect(error) {
+    const { stream } = this;
+    const now = clock();
+    this.stream = void 0;
+    stream?.transport.close();
+    this.connectAt = Math.max(this.connectAt, now + CLOCK_MS);
+    this.session.onStreamLost(error, now);
+    this.wake();
+  }
+};
+function isDenial(error) {
+  return error?.reason === "UNAUTHENTICATED" || error?.reason === "PERMISSION_DENIED";
+}
+function notify({ ticket, notification }) {
+  ticket.observer.onNotification(notification);
+}
+function isResult({ notification }) {
+  return notification.kind === "granted" || notification.kind === "unlocked";
+}
+
+// ../../clients/typescript/src/partitions.ts
+var ROUTES_MAX = 2e3;
+var Partition = class {
+  constructor(servers, owner, timeoutMs) {
+    this.servers = servers;
+    this.owner = owner;
+    this.timeoutMs = timeoutMs;
+    this.calls = new Calls(servers, timeoutMs);
+  }
+  servers;
+  owner;
+  timeoutMs;
+  calls;
+  connections = [];
+  /** Returns a connection whose session has room for another request. */
+  connection() {
+    let connection = this.connections.find(({ session }) => session.hasRoom);
+    if (!connection) {
+      const limits = this.connections[0]?.session.limits;
+      const session = new Session(this.owner, this.timeoutMs, limits);
+      connection = new Connection(session, this.servers);
+      this.connections.push(connection);
+    }
+    return connection;
+  }
+  close() {
+    this.connections.forEach((connection) => connection.close());
+    this.calls.close();
+    this.servers.close();
+  }
+};
+var Partitions = class {
+  constructor(urls, identity, owner, timeoutMs) {
+    this.identity = identity;
+    this.owner = owner;
+    this.timeoutMs = timeoutMs;
+    this.first = this.at(urls);
+  }
+  identity;
+  owner;
+  timeoutMs;
+  /** The partition of the configured endpoints. */
+  first;
+  byEndpoints = /* @__PURE__ */ new Map();
+  byPrefix = /* @__PURE__ */ new Map();
+  get all() {
+    return [...this.byEndpoints.values()];
+  }
+  /** Returns the partition that is remembered for a key, or else the first one. */
+  find(key) {
+    if (this.byPrefix.size === 0) {
+      return this.first;
+    }
+    return this.byPrefix.get(this.longestPrefix(key)) ?? this.first;
+  }
+  /** Remembers the partition that a `WRONG_PARTITION` names. Throws that error if the client cannot or must not go there. */
+  follow(key, from, error) {
+    const { endpoints = "", prefix = key } = error.metadata;
+    let partition;
+    try {
+      const urls = endpoints.split(",");
+      if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
+        throw new TypeError(
+          "the client does not go from https to http; let the servers of that partition advertise https"
+        );
+      }
+      partition = this.at(urls);
+    } catch (cause) {
+      if (!endpoints) {
+        throw error;
+      }
+      const message2 = messageOf(error);
+      const text2 = `${message2} (followPartitions: ${cause.message})`;
+      throw new TicketlockError(error.reason, text2, error);
+    }
+    this.byPrefix.delete(this.longestPrefix(key));
+    if (this.byPrefix.size >= ROUTES_MAX) {
+      this.byPrefix.clear();
+    }
+    this.byPrefix.set(key.startsWith(prefix) ? prefix : key, partition);
+  }
+  longestPrefix(key) {
+    let prefix = key;
+    while (prefix && !this.byPrefix.has(prefix)) {
+      prefix = prefix.slice(0, -1);
+    }
+    return prefix;
+  }
+  /** Returns the partition with these servers, and creates it if it is new. */
+  at(urls) {
+    const servers = new Servers(urls, this.identity);
+    const name = [...servers.endpoints].sort().join();
+    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
+    this.byEndpoints.set(name, partition);
+    return partition;
+  }
+};
+
+// ../../clients/typescript/src/work/keys.ts
+function toSortedKeys(keys) {
+  const isList = typeof keys === "object" && keys !== null && Symbol.iterator in keys;
+  if (!isList) {
+    throw wrongType("keys", keys, "an array of keys");
+  }
+  const encoded = Array.from(keys, (key) => Buffer.from(toKey(key)));
+  if (encoded.length === 0) {
+    throw new TicketlockError(
+      "INVALID_KEY",
+      "keys: the list is empty; pass at least one key",
+      { metadata: { field: "keys" } }
+    );
+  }
+  encoded.sort(Buffer.compare);
+  return [...new Set(encoded.map((bytes2) => bytes2.toString()))];
+}
+
+// ../../clients/typescript/src/client.ts
+var DISPATCHER = /* @__PURE__ */ Symbol("dispatcher");
+var Client = class {
+  owner;
+  timeoutMs;
+  /** Additional headers for all calls. An open session takes over a change within a few seconds. */
+  metadata = new Metadata();
+  /** Locks that are held or requested. */
+  locks = /* @__PURE__ */ new Set();
+  /** @internal */
+  [DISPATCHER];
+  constructor(endpoints, options) {
+    options = toObject("options", options);
+    checkCredentials(options);
+    const urls = listEndpoints(endpoints);
+    this.owner = toText(
+      "owner",
+      options.owner ?? `${hostname()}/${process.pid}`
+    );
+    this.timeoutMs = toLimit(
+      "timeoutMs",
+      options.timeoutMs ?? DEFAULT_TIMEOUT_MS,
+      "INVALID_ARGUMENT"
+    ) ?? Infinity;
+    const followsPartitions = toFlag("followPartitions", options.followPartitions) ?? false;
+    const token = ownTokenSource(options, this.timeoutMs) ?? tokenSource(options, urls.map(parseEndpoint));
+    addHeaders(this.metadata, options.headers, token);
+    const identity = {
+      token,
+      tls: ownTlsSource(options) ?? tlsSource(options),
+      metadata: this.metadata,
+      hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0
+    };
+    const partitions = new Partitions(
+      urls,
+      identity,
+      this.owner,
+      this.timeoutMs
+    );
+    this[DISPATCHER] = new Dispatcher(this, partitions, followsPartitions);
+  }
+  run(key, second, third) {
+    try {
+      const { options, work } = toRunArguments(second, third);
+      const plan = this[DISPATCHER].plan(
+        [toKey(key)],
+        options,
+        ([lock], signal2) => work(lock, signal2)
+      );
+      return this[DISPATCHER].execute(plan);
+    } catch (error) {
+      return Promise.reject(error);
+    }
+  }
+  async runMany(keys, second, third) {
+    const { options, work } = toRunArguments(second, third);
+    const plan = this[DISPATCHER].plan(
+      toSortedKeys(keys),
+      options,
+      (locks, signal2) => {
+        const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
+        return work(locksByKey, signal2);
+      }
+    );
+    return this[DISPATCHER].execute(plan);
+  }
+  async lead(key, second, third) {
+    const { options, work } = toRunArguments(
+      second,
+      third
+    );
+    if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
+      throw new TypeError(
+        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`"
+      );
+    }
+    const plan = this[DISPATCHER].plan(
+      [toKey(key)],
+      options,
+      ([lock], signal2) => work(lock, signal2)
+    );
+    return this[DISPATCHER].execute({ ...plan, isLeader: true });
+  }
+  /** Waits for a lock. It is renewed until it is released or lost. */
+  lock(key, options) {
+    try {
+      const request2 = checkRequest(key, options, "wait");
+      return this[DISPATCHER].acquire(request2, options ?? {});
+    } catch (error) {
+      return Promise.reject(error);
+    }
+  }
+  /**
+   * Returns the lock if it is free, and `null` otherwise. Throws `AlreadyDone` if the job `once` has succeeded, and `NotAcquired` with the
+   * reason `REPLACED` if `sequence` is outdated.
+   */
+  async tryLock(key, options) {
+    try {
+      const request2 = checkRequest(key, options, "try");
+      return await this[DISPATCHER].acquire(request2, options ?? {});
+    } catch (error) {
+      if (error instanceof NotAcquired && !isSkip(error)) {
+        return null;
+      }
+      throw error;
+    }
+  }
+  async withLock(key, second, third) {
+    const { options, work } = toArguments(second, third);
+    const request2 = toRequest(toKey(key), options, clock(), "wait");
+    const isReentrant = toFlag("reentrant", options.reentrant);
+    let hold = isReentrant ? findHold(this[DISPATCHER], request2.key) : void 0;
+    let scope = currentScope();
+    if (hold) {
+      hold.reenter(request2);
+    } else {
+      hold = new Hold(
+        await this[DISPATCHER].acquire(request2, options),
+        request2
+      );
+      scope = new Scope(this[DISPATCHER]);
+      scope.add(hold);
+    }
+    const { lock } = hold;
+    let result;
+    try {
+      result = await inScope(scope, () => work(lock));
+    } catch (error) {
+      await hold.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
+      throw error;
+    }
+    let release2 = hold.leaveWithSuccess(isJob(request2.message));
+    if (hold.users === 0 && !isJob(request2.message)) {
+      release2 = release2.catch(ignoreUnavailable);
+    }
+    await release2;
+    lock.checkNotClosed();
+    return result;
+  }
+  /** Returns who holds the key, and who waits for it. */
+  async get(key) {
+    key = toKey(key);
+    return toLockInfo(await this[DISPATCHER].call(key, GET_LOCK, { key }));
+  }
+  /** Extends the lease of a detached lock. Returns the milliseconds for which it is certainly held, or 0 if it has ended. */
+  async renew(key, fencingToken, ttlMs) {
+    const item = {
+      key: toKey(key),
+      fencingToken: toFencingToken(fencingToken),
+      ttl: toDuration("ttlMs", ttlMs, "INVALID_TTL")
+    };
+    const sentAt = clock();
+    const response = await this[DISPATCHER].call(item.key, RENEW, {
+      items: [item]
+    });
+    const result = response.results?.[0];
+    if (result?.status === "INVALID_TTL") {
+      throw invalidTtl(ttlMs);
+    }
+    return Math.max(0, certainUntil(sentAt, result?.ttl ?? 0) - clock());
+  }
+  /** Releases a detached lock. Returns false if it had already ended. The default reports a success, also for a job. */
+  async unlockToken(key, fencingToken, options) {
+    const request2 = {
+      key: toKey(key),
+      fencingToken: toFencingToken(fencingToken),
+      outcome: toOutcome(options),
+      // With the id, the server gives a repetition the answer to the first attempt.
+      unlockId: newRequestId()
+    };
+    const response = await this[DISPATCHER].call(request2.key, UNLOCK, request2);
+    return response.result === "RELEASED";
+  }
+  /**
+   * Aborts the signals of all held locks, releases them, and closes the connections. Waits at most 5 s. Work of the safe form is told to
+   * stop, and keeps its lock until it ends. If it still runs after those 5 s, its lock is left to the end of its lease.
+   */
+  close() {
+    return this[DISPATCHER].close();
+  }
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+  /** @internal The other fields lead to the token and to request ids. */
+  toJSON() {
+    return {
+      owner: this.owner,
+      timeoutMs: this.timeoutMs,
+      endpoints: this[DISPATCHER].partitions.first.servers.endpoints
+    };
+  }
+  /** @internal */
+  [inspect5.custom]() {
+    return this.toJSON();
+  }
+};
+function checkRequest(key, options, waitMode) {
+  options = toObject("options", options);
+  if (options.reentrant) {
+    throw new TypeError(
+      "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call"
+    );
+  }
+  return toRequest(toKey(key), options, clock(), waitMode);
+}
 function toArguments(second, third) {
   if (typeof second === "function" && !third) {
     return { options: {}, work: second };
