@@ -68,6 +68,9 @@ class Scene(contextlib.ExitStack):
         self.dns.answer(self.name, self.address, delay_seconds=seconds)
         self.dns.answer(self.other_name, self.other_address, delay_seconds=seconds)
 
+    def has_seen_lookup(self) -> bool:
+        return any(self.dns.lookups[name] for name in (self.name, self.other_name))
+
     def wait_for_lookups(self, total: int) -> None:
         wait_for(f"lookup {total}", lambda: self.dns.lookups[self.name] >= total)
 

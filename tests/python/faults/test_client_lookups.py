@@ -9,7 +9,7 @@ import tempfile
 import time
 import unittest
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from agents.clients import COMMAND, WORK_PROGRAMS, Agent
@@ -30,8 +30,9 @@ from faults.lookup_scene import (
 )
 
 CLIENTS = ["Python", "TypeScript", "Java", "Go", "Rust", COMMAND]
+CASES_AT_ONCE = 20
 # The cases mostly wait, but the start of many programs at once would stall the others.
-CASES_AT_ONCE = 14
+STARTS_AT_ONCE = 3
 # With the usual settings, a lookup takes this long if the first of two DNS servers is down.
 SLOW_SECONDS = 5
 # Without DNS, a new request fails within this time.
@@ -272,6 +273,15 @@ def play(case: Callable[[Scene], None], scene: Scene) -> None:
             raise
 
 
+def wait_for_starts(runs: dict[Scene, Future[None]]) -> None:
+    """Waits until another case may begin. A program has started when it makes its first lookup."""
+    while True:
+        running = [scene for scene, run in runs.items() if not run.done()]
+        if sum(not scene.has_seen_lookup() for scene in running) < STARTS_AT_ONCE:
+            return
+        pause(0.1)
+
+
 class LookupTest(unittest.TestCase):
     def test_all_cases(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -282,13 +292,16 @@ class LookupTest(unittest.TestCase):
 
         selected = re.compile(os.environ.get("CASES", ""), re.IGNORECASE)
         runs = {}
+        names = {}
         for case in CASES:
             for client in CLIENTS:
                 name = f"{client}:{case.__name__}"
                 if selected.search(name):
                     scene = Scene(client, len(runs), dns, folder, postgres)
-                    runs[name] = threads.submit(play, case, scene)
+                    names[scene] = name
+                    runs[scene] = threads.submit(play, case, scene)
+                    wait_for_starts(runs)
 
-        for name, run in runs.items():
-            with self.subTest(name):
+        for scene, run in runs.items():
+            with self.subTest(names[scene]):
                 run.result()
