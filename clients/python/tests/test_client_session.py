@@ -170,6 +170,28 @@ class SessionTest(SessionCase):
                 [] if newest else [True],
             )
 
+    def test_a_request_for_permits_offers_its_place_once(self) -> None:
+        refusal = {"refused": {"reason": "REFUSED_REASON_DISCONNECTED"}}
+        for event in refusal, {"lost": {"reason": "LOST_REASON_NOT_ACKED"}}:
+            ticket = self.request(capacity=3, wait_timeout=5)
+            (first,) = self.calls()
+            self.assertTrue(first.lock.queues_again)
+
+            self.pause(2)
+            self.answer(first, **event)
+            (second,) = self.calls()
+            self.assertEqual(self.events(ticket), [])
+            self.assertFalse(second.lock.queues_again)
+            self.assertNotEqual(second.lock.request_id, first.lock.request_id)
+            self.assertEqual(second.lock.wait_timeout.seconds, 3)
+
+            self.answer(second, **refusal)
+            self.assertEqual(self.events(ticket), ["on_answer DISCONNECTED"])
+
+    def test_other_requests_do_not_offer_their_places(self) -> None:
+        for options in {}, {"shared": True}, {"capacity": 3, "newest": True}:
+            self.assertFalse(self.request(**options).request.queues_again)
+
     def test_a_request_that_starts_again_forgets_its_unsent_acknowledgement(
         self,
     ) -> None:

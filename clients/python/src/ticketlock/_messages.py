@@ -91,6 +91,7 @@ class LockRequest(Message, Protocol):
     once: str
     record_run: bool
     enclosing: EnclosingLocks
+    queues_again: bool
 
 
 class EnclosingLocks(Message, Protocol):

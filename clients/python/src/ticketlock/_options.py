@@ -216,6 +216,7 @@ class Terms:
             on_disconnect="ON_DISCONNECT_GRACE",
             client_renews=True,
             reports_detach=True,
+            queues_again=self.has_permits and not newest,
             # An older server refuses this mode, instead of ignoring the condition.
             mode=_api.EXCLUSIVE_JOB if condition else self.mode.name,
             permits=self.mode.permits,

@@ -503,7 +503,12 @@ class Requests:
         elif kind == "unlocked":
             self._lose(ticket, ticket.unlocked_by_other())
         elif ticket.phase is WAITING:
-            self._end(ticket, ticket.observer.on_answer, ticket.refusal(event.refused))
+            reason = _api.reason("RefusedReason", event.refused.reason)
+            if reason == "DISCONNECTED" and ticket.request.queues_again:
+                self._queue_again(ticket)
+            else:
+                refusal = ticket.refusal(event.refused)
+                self._end(ticket, ticket.observer.on_answer, refusal)
         else:
             text = f"the lock {ticket.key} has ended while the connection was lost"
             loss = LockLost("EXPIRED", text)
@@ -664,12 +669,17 @@ class Requests:
             text = f"the program was stalled when {ticket.key} was granted"
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
-            # After a refused renewal, the old `lock` call can still get an event.
-            self._attached.pop(ticket.call_id, None)
-            ticket.call_id = 0
-            ticket.granted_as_of = math.inf
-            ticket.start_again()
-            self._outbox.add(self._lock_call(ticket))
+            self._queue_again(ticket)
+
+    def _queue_again(self, ticket: Ticket) -> None:
+        # After a refused renewal, the old `lock` call can still get an event.
+        self._attached.pop(ticket.call_id, None)
+        ticket.call_id = 0
+        ticket.granted_as_of = math.inf
+        ticket.start_again()
+        # A slow client would otherwise lose its place again and again.
+        ticket.request.queues_again = False
+        self._outbox.add(self._lock_call(ticket))
 
     def _error(self, event: _messages.SessionEvent) -> Error:
         wire = event.error
