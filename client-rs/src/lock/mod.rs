@@ -397,6 +397,7 @@ fn request_again(handle: LockHandle) -> LockHandle {
     let mut options = LockOptions::clone(&handle.options);
     drop(handle);
     options.request_id = inner.request_id();
+    options.has_queued_again = true;
     options.set_wait_from(inner.clock.now());
     request_lock(inner, Arc::new(options))
 }

@@ -33,6 +33,8 @@ pub(crate) struct LockOptions {
     pub request_id: [u8; 16],
     /// Other processes may repeat the request with this id, so the client must not replace it.
     pub has_chosen_id: bool,
+    /// An earlier request of this call has lost its place in the queue.
+    pub has_queued_again: bool,
     /// A run releases the lock when its work has ended, so closing the client must not. Its lease has a margin.
     pub is_released_by_work: bool,
     pub mode: Mode,
@@ -63,6 +65,16 @@ pub(crate) struct LockOptions {
 }
 
 impl LockOptions {
+    /// Other owners of these options keep the callbacks.
+    pub(crate) fn remove_callbacks(self: &mut Arc<Self>) {
+        if self.on_queued.is_some() || self.on_suspended.is_some() || self.on_skipped.is_some() {
+            let options = Arc::make_mut(self);
+            options.on_queued = None;
+            options.on_suspended = None;
+            options.on_skipped = None;
+        }
+    }
+
     /// Returns true if the request has one of the options that few requests have.
     pub(crate) fn has_further_options(&self) -> bool {
         // Without `..`, so that a new field cannot be forgotten.
@@ -70,6 +82,7 @@ impl LockOptions {
             key: _,
             request_id: _,
             has_chosen_id: _,
+            has_queued_again: _,
             is_released_by_work: _,
             mode: _,
             ttl: _,
@@ -129,6 +142,13 @@ impl LockOptions {
     /// would replace requests that are really newer.
     pub(crate) fn depends_on_arrival(&self) -> bool {
         self.newest && self.sequence.is_none()
+    }
+
+    /// Returns true if the server may pass this request over while the client is silent and holds other permits. A call
+    /// only accepts that once, so that a slow client does not starve.
+    pub(crate) fn accepts_brief_grant(&self) -> bool {
+        let can_queue_again = !self.has_chosen_id && !self.newest && !self.is_job();
+        matches!(self.mode, Mode::Permits { .. }) && can_queue_again && !self.has_queued_again
     }
 
     /// Rejects a request that does not fit into a message, because it would end the stream that all locks share.

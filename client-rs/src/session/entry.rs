@@ -336,7 +336,9 @@ impl<C: LockObserver> LockEntry<C> {
     /// Reports the grant to the caller as soon as the lease is guaranteed. Before that, the guard would not count as
     /// held.
     pub(super) fn report_grant_if_held(&mut self, now: Duration, callers: &mut Vec<Waker>) {
-        if self.status.promised_until > Some(now) {
+        // The server withdraws a brief grant soon, and a caller that has its guard could not queue again.
+        let may_be_brief = self.options.accepts_brief_grant() && self.hold().is_some_and(|hold| !hold.is_acked);
+        if self.status.promised_until > Some(now) && !may_be_brief {
             self.report_grant(callers);
         }
     }

@@ -93,6 +93,7 @@ impl Outbox {
             request.signed(12, convert::same_owner_to_wire(options.same_owner));
             request.number(20, client_renews);
             request.number(25, reports_detach);
+            request.number(26, options.accepts_brief_grant());
             if options.has_further_options() {
                 request.merge(&further_options(options));
             }

@@ -22,7 +22,9 @@ pub struct RequestOptions {
     pub kept_by: KeptBy,
     /// For a lock on a session: the further time to acknowledge its grant, as long as the stream is open (G3).
     pub ack_patience: Duration,
-    /// For a lock on a session: that session (Q2, G9).
+    /// For a lock on a session: its client makes a new request if this one misses its turn (G10).
+    pub queues_again: bool,
+    /// For a lock on a session: that session (Q2, G9, G10).
     #[doc(hidden)]
     pub session: Option<Arc<ClientSession>>,
     /// For a lock: its hold is recorded as a run (R1).

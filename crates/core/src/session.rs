@@ -1,16 +1,18 @@
-//! What the rules know about the session on which a request has arrived (rules Q2, G9).
+//! What the rules know about the session on which a request has arrived (rules Q2, G9, G10).
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::types::Time;
 
 /// One stream of a client with many requests. They all share this value, so that a message of the client need not visit
-/// the shard of each of them. Only the server writes it, and for the rules it is an input like the time.
+/// the shard of each of them. For the rules, it is an input like the time. They only write `has_missed_grant`.
 #[derive(Debug)]
 pub struct ClientSession {
     pub(crate) id: u64,
     accepts_final_grants: AtomicBool,
     heard_at: AtomicU64,
+    /// A brief grant was made and withdrawn since the latest message (G10).
+    has_missed_grant: AtomicBool,
 }
 
 impl ClientSession {
@@ -21,6 +23,7 @@ impl ClientSession {
             id,
             accepts_final_grants: AtomicBool::new(accepts_final_grants),
             heard_at: AtomicU64::new(now.0),
+            has_missed_grant: AtomicBool::new(false),
         }
     }
 
@@ -28,6 +31,7 @@ impl ClientSession {
     pub fn hear(&self, now: Time) {
         // No lease depends on this time. It only decides whether a grant needs an acknowledgement.
         self.heard_at.store(now.0, Ordering::Relaxed);
+        self.has_missed_grant.store(false, Ordering::Relaxed);
     }
 
     /// Call this before the requests are detached one by one, because the end of one of them can grant another.
@@ -37,6 +41,14 @@ impl ClientSession {
 
     pub(crate) fn accepts_final_grants(&self) -> bool {
         self.accepts_final_grants.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn miss_grant(&self) {
+        self.has_missed_grant.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_missed_grant(&self) -> bool {
+        self.has_missed_grant.load(Ordering::Relaxed)
     }
 
     pub(crate) fn heard_at(&self) -> Time {

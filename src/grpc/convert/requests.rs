@@ -68,6 +68,7 @@ pub(in crate::grpc) fn take_lock(
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
     options.reports_detach = request.reports_detach;
+    options.queues_again = request.queues_again;
     options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
     if let Some(stated) = &request.enclosing {
         options.enclosing = Some(enclosing(stated, limits)?);

@@ -171,7 +171,7 @@ impl Shard {
 
         if head.is_connected() {
             assert!(
-                !self.admits(&key.name, key.occupied, head.spec.mode),
+                head.wait.is_dismissed || !self.admits(&key.name, key.occupied, head.spec.mode),
                 "the first waiter could be granted"
             );
         } else {

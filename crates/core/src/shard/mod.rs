@@ -40,6 +40,11 @@
 //!   a quarter of the lease. If a dead client would block the key for more than 10 s, it must have been heard within a
 //!   fiftieth of `ack_timeout`. The grant is stored and kept like that of a free lock, so G3 does not apply. This
 //!   excludes jobs, `newest`, `min_hold`, `lock_delay`, the policy LEASE, and leases that are too long for G8.
+//! - **G10** A grant after a wait is *brief* if its session already holds permits of the key, and the request has set
+//!   `queues_again`. It is not final, and gets no `ack_patience`. If it is withdrawn, such waiters leave the queue at
+//!   their turn until the session is heard again. This excludes jobs, `newest` and promoted tickets. A session that was
+//!   heard within a fiftieth of `ack_timeout` is exempt if that was after its latest grant of the key, or if another
+//!   session holds permits, too.
 //!
 //! Time
 //! - **T1** A hold is over at the end of its lease, even if no timer has fired yet. The end of a lease never moves
@@ -127,6 +132,7 @@
 //! | `rules/misses.rs` | the records of jobs that end without a run | R6 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, C1, C2 |
 //! | `rules/grant.rs` | grants to waiters, and withdrawn grants | Q1, Q2, G2, G3, G5, G9 |
+//! | `rules/further_permits.rs` | grants to a session that already holds permits | G10 |
 //! | `rules/release.rs` | the events of committed steps | G1 |
 //! | `rules/lease.rs` | the start and the extension of leases | T1, T2, T6 |
 //! | `rules/stored_lease.rs` | the acknowledgements and renewals that need no commit | G8, T10 |

@@ -11,6 +11,7 @@
 mod causes;
 mod control;
 mod deadlocks;
+mod further_permits;
 mod harness;
 mod invariants;
 mod jobs;

@@ -9,16 +9,14 @@ use core::time::Duration;
 
 use crate::output::{Event, KeyEventKind, LeaseStart};
 use crate::record::{Change, OutcomeRecord};
+use crate::shard::rules::further_permits::JUST_HEARD_DIVISOR;
 use crate::shard::state::ticket_list::TicketList;
 use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{LostReason, Mode, OnDisconnect, StreamKind, Time, Token};
 
-/// A final grant that could block its key for longer than this needs a more recent sign of life (G9).
+/// A final grant that could block its key for longer than this needs a session that was just heard (G9).
 const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
-/// That sign may be `ack_timeout` divided by this old, which is 20 ms. A program can take 100 ms to exit, and its
-/// connection stays open meanwhile.
-const LONG_BLOCK_SILENCE_DIVISOR: u32 = 50;
 
 /// The event after which waiters are granted. Metrics count handoffs separately.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,6 +116,10 @@ impl Shard {
             // A `TryLock` has no stream, but its client is connected.
             if ticket.is_connected() || self.created_ticket == Some(index) {
                 let is_grantable = started == 0 && self.admits(&ticket.spec.key, occupied, ticket.spec.mode);
+                if is_grantable && self.is_passed_over(index, now) {
+                    self.dismiss(index, now);
+                    return None;
+                }
                 let is_obsolete = ticket.job.is_some() && self.dismiss_if_obsolete(index, now);
                 return (is_grantable && !is_obsolete).then_some(index);
             }
@@ -168,6 +170,7 @@ impl Shard {
         let now = step.now;
         let key = self.tickets[index].key;
         let is_new = self.created_ticket == Some(index);
+        let is_brief = self.gets_brief_grant(index, now);
         self.keys[key].queue.remove(&mut self.tickets, index);
 
         let token = self.assign_token(index, is_new, step);
@@ -187,7 +190,7 @@ impl Shard {
         let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
         // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
         let has_waited_on_session = is_on_session && !is_new;
-        let is_final = has_waited_on_session && ticket.may_get_final_grant(now, self.config.ack_timeout);
+        let is_final = has_waited_on_session && !is_brief && ticket.may_get_final_grant(now, self.config.ack_timeout);
         let needs_ack = has_waited_on_session && !is_final;
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
         let waited = if is_new {
@@ -210,6 +213,7 @@ impl Shard {
             ack_deadline: needs_ack.then_some(ack_deadline),
             is_ack_presumed: needs_ack && self.presumes_acks && ticket.may_presume_ack(),
             is_final,
+            is_brief,
             previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
@@ -320,6 +324,7 @@ impl Shard {
             ticket.claims.len() == 1,
             "a hold with several claims was acknowledged by the re-entry"
         );
+        ticket.note_missed_grant();
 
         // Without a stream, a LEASE hold is kept until its lease ends. It has no grace period in which the client could
         // return.
@@ -436,7 +441,7 @@ impl Ticket {
         let silence = if blocked_for <= SHORT_BLOCK_MAX {
             ack_timeout
         } else {
-            ack_timeout / LONG_BLOCK_SILENCE_DIVISOR
+            ack_timeout / JUST_HEARD_DIVISOR
         };
 
         // The client counts from its latest message, so its silence is missing from its first lease.

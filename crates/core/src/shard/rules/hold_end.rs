@@ -56,6 +56,9 @@ impl Ticket {
 
     /// Returns the time at which a grant is withdrawn if it was not acknowledged by `deadline` (G3).
     fn withdrawal_at(&self, deadline: Time, lease: Time) -> Time {
+        if self.hold().is_brief {
+            return deadline;
+        }
         let connected = self.claims.iter().filter(|claim| claim.stream.is_some());
         let patience = connected.map(|claim| claim.options.ack_patience).max();
         let extended = deadline.after(patience.unwrap_or_default());

@@ -131,7 +131,7 @@ impl Shard {
     }
 
     /// Lets the timer of a waiter end it, so that the size of this step stays limited.
-    fn dismiss(&mut self, index: TicketIndex, now: Time) {
+    pub(super) fn dismiss(&mut self, index: TicketIndex, now: Time) {
         self.tickets[index].wait.is_dismissed = true;
         self.arm_ticket_timer(index, now);
     }

@@ -5,6 +5,7 @@ mod disconnect;
 mod end;
 mod ended_requests;
 mod extras;
+mod further_permits;
 pub(super) mod grant;
 mod hold_end;
 mod jobs;

@@ -98,10 +98,11 @@ impl Shard {
         }
     }
 
-    /// Ends a wait if its job is unnecessary, if its timeout is reached, or if its client has not returned in time.
+    /// Ends a wait if its job is unnecessary, if its timeout is reached, or if its client is gone or silent.
     fn handle_wait_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         let wait = &self.tickets[index].wait;
+        let is_passed_over = wait.is_dismissed && self.is_passed_over(index, now);
         if (wait.is_dismissed || wait.timeout_at <= now) && self.skip_if_obsolete(index, step) {
             return;
         }
@@ -115,7 +116,7 @@ impl Shard {
                 .filter(|_| ticket.promotion.is_none())
                 .or_else(|| self.paused_cause());
             self.end_wait_because(index, RefusedReason::WaitTimeout, None, cause, step);
-        } else if ticket.claims.iter().all(is_gone) {
+        } else if is_passed_over || ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, step);
         } else {
             // The queue may have waited long enough for this client, so that the next ticket can be granted.

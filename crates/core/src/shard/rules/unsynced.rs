@@ -171,6 +171,7 @@ fn is_transient_claim(claim: &Claim, grace_max: Duration) -> bool {
     let harmless = RequestOptions {
         kept_by: claim.options.kept_by,
         ack_patience: claim.options.ack_patience,
+        queues_again: claim.options.queues_again,
         session: claim.options.session.clone(),
         reports_detach: claim.options.reports_detach,
         enclosing: claim.options.enclosing.clone(),

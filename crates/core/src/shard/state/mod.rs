@@ -425,7 +425,7 @@ pub(crate) struct Wait {
     pub withdrawn_token: Token,
     /// The position in the last `Queued` event that was sent.
     pub sent_position: u64,
-    /// True if a success has made the job unnecessary, so that its timer ends the wait at once (R2, R3).
+    /// True if the timer ends the wait at once, because the job is unnecessary (R2, R3) or the session is silent (G10).
     pub is_dismissed: bool,
 }
 
@@ -444,7 +444,7 @@ impl Wait {
 #[derive(Debug, Default)]
 pub(crate) struct Hold {
     pub token: Token,
-    /// The time of the grant. No rule uses it, because it comes from a wall clock after a recovery.
+    /// The time of the grant. No lease depends on it, because it comes from a wall clock after a recovery.
     pub since: Time,
     pub min_hold_end: Time,
     /// The time that the ticket spent in the queue, or zero if it was granted immediately.
@@ -466,6 +466,8 @@ pub(crate) struct Hold {
     pub is_ack_presumed: bool,
     /// True if the grant has needed no acknowledgement, although its request had waited (G9).
     pub is_final: bool,
+    /// True if the grant gets no `ack_patience` (G10).
+    pub is_brief: bool,
     /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
     /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,

@@ -1,0 +1,84 @@
+//! Keeps a silent session from collecting the permits of a key (rule G10).
+//!
+//! No lease depends on this rule. It only chooses among grants that are all safe.
+
+use crate::session::ClientSession;
+use crate::shard::Shard;
+use crate::shard::state::{Hold, Ticket, TicketIndex};
+use crate::types::{Mode, Time, Token};
+
+/// A session counts as just heard for `ack_timeout` divided by this, which is 20 ms. A program can take 100 ms to exit,
+/// and its connection stays open meanwhile.
+pub(super) const JUST_HEARD_DIVISOR: u32 = 50;
+/// Bound: the number of holders that one search looks at.
+const SEARCHED_MAX: usize = 64;
+
+impl Shard {
+    /// Returns true if a grant to this waiter is brief: it is not final, and gets no `ack_patience`.
+    pub(super) fn gets_brief_grant(&self, index: TicketIndex, now: Time) -> bool {
+        let ticket = &self.tickets[index];
+        if !ticket.accepts_brief_grant() || self.created_ticket == Some(index) {
+            return false;
+        }
+        let Some(session) = ticket.session() else { return false };
+        let Some(latest) = self.latest_hold_of_session(ticket) else {
+            return false;
+        };
+
+        let heard_at = session.heard_at();
+        if now.since(heard_at) > self.config.ack_timeout / JUST_HEARD_DIVISOR {
+            return true;
+        }
+        // On a busy key, a round trip for each further permit would cost much of the throughput.
+        heard_at <= latest.since && !self.has_holder_of_another_session(ticket)
+    }
+
+    /// Returns true if this waiter leaves the queue at its turn. Otherwise, each request of a silent session would
+    /// block its permits for another `ack_timeout`.
+    pub(super) fn is_passed_over(&self, index: TicketIndex, now: Time) -> bool {
+        let session = self.tickets[index].session();
+        session.is_some_and(ClientSession::has_missed_grant) && self.gets_brief_grant(index, now)
+    }
+
+    fn latest_hold_of_session(&self, waiter: &Ticket) -> Option<&Hold> {
+        let owner = &waiter.spec.owner;
+        let all_tokens = (owner.clone(), Token(0))..=(owner.clone(), Token(u64::MAX));
+        let of_owner = self.keys[waiter.key].holders_by_owner.range(all_tokens);
+        let mut holders = of_owner
+            .rev()
+            .take(SEARCHED_MAX)
+            .map(|(_, &index)| &self.tickets[index]);
+        let latest = holders.find(|holder| holder.session() == waiter.session())?;
+        Some(latest.hold())
+    }
+
+    /// A holder that owes its acknowledgement does not count, because it may be silent, too.
+    fn has_holder_of_another_session(&self, waiter: &Ticket) -> bool {
+        let mut holders = self.keys[waiter.key].holders.iter(&self.tickets).take(SEARCHED_MAX);
+        holders.any(|(_, holder)| holder.session() != waiter.session() && holder.hold().ack_deadline.is_none())
+    }
+}
+
+impl Ticket {
+    /// Call this before the grant of this holder is withdrawn.
+    pub(super) fn note_missed_grant(&self) {
+        let hold = self.hold();
+        if let Some(session) = self.session()
+            && hold.is_brief
+            && session.heard_at() <= hold.since
+        {
+            session.miss_grant();
+        }
+    }
+
+    /// Returns true if a missed grant costs this request nothing but its place.
+    fn accepts_brief_grant(&self) -> bool {
+        let is_for_permits = matches!(self.spec.mode, Mode::Permits { .. });
+        let is_ordinary = self.job.is_none() && !self.spec.newest && self.promotion.is_none();
+        is_for_permits && is_ordinary && self.claims.iter().all(|claim| claim.options.queues_again)
+    }
+
+    fn session(&self) -> Option<&ClientSession> {
+        self.claims.first()?.options.session.as_deref()
+    }
+}
