@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     };
 
-    let request = client.lock("jobs/leader/mailer").ttl(Duration::from_secs(10));
+    let request = client.lock("jobs/leader/mailer");
     match request.lead(work).until(shutdown).await {
         Err(RunError::NotBegun(error)) if error.reason() == "CANCELLED" => {} // The signal has ended the wait.
         result => result.split_errors()??,

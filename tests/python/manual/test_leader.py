@@ -32,7 +32,8 @@ def check(command: list[str]) -> None:
             return stack.enter_context(Child(*worker, env=site.variables))
 
         def token(worker: Child) -> int:
-            return int(worker.expect(r"working with token (\d+)")[1])
+            # A stalled leader keeps its lock for the default lease.
+            return int(worker.expect(r"working with token (\d+)", 2 * BOUND_SECONDS)[1])
 
         def ask(subcommand: str) -> str:
             return site.run(f"ticketlock {subcommand} jobs/leader/mailer")
