@@ -71,6 +71,7 @@ final class Call {
   static Call lock(Ticket ticket, int nestedBytesMax) {
     LockRequest.Builder request =
         ticket.terms.toBuilder().setKey(ticket.key).setRequestId(ticket.requestId);
+    request.setQueuesAgain(ticket.offersToQueueAgain());
     if (Messages.dependsOnRuns(ticket.terms)) {
       // An older server refuses this mode, instead of ignoring the options.
       request.setMode(LockMode.LOCK_MODE_EXCLUSIVE_JOB);

@@ -317,13 +317,19 @@ final class Requests {
           new NotAcquiredException(
               "NOT_ACKED", "the program was stalled when " + ticket.key + " was granted"));
     } else {
-      leaveStream(ticket);
-      ticket.forgetGrant();
-      ticket.wasFree = false;
-      ticket.expiryReason = "EXPIRED";
-      ticket.deadline = 0;
-      lock(ticket);
+      queueAgain(ticket);
     }
+  }
+
+  /** Replaces a request that has missed its turn. Its wait ends at the same time as before. */
+  void queueAgain(Ticket ticket) {
+    leaveStream(ticket);
+    ticket.forgetGrant();
+    ticket.hasQueuedAgain = true;
+    ticket.wasFree = false;
+    ticket.expiryReason = "EXPIRED";
+    ticket.deadline = 0;
+    lock(ticket);
   }
 
   /** Handles the end of a lease in the client, which a {@link Margin} makes earlier. */

@@ -180,6 +180,8 @@ final class Responses {
       requests.loseOrQueueAgain(ticket, ticket.loss(event.getLost()), now);
     } else if (event.hasUnlocked()) {
       requests.lose(ticket, ticket.unlockedByOther());
+    } else if (ticket.wasPassedOver(event.getRefused())) {
+      requests.queueAgain(ticket);
     } else if (ticket.phase == Phase.WAITING) {
       requests.endRequest(ticket, ticket.refusal(event.getRefused()));
     } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {

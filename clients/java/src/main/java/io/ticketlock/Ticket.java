@@ -1,6 +1,7 @@
 package io.ticketlock;
 
 import com.google.protobuf.ByteString;
+import io.ticketlock.v1.LockMode;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.Lost;
 import io.ticketlock.v1.LostReason;
@@ -94,6 +95,9 @@ final class Ticket {
   /** A server has reported a position or a grant. */
   boolean wasInQueue;
 
+  /** The request has missed a turn, and has a new id since. */
+  boolean hasQueuedAgain;
+
   /** The lock was granted without a wait. */
   boolean wasFree;
 
@@ -175,6 +179,20 @@ final class Ticket {
    */
   boolean dependsOnArrival() {
     return terms.getNewest() && !terms.hasSequence();
+  }
+
+  /**
+   * True if the server may pass this request over while the client is silent. A slow client loses
+   * its place only once that way.
+   */
+  boolean offersToQueueAgain() {
+    return terms.getMode() == LockMode.LOCK_MODE_PERMITS && !hasQueuedAgain && !dependsOnArrival();
+  }
+
+  boolean wasPassedOver(Refused refused) {
+    return phase == Phase.WAITING
+        && offersToQueueAgain()
+        && refused.getReason() == RefusedReason.REFUSED_REASON_DISCONNECTED;
   }
 
   /** True if this loss only means that the grant has run out before the caller got it. */

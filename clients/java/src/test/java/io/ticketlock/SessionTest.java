@@ -105,6 +105,27 @@ class SessionTest extends ScriptedSession {
   }
 
   @Test
+  void aRequestForPermitsCanBePassedOverOnce() {
+    String refusal = "refused { reason: REFUSED_REASON_DISCONNECTED }";
+    request("exclusive", new LockOptions());
+    assertFalse(onlyCall().getLock().getQueuesAgain());
+
+    request("k", new LockOptions().permits(1, 3).waitTimeout(Duration.ofSeconds(10)));
+    SessionCall first = onlyCall();
+    assertTrue(first.getLock().getQueuesAgain());
+    pause(seconds(2));
+    answer(first, refusal);
+    assertEquals(List.of(), events());
+
+    SessionCall second = onlyCall();
+    assertFalse(second.getLock().getQueuesAgain());
+    assertNotEquals(first.getLock().getRequestId(), second.getLock().getRequestId());
+    assertEquals(8, second.getLock().getWaitTimeout().getSeconds());
+    answer(second, refusal);
+    assertEquals(List.of("k answer DISCONNECTED"), events());
+  }
+
+  @Test
   void anOlderServerCannotIgnoreTheOptionsOfAJob() {
     request("k", new LockOptions().once("monday"));
     SessionCall call = onlyCall();
