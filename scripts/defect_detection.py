@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from defect_worktree import NotDetected, Results, Worktree, git
+from commands import git
+from defect_worktree import NotDetected, Results, Worktree
 
 BASELINE_SECONDS_MAX = 1800
 # Tests hang if they take longer than this, and also several times as long as without the defect.
@@ -60,14 +61,14 @@ def main(root: Path, table: Sequence[tuple[Any, ...]]) -> int:
         defects = [defect for defect in defects if defect.name in arguments.names]
     if arguments.changed_since is not None:
         revisions = [arguments.changed_since, "HEAD", "--"]
-        changed = git(root, "diff", "--name-only", "-z", *revisions).split("\0")
+        changed = git("diff", "--name-only", "-z", *revisions, cwd=root).split("\0")
         defects = [defect for defect in defects if defect.file in changed]
     if arguments.check_patterns:
         check_patterns(defects, root)
         return 0
 
-    commit = git(root, "rev-parse", "--short", "HEAD")
-    if git(root, "status", "--porcelain"):
+    commit = git("rev-parse", "--short", "HEAD", cwd=root)
+    if git("status", "--porcelain", cwd=root):
         print(f"This tests {commit}, without your uncommitted changes.", flush=True)
     if not defects:
         print(f"No file of a defect has changed since {arguments.changed_since}.")

@@ -6,15 +6,16 @@ import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TextIO
+
+from commands import git, kill_group, process_group
 
 CARGO_TEST = ["cargo", "test", "--locked"]
 VARIABLES = {
@@ -133,7 +134,7 @@ class Worktree:
             if subprocess.call(update, cwd=self.folder) == 0:
                 return
             shutil.rmtree(self.folder)
-        git(repository, "worktree", "add", *options, str(self.folder), commit)
+        git("worktree", "add", *options, str(self.folder), commit, cwd=repository)
 
     def _agent_builds(self, tests: list[str]) -> list[list[str]]:
         """Returns the commands for the agents that the tests run, which `cargo test` does not build."""
@@ -153,40 +154,16 @@ class Worktree:
         needed = {"rust", *named} if named else set(builds)
         return [builds[client] for client in sorted(needed) if builds[client]]
 
-    @contextlib.contextmanager
     def _start(
         self, command: list[str], log: TextIO, output: int
-    ) -> Iterator[subprocess.Popen[str]]:
+    ) -> contextlib.AbstractContextManager[subprocess.Popen[str]]:
         print("$", shlex.join(command), file=log)
-        try:
-            process = subprocess.Popen(
-                command,
-                cwd=self.folder,
-                env=self._variables,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=log,
-                text=True,
-                errors="replace",
-                start_new_session=True,
-            )
-        except OSError as error:
-            raise NotDetected(f"cannot start {command[0]}: {error.strerror}") from error
-        try:
-            yield process
-        finally:
-            kill_group(process)
-            process.wait()
-
-
-def kill_group(process: subprocess.Popen[str]) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-
-
-def git(repository: Path, *arguments: str) -> str:
-    command = ["git", *arguments]
-    result = subprocess.run(command, cwd=repository, stdout=subprocess.PIPE, text=True)
-    if result.returncode != 0:
-        sys.exit(f"`{shlex.join(command)}` has failed")
-    return result.stdout.strip()
+        # With `env`, a missing program is a failed build like any other.
+        return process_group(
+            ["env", *command],
+            cwd=self.folder,
+            env=self._variables,
+            stdout=output,
+            stderr=log,
+            errors="replace",
+        )

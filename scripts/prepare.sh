@@ -65,16 +65,6 @@ need() {
   DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${missing[@]}"
 }
 
-# Unpacks the distribution's package of Prometheus and promtool.
-prometheus() {
-  if [ -x "$tools/prometheus/usr/bin/prometheus" ]; then return; fi
-  apt_update
-  rm -rf "$tools/prometheus" "$tools/prometheus.new"
-  mkdir -p "$tools/prometheus.new"
-  (cd "$tools/prometheus.new" && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb . && rm prometheus_*.deb)
-  mv "$tools/prometheus.new" "$tools/prometheus"
-}
-
 # unpack FOLDER PATTERN PACKAGES…: downloads packages with the dependencies that are not installed yet, and unpacks those that match.
 unpack() {
   if [ -d "$tools/$1" ]; then return; fi
@@ -90,6 +80,10 @@ unpack() {
   done
   rm -r "$new/archives"
   mv "$new" "$tools/$1"
+}
+
+prometheus() {
+  unpack prometheus prometheus_ prometheus
 }
 
 servers() {

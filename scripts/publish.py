@@ -17,8 +17,9 @@ import sys
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
-from set_version import ROOT, present_version
-from suites import TARGET
+from commands import output_of
+from set_version import present_version
+from suites import ROOT, TARGET
 
 PACKAGES = TARGET / "package"
 
@@ -27,14 +28,6 @@ def variable(name: str) -> str:
     if value := os.environ.get(name):
         return value
     sys.exit(f"publish: {name} is not set: see RELEASING.md")
-
-
-def run(*command: str | Path, stdin: str = "") -> None:
-    status = subprocess.run(
-        command, cwd=ROOT, input=stdin.encode(), check=False
-    ).returncode
-    if status != 0:
-        sys.exit(f"publish: '{command[0]} {command[1]}' exited with status {status}")
 
 
 def for_release_page(markdown: str, address: str) -> str:
@@ -108,8 +101,8 @@ class Release:
             f"--label=org.opencontainers.image.source={self.url}",
             f"--label=org.opencontainers.image.version={self.version}",
         ]
-        run("docker", "build", "--tag", self.image, *labels, ".")
-        run("docker", "run", "--rm", self.image, "version")
+        output_of("docker", "build", "--tag", self.image, *labels, ".")
+        output_of("docker", "run", "--rm", self.image, "version")
 
     def upload(self) -> None:
         notes = self.notes()
@@ -129,18 +122,11 @@ class Release:
             )
 
         # Order: the release comes last, because it announces the image.
-        run(
-            "docker",
-            "login",
-            self.registry,
-            "--username",
-            user,
-            "--password-stdin",
-            stdin=token,
-        )
-        run("docker", "push", self.image)
+        account = [self.registry, "--username", user]
+        output_of("docker", "login", *account, "--password-stdin", stdin=token)
+        output_of("docker", "push", self.image)
         options = ["--verify-tag", f"--title={self.version}", "--notes-file=-"]
-        run("gh", "release", "create", *release, *options, *files, stdin=notes)
+        output_of("gh", "release", "create", *release, *options, *files, stdin=notes)
 
 
 def main() -> None:

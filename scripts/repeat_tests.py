@@ -10,8 +10,6 @@ Arguments select tests by a part of their name, for example `cli::jobs::` or `re
 import argparse
 import os
 import re
-import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -19,10 +17,11 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from commands import git, process_group
 from run_tests import LOGS, Program, build, is_in
 from suites import ROOT
 
@@ -82,22 +81,16 @@ class Test:
         prefix = f"{self.name.replace('/', '-').replace('::', '.')}.{phase}."
         descriptor, log = tempfile.mkstemp(".log", prefix, FAILURES)
         started = time.monotonic()
-        with open(descriptor, "w") as output:
-            process = subprocess.Popen(
-                ["timeout", "--verbose", str(TIMEOUT_SECONDS), *self.command],
-                cwd=self.folder,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-        _, status, usage = os.wait4(process.pid, 0)
-        process.returncode = os.waitstatus_to_exitcode(status)
+        command = ["timeout", "--verbose", str(TIMEOUT_SECONDS), *self.command]
+        with (
+            open(descriptor, "w") as file,
+            process_group(
+                command, cwd=self.folder, stdout=file, stderr=file
+            ) as process,
+        ):
+            _, status, usage = os.wait4(process.pid, 0)
+            process.returncode = os.waitstatus_to_exitcode(status)
         seconds = time.monotonic() - started
-
-        # A failed test can leave processes behind, which would disturb later runs.
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
 
         has_passed = process.returncode == 0
         if has_passed:
@@ -153,25 +146,15 @@ def busy_processes(count: int) -> Iterator[None]:
     """Keeps this number of cores busy. The processes also end if this script is killed."""
     spin = f"import os\nwhile os.getppid() == {os.getpid()}: pass"
     # Linux can share the cores by session, so each process gets one, as each test does.
-    processes = [
-        subprocess.Popen([sys.executable, "-c", spin], start_new_session=True)
-        for _ in range(count)
-    ]
-    try:
+    with ExitStack() as processes:
+        for _ in range(count):
+            processes.enter_context(process_group([sys.executable, "-c", spin]))
         yield
-    finally:
-        for process in processes:
-            process.kill()
-            process.wait()
-
-
-def git(*arguments: str) -> str:
-    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True)
 
 
 def changed_functions(revision: str | None) -> set[str]:
     """Returns the names of the Rust functions that are new or edited since this revision, by default within a week."""
-    week_ago = git("rev-list", "-1", "--before=1 week ago", "HEAD").strip()
+    week_ago = git("rev-list", "-1", "--before=1 week ago", "HEAD")
     base = revision or week_ago or "HEAD"
     diff = ["diff", "--name-only", "--no-renames", base]
     old_paths = git(*diff, "--diff-filter=MD", "--", "*.rs").splitlines()
@@ -191,9 +174,7 @@ def select(programs: list[Program], parts: list[str], changed: set[str]) -> list
     """Returns the tests that are not deterministic, and have one of these parts in their name."""
     tests = []
     for program in programs:
-        listing = [*program.command, "--list", "--format=terse"]
-        for line in subprocess.check_output(listing, text=True).splitlines():
-            path = line.removesuffix(": test")
+        for path in program.tests():
             name = f"{program.name}::{path}"
             if any(part in name for part in parts) and not is_in(name, DETERMINISTIC):
                 command = [*program.command, "--exact", path, "--nocapture"]

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 
+from commands import cargo_packages, output_of
 from suites import ROOT, STARTED_BY_OTHERS, SUITES, TARGET, TOOLS, WAITING, Suite
 
 LOGS = TARGET / "test-logs"
@@ -49,6 +50,11 @@ class Program:
     name: str
     command: list[str]
     folder: Path
+
+    def tests(self, *only: str) -> list[str]:
+        """Lists the tests of a program in Rust."""
+        listing = output_of(*self.command, "--list", "--format=terse", *only)
+        return [line.removesuffix(": test") for line in listing.splitlines()]
 
     def run(self, suite: Suite, may_be_empty: bool) -> int | None:
         """Returns the number of tests, or `None` after a failure."""
@@ -88,10 +94,8 @@ def name_of(manifest: str, target: str) -> str:
 
 def further_targets() -> dict[str, str]:
     """Returns the test targets that `cargo test` leaves out: the name of each program, and the option of cargo that selects it."""
-    command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
-    metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
     options = {}
-    for package in metadata["packages"]:
+    for package in cargo_packages():
         for target in package["targets"]:
             if target["kind"] == ["test"] and not target["test"]:
                 name = name_of(package["manifest_path"], target["name"])
@@ -103,11 +107,8 @@ def build(*options: str) -> list[Program]:
     """Builds the test programs that the options select, by default those of `cargo test --workspace`."""
     command = [*CARGO_TEST, *options, "--no-run"]
     command.append("--message-format=json-render-diagnostics")
-    built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
-    if built.returncode != 0:
-        sys.exit(built.returncode)
     programs = []
-    for line in built.stdout.splitlines():
+    for line in output_of(*command).splitlines():
         message = json.loads(line)
         if message.get("executable") and message["profile"]["test"]:
             manifest = message["manifest_path"]
@@ -134,10 +135,8 @@ def parts_of(program: Program, suite: Suite, only: list[str]) -> list[Program]:
     if program.name != "long" and not suite.rust_tests:
         return [Program(program.name, [*program.command, *only], program.folder)]
 
-    listing = [*program.command, "--list", "--format=terse", *only]
     tests_by_part: dict[str, list[str]] = {}
-    for line in subprocess.check_output(listing, text=True).splitlines():
-        test = line.removesuffix(": test")
+    for test in program.tests(*only):
         module = test.partition("::")[0]
         name = f"long/{module}" if program.name == "long" else program.name
         if is_in(test, suite.rust_tests or ["*"]):
@@ -270,13 +269,6 @@ def run_all(suite: Suite, programs: list[Program], may_be_empty: bool) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--suite", choices=SUITES, default="integration")
-    parser.add_argument(
-        "--long",
-        action="store_const",
-        dest="suite",
-        const="long",
-        help="short for --suite long",
-    )
     parser.add_argument(
         "-k",
         action="append",

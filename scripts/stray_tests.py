@@ -1,12 +1,11 @@
 #!/usr/bin/env -S python3 -B
 """Fails if a file has tests that no suite runs, or if a suite names a Python file that does not exist."""
 
-import json
 import re
-import subprocess
 import sys
 from pathlib import Path
 
+from commands import cargo_packages, git
 from run_tests import python_modules
 from suites import ROOT, SUITES, Suite
 
@@ -52,8 +51,7 @@ def files_in_suites() -> set[Path]:
     for suite in SUITES.values():
         files.update(module.file for module in python_modules(suite))
 
-    command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
-    for package in json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]:
+    for package in cargo_packages():
         for target in package["targets"]:
             # Nothing runs the tests in a library or a program with `test = false`.
             if target["test"] or target["kind"] == ["test"]:
@@ -71,8 +69,8 @@ def has_tests(file: Path) -> bool:
 def main() -> int:
     problems = []
     covered = files_in_suites()
-    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    for path in subprocess.check_output(command, cwd=ROOT, text=True).split("\0"):
+    paths = git("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    for path in paths.split("\0"):
         if ROOT / path not in covered and has_tests(ROOT / path):
             problems.append(f"{path} has tests, but is in no suite")
     for name, suite in SUITES.items():

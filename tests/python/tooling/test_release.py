@@ -196,7 +196,7 @@ class PublishTest(RepositoryTest):
         self.check_refused("tag the commit as v1.2.3", GITHUB_REF_NAME="v1.2.4")
         self.check_refused("GITHUB_REPOSITORY is not set", GITHUB_REPOSITORY="")
         self.check_refused("the release v1.2.3 exists", FAILING="nothing")
-        self.check_refused("'docker login' exited", FAILING="release view|login")
+        self.check_refused("--password-stdin` has failed", FAILING="release view|login")
         self.write("target/package/a-1.2.3.jar", "other content")
         self.check_refused("a-1.2.3.jar is missing or has changed")
         self.write("CHANGELOG.md", "## 1.2.3\n\n## 1.1.0\n\nEarlier.\n")
