@@ -3,6 +3,9 @@
 #   test             runs `cargo test --workspace`, and then test-integration.
 #   test-python, test-typescript, test-java, test-go, test-rust
 #                    test one client, without root. ONLY=NAME selects tests, as in all suites of scripts/suites.py.
+#   test-all-clients runs the tests in Python that all clients share, except those of proxies.
+#   test-tidy        checks the layers of the code, the copies of files, and the links of the manual.
+#   check            runs the checks that your edits can affect. SINCE=COMMIT adds the changes since that commit.
 #   lint             checks the formatting, and runs the linters and type checkers. It changes no source files.
 #   fix              formats the code, and applies automatic fixes.
 #   generate         generates the code of the .proto files and the OpenAPI description, and copies files into the packages.
@@ -13,6 +16,7 @@
 #   check-format     checks only the formatting.
 #   check-dependencies
 #                    checks the licences and sources of the Rust dependencies with cargo-deny. Needs micromamba.
+#   test-programs    builds the tests and the agents of the clients, without running them.
 #   test-integration runs the tests that need root, databases or other languages, and opens the stored data of all releases.
 #   test-long        runs load, series of faults, journeys and a few seeds of the simulation.
 #   test-random      is the suite workspace:medium: all random cases, of which `cargo test` runs a tenth.
@@ -55,7 +59,6 @@
 # Others:
 #   release          builds all files of a release, with their checksums, into target/package. ARCHITECTURES=x86_64 leaves out arm64.
 #   build            builds the program without optimisations.
-#   test-programs    builds the tests and the agents of the clients, without running them.
 #   samples          records the stored data and the interface of the release VERSION=….
 #   bench            runs the benchmarks of the rules, and compares the server with Redis, Valkey, databases and a plain gRPC service.
 #   bench-waiting    is the part of `bench` in which 16 workers wait for one lock. ARGUMENTS=--help lists the options.
@@ -75,9 +78,9 @@ RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
 # Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
 ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
 SUITES = $(addprefix test-,integration long chart pipelines crates earlier-crates outside kubernetes stubs python typescript java go rust \
-  oldest-python newest-python newest-node newest-java)
+  all-clients tidy oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
-.PHONY: help build run test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
+.PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
   test-portable image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
 
@@ -90,6 +93,9 @@ build:
 run:
 	cargo run --release --locked -p ticketlock -- serve
 
+check:
+	scripts/checks.py changed $(addprefix --since=,$(SINCE))
+
 test: test-programs
 	$(CARGO_TEST)
 	scripts/run_tests.py
@@ -100,7 +106,7 @@ test-programs:
 	command -v python3 >/dev/null || scripts/prepare.sh test
 	scripts/prepare.sh test & scripts/run_tests.py --build; wait $$!
 
-test-integration test-long test-chart test-pipelines test-stubs: test-programs
+test-integration test-long test-chart test-pipelines test-stubs test-all-clients: test-programs
 test-kubernetes: build
 $(SUITES): test-%:
 	$(RUN_SUITE) $*

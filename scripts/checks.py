@@ -1,8 +1,9 @@
 #!/usr/bin/env -S python3 -B
-"""Runs the checks for a release or the scheduled checks, and prints a table of their results.
+"""Runs a level of checks, and prints a table of their results. `changed` has those that the edits since a commit can affect.
 
-Each check is a target of the Makefile. Its result and its output are kept in target/checks, and it only runs if it has no result for the
-present commit. So the same command continues after an interruption. If you name checks, only these run, also if they have a result.
+Each check is a stage of .ci/run or a target of the Makefile. Its result and its output are kept in target/checks, and it only runs if it has
+no result for the present commit. So the same command continues after an interruption. If you name checks, only these run, also if they
+have a result. The level `changed`, and any level with CI=true, runs afresh.
 
 The exit status is 0 if all checks, or all named ones, have passed with the present commit.
 """
@@ -16,14 +17,19 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from fnmatch import fnmatch
 from pathlib import Path
 
-from suites import ROOT, TARGET
+from commands import changed_paths, git, kill_group, process_group
+from suites import AFFECTED, BACKGROUND_STAGES, FIRST_STAGES, ROOT, STAGES, TARGET
 
 LEVELS = {
+    "ci": STAGES,
     # The files of a release, and earlier releases. Together, these may take 150 minutes on two cores.
     "release": [
         "verify",
@@ -58,6 +64,7 @@ LEVELS = {
         "defects",
     ],
 }
+MAKE_TARGETS = LEVELS["release"] + LEVELS["scheduled"]
 RESULTS = TARGET / "checks"
 # With one of these variables, a result would not be that of the whole check with fresh seeds.
 IGNORED_VARIABLES = re.compile(
@@ -67,6 +74,9 @@ IGNORED_VARIABLES = re.compile(
 # The time in which an interrupted check can stop its servers.
 CLEANUP_SECONDS = 30
 FAILURE_LINES = 40
+# A lower priority could stall a stage while it has a lock of cargo.
+BACKGROUND_NICENESS = "10"
+INTERRUPTED = threading.Event()
 
 
 @dataclass
@@ -81,8 +91,8 @@ class Result:
 
 def present_commit() -> str:
     """Returns the commit. If tracked files are edited, `+` and a checksum of these edits follow."""
-    head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)
-    edits = subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=ROOT)
+    head = git("rev-parse", "HEAD")
+    edits = os.fsencode(git("diff", "--binary", "HEAD"))
     if edits:
         return f"{head[:10]}+{hashlib.sha256(edits).hexdigest()[:6]}"
     return head[:10]
@@ -98,34 +108,34 @@ def result_of(check: str) -> Result | None:
     return Result(**json.loads(result_file(check).read_text()))
 
 
-def make(check: str, log: Path) -> bool:
-    """Returns whether the target has passed. An interruption also ends its processes."""
+def execute(check: str, log: Path) -> bool:
+    """Returns whether the check has passed. An interruption also ends its processes."""
     environment = {
         name: value
         for name, value in os.environ.items()
         if not IGNORED_VARIABLES.fullmatch(name)
     }
-    with log.open("w") as output:
-        process = subprocess.Popen(
-            ["make", check],
-            cwd=ROOT,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
-    try:
-        return process.wait() == 0
-    except KeyboardInterrupt:
-        with suppress(ProcessLookupError, subprocess.TimeoutExpired):
-            os.killpg(process.pid, signal.SIGINT)
-            process.wait(CLEANUP_SECONDS)
-        raise
-    finally:
-        # Processes that are left would disturb the next check.
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+    environment.setdefault("INSTALL_PACKAGES", "0")
+    command = ["make" if check in MAKE_TARGETS else ".ci/run", check]
+    if check in BACKGROUND_STAGES:
+        # Linux can share the cores by session, and then only compares the priorities of the sessions.
+        lower = 'echo $0 2>/dev/null >/proc/self/autogroup; exec nice -n $0 "$@"'
+        command = ["sh", "-c", lower, BACKGROUND_NICENESS, *command]
+
+    with (
+        log.open("w") as file,
+        process_group(
+            command, cwd=ROOT, env=environment, stdout=file, stderr=file
+        ) as process,
+    ):
+        while process.poll() is None:
+            time.sleep(0.02)
+            if INTERRUPTED.is_set():
+                kill_group(process, signal.SIGINT)
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(CLEANUP_SECONDS)
+                raise KeyboardInterrupt
+    return process.returncode == 0
 
 
 def run(check: str) -> None:
@@ -134,10 +144,10 @@ def run(check: str) -> None:
     log = RESULTS / f"{check}.log"
     commit = present_commit()
     date = time.strftime("%Y-%m-%d %H:%M", time.gmtime())
-    print(f"{date}  make {check} > {log}", flush=True)
+    print(f"{date}  {check} > {log}", flush=True)
 
     started = time.monotonic()
-    has_passed = make(check, log)
+    has_passed = execute(check, log)
     seconds = time.monotonic() - started
     if present_commit() != commit:
         # The check may have seen both states, so it counts for neither.
@@ -149,8 +159,37 @@ def run(check: str) -> None:
     unfinished = RESULTS / f"{check}.new"
     unfinished.write_text(json.dumps(asdict(result)))
     unfinished.replace(result_file(check))
-    if not has_passed:
+    if check not in MAKE_TARGETS:
+        verdict = "passed" if has_passed else "FAILED"
+        print(f"{output}== {check}: {verdict} in {seconds:.0f} s", flush=True)
+    elif not has_passed:
         print(*output.splitlines()[-FAILURE_LINES:], sep="\n", flush=True)
+
+
+def run_all(checks: list[str]) -> None:
+    for check in FIRST_STAGES:
+        if check in checks:
+            run(check)
+
+    with ThreadPoolExecutor(1) as background:
+        runs = [background.submit(run, it) for it in checks if it in BACKGROUND_STAGES]
+        for check in checks:
+            if check not in FIRST_STAGES + BACKGROUND_STAGES:
+                run(check)
+    for finished in runs:
+        finished.result()
+
+
+def affected(revision: str) -> list[str]:
+    """Returns the checks for the files that differ from this commit."""
+    checks = set()
+    for path in changed_paths(revision):
+        patterns = [pattern for pattern in AFFECTED if fnmatch(path, pattern)]
+        if not patterns:
+            print(f"{path} can affect all stages.", file=sys.stderr)
+            return STAGES
+        checks.update(["tidy", *AFFECTED[patterns[0]]])
+    return sorted(checks)
 
 
 def pending(checks: list[str]) -> list[str]:
@@ -175,7 +214,6 @@ def report(checks: list[str]) -> set[str]:
     row = "{:19} {:23} {:18} {:16} {:>8}  {}"
     print(row.format("check", "result", "commit", "started (UTC)", "minutes", "seeds"))
     passed = set()
-    total_seconds = 0.0
     for check in checks:
         result = result_of(check)
         if result is None:
@@ -186,13 +224,11 @@ def report(checks: list[str]) -> set[str]:
             verdict += " (OTHER COMMIT)"
         elif result.has_passed:
             passed.add(check)
-        total_seconds += result.seconds
         minutes = f"{result.seconds / 60:.1f}"
         seeds = " ".join(result.seeds)
         print(row.format(check, verdict, result.commit, result.started, minutes, seeds))
 
     print(f"{len(passed)} of {len(checks)} checks have passed with {commit}.")
-    print(f"The checks took {total_seconds / 60:.0f} minutes.")
     if len(passed) < len(checks):
         print(f"The logs are in {RESULTS}. To repeat a check, name it after the level.")
     return passed
@@ -200,8 +236,9 @@ def report(checks: list[str]) -> set[str]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("level", choices=LEVELS)
+    parser.add_argument("level", choices=["changed", *LEVELS])
     parser.add_argument("checks", nargs="*", default=[])
+    parser.add_argument("--since", default="HEAD", help="the commit for `changed`")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--again", action="store_true", help="forget the results first")
     mode.add_argument("--table", action="store_true", help="only print the table")
@@ -210,6 +247,8 @@ def parse_arguments() -> argparse.Namespace:
     )
     arguments = parser.parse_intermixed_args()
 
+    if arguments.level == "changed":
+        LEVELS["changed"] = affected(arguments.since)
     known = LEVELS[arguments.level]
     for check in arguments.checks:
         if check not in known:
@@ -233,29 +272,33 @@ def main() -> int:
     if arguments.list:
         print(json.dumps(selected))
         return 0
-    if not arguments.table:
-        exclude_other_runs()
-    if arguments.again:
+    if arguments.table:
+        return 0 if report(checks).issuperset(selected) else 1
+
+    exclude_other_runs()
+    if arguments.again or arguments.level == "changed" or os.getenv("CI") == "true":
         for check in selected:
             result_file(check).unlink(missing_ok=True)
 
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    # Under nohup, the checks outlive the terminal. They still get the default action, which their tests of signals expect.
-    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+    is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, lambda *_: INTERRUPTED.set())
+    if is_under_nohup:
+        # The checks outlive the terminal. They still get the default action, which their tests of signals expect.
         signal.signal(signal.SIGHUP, lambda *_: None)
-    else:
-        signal.signal(signal.SIGHUP, signal.default_int_handler)
 
-    try:
-        if not arguments.table:
-            for check in arguments.checks or pending(checks):
-                run(check)
-    except KeyboardInterrupt:
-        report(checks)
+    started = time.monotonic()
+    with suppress(KeyboardInterrupt):
+        run_all(arguments.checks or pending(checks))
+    passed = report(checks)
+    print(f"This run took {(time.monotonic() - started) / 60:.1f} minutes.")
+    if arguments.level == "changed":
+        others = ", ".join(stage for stage in STAGES if stage not in checks)
+        print(f"Stages left to continuous integration: {others or 'none'}.")
+    if INTERRUPTED.is_set():
         print(f"Interrupted. `scripts/checks.py {arguments.level}` continues.")
         return 130
-    return 0 if report(checks).issuperset(selected) else 1
+    return 0 if passed.issuperset(selected) else 1
 
 
 if __name__ == "__main__":

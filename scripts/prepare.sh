@@ -277,7 +277,7 @@ crate() {
   if [ "$("$tools/bin/$1" --version 2>/dev/null)" = "$1 $2" ]; then return; fi
   # A crate can ask for optimised dependencies even in a debug build, which then takes several times as long.
   cargo install "$1" --locked --debug --version "$2" --root "$tools" --target-dir "$tools/build" \
-    --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
+    --config=profile.dev.{debug,debug-assertions,incremental}=false --config 'profile.dev.package."*".opt-level=0'
   rm -rf "$tools/build"
 }
 

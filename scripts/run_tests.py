@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Runs a suite of scripts/suites.py, and prints the time of each of its programs.
 
-Arguments select programs by a part of their name, for example `scripts/run_tests.py databases test_http`. Programs run in two lanes at
+Arguments select programs by a part of their name, for example `scripts/run_tests.py databases test_http`. Programs run in several lanes at
 the same time, because many of them only wait for leases and servers.
 """
 
@@ -13,15 +13,17 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 
 from commands import cargo_packages, output_of
-from suites import ROOT, STARTED_BY_OTHERS, SUITES, TARGET, TOOLS, WAITING, Suite
+from suites import COMPUTING, ROOT, STARTED_BY_OTHERS, SUITES, TARGET, TOOLS, Suite
 
 LOGS = TARGET / "test-logs"
+CORES = os.cpu_count() or 1
 # Another set of packages would enable other features, and rebuild most dependencies.
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace"]
 # Since Python 3.12, unittest exits with this status if it has found no test.
@@ -41,7 +43,7 @@ SEED_VARIABLES = [
 ]
 
 
-def is_in(name: str, patterns: list[str]) -> bool:
+def is_in(name: str, patterns: Iterable[str]) -> bool:
     return any(fnmatch(name, pattern) for pattern in patterns)
 
 
@@ -155,6 +157,9 @@ def rust_programs(suite: Suite, only: list[str]) -> list[Program]:
         for part in parts_of(program, suite, only):
             if part.name == "long/ten_thousand":
                 part.command.append("--test-threads=1")
+            if part.name == "client_scenarios":
+                # Most scenarios wait for leases and timeouts.
+                part.command.append(f"--test-threads={2 * CORES + 1}")
             if part.name == "journeys":
                 # The log has what it has tried, also after a success.
                 part.command.append("--nocapture")
@@ -219,7 +224,7 @@ def set_environment(suite: Suite) -> None:
             del os.environ[name]
     for name, value in suite.variables.items():
         os.environ.setdefault(name, str(value))
-    os.environ.setdefault("RUST_TEST_THREADS", str((os.cpu_count() or 1) + 1))
+    os.environ.setdefault("RUST_TEST_THREADS", str(CORES + 1))
 
     path = [*suite.path, TARGET / "toolchains", os.environ["PATH"], "/usr/sbin:/sbin"]
     os.environ.update(
@@ -243,13 +248,17 @@ def run_all(suite: Suite, programs: list[Program], may_be_empty: bool) -> bool:
     """Runs each program once, and prints a summary. Returns whether tests have run, and all of them have passed."""
     LOGS.mkdir(parents=True, exist_ok=True)
     main_lane = ThreadPoolExecutor(1)
-    waiting_lane = ThreadPoolExecutor(1)
+    waiting_lane = ThreadPoolExecutor(suite.waiting_max)
+    computing_lane = ThreadPoolExecutor(1)
     passed = 0
     failed = []
     try:
         runs = []
         for program in programs:
-            lane = waiting_lane if is_in(program.name, WAITING) else main_lane
+            lane = waiting_lane if is_in(program.name, suite.waiting) else main_lane
+            if program.name in COMPUTING:
+                program.command = ["nice", "-n", "19", *program.command]
+                lane = computing_lane
             runs.append((program.name, lane.submit(program.run, suite, may_be_empty)))
         for name, run in runs:
             count = run.result()
@@ -259,8 +268,8 @@ def run_all(suite: Suite, programs: list[Program], may_be_empty: bool) -> bool:
                 passed += count
     finally:
         # After Ctrl-C, no further program starts.
-        main_lane.shutdown(wait=False, cancel_futures=True)
-        waiting_lane.shutdown(wait=False, cancel_futures=True)
+        for lane in main_lane, waiting_lane, computing_lane:
+            lane.shutdown(wait=False, cancel_futures=True)
     names = ", ".join(failed) or "none"
     print(f"{passed} tests passed. Failed programs: {names}. The output is in {LOGS}.")
     return passed > 0 and not failed

@@ -29,6 +29,9 @@ class Suite:
     python: list[str] = field(default_factory=list)
     # Patterns for the targets and files to leave out.
     without: list[str] = field(default_factory=list)
+    # Programs run one after the other. Those with these names mostly wait, so `waiting_max` of them run beside the others.
+    waiting: tuple[str, ...] = ("test_*",)
+    waiting_max: int = 2
     # Defaults, which the caller's environment overrides.
     variables: dict[str, str | Path] = field(default_factory=dict)
     # These folders come first on the PATH.
@@ -61,6 +64,8 @@ LONG = Suite(
         "*/test_pause.py",
     ],
     without=["long/outside"],
+    waiting=("test_alerts", "test_incidents", "test_pause"),
+    waiting_max=1,
 )
 RANDOM = {
     "rules": "--test rules",
@@ -140,6 +145,15 @@ SUITES = {
     "python": PYTHON,
     "typescript": TYPESCRIPT,
     "java": JAVA,
+    "all-clients": Suite(
+        python=[
+            "tests/python/*/test_client_*.py",
+            "*/test_leader.py",
+            "*/test_manual_clients.py",
+            "*/test_released.py",
+        ]
+    ),
+    "tidy": Suite(cargo={"tidy": "--test tidy"}),
     # The clients with other versions of their languages and libraries.
     "oldest-python": replace(
         PYTHON,
@@ -177,10 +191,12 @@ SUITES = {
         needs=["pipelines"],
         python=[
             "tests/pipelines/action.py",
+            "tests/pipelines/test_action_bundle.py",
             "tests/pipelines/compose.py",
             "tests/pipelines/template.py",
             "tests/pipelines/same_meaning.py",
         ],
+        waiting=("*",),
         path=[
             TOOLS / "pipelines/bin",
             TOOLS / "compose/bin",
@@ -210,7 +226,7 @@ SUITES = {
     "crates": Suite(
         needs=["crates"],
         python=["tests/released/public_items.py::LatestReleaseTest"],
-        # Continuous integration runs it with the lowest priority.
+        # Continuous integration runs it with a low priority.
         timeout_hours=3,
     ),
     "earlier-crates": Suite(
@@ -236,20 +252,29 @@ SUITES = {
 
 # These Rust targets need the program of a release. record.py and mixed_versions.py in tests/released build and start them.
 STARTED_BY_OTHERS = ["released/record", "released/take_over"]
-# These programs mostly wait, so they run beside the others.
-WAITING = [
-    "test_alerts",
-    "test_client*",
-    "test_clock",
-    "test_cluster",
-    "test_cron",
-    "test_docker",
-    "test_incidents",
-    "test_leader",
-    "test_operators",
-    "test_page_*",
-    "test_partition",
-    "test_pause",
-    "test_readmes",
-    "test_terminal",
-]
+# These programs only compute, so they run beside the others with the lowest priority.
+COMPUTING = ["history/linearizability", "sim/seeds"]
+
+# The stages of .ci/run. The first ones install and build what the others share. The last ones only compute, and run beside the tests.
+FIRST_STAGES = ["format", "dependencies", "workspace", "random", "programs"]
+TEST_STAGES = ["integration", "long", "chart", "pipelines"]
+BACKGROUND_STAGES = ["lint", "crates"]
+STAGES = FIRST_STAGES + TEST_STAGES + BACKGROUND_STAGES
+
+# The stages and suites for a changed file, besides `tidy`. The first pattern that matches decides, and any other file needs all stages.
+CLIENT = ["programs", "all-clients", "lint"]
+AFFECTED = {
+    "clients/python/*": ["python", *CLIENT],
+    "clients/typescript/*": ["typescript", "pipelines", *CLIENT],
+    "clients/java/*": ["java", *CLIENT],
+    "clients/go/*": ["go", *CLIENT],
+    "pipelines/*": ["programs", "pipelines", "lint"],
+    "tests/pipelines/*": ["programs", "pipelines", "lint"],
+    "packaging/helm/*": ["chart"],
+    "docs/decisions/*": [],
+    "docs/reference/alerts.md": ["integration", "long"],
+    "docs/*": ["workspace", "integration", "chart", "pipelines"],
+    "ARCHITECTURE.md": [],
+    "CHANGELOG.md": [],
+    "CONTRIBUTING.md": [],
+}

@@ -16,6 +16,7 @@ class RepositoryTest(unittest.TestCase):
         self.root = Path(folder)
         self.environment = os.environ | {
             "CARGO_TARGET_DIR": "target",
+            "CI": "",
             "GIT_CONFIG_GLOBAL": os.devnull,
         }
         shutil.copytree(ROOT / "scripts", self.root / "scripts")

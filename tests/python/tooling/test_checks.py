@@ -1,6 +1,8 @@
 """Goal: scripts/checks.py continues after an interruption, and is only green if each check has passed with this commit."""
 
 import json
+import os
+import shutil
 import signal
 from pathlib import Path
 
@@ -22,7 +24,7 @@ MAKEFILE = """
 GATE = ["scripts/checks.py", "release"]
 
 
-class ChecksTest(RepositoryTest):
+class MakefileTest(RepositoryTest):
     def setUp(self) -> None:
         super().setUp()
         self.write("Makefile", MAKEFILE)
@@ -39,6 +41,8 @@ class ChecksTest(RepositoryTest):
         self.write("started")
         return started
 
+
+class ChecksTest(MakefileTest):
     def test_an_interrupted_run_continues_without_repeating_a_check(self) -> None:
         hangs = self.root / f"{self.checks[2]}.hangs"
         pid = self.root / "pid"
@@ -83,8 +87,8 @@ class ChecksTest(RepositoryTest):
 
     def test_an_edit_after_or_during_a_check_counts_as_another_commit(self) -> None:
         self.output_of(*GATE)
-        self.write("image.edits")
-        table = self.output_of(*GATE, "image", status=1)
+        self.write("verify.edits")
+        table = self.output_of(*GATE, "verify", status=1)
         self.assertEqual(table.count("OTHER COMMIT"), len(self.checks))
 
         self.write("Makefile", MAKEFILE)
@@ -103,3 +107,81 @@ class ChecksTest(RepositoryTest):
         checks = self.checks + json.loads(scheduled)
         done = run("make", "--dry-run", *checks, cwd=ROOT)
         self.assertNotIn("Nothing to be done", done.stdout)
+
+
+class StagesTest(MakefileTest):
+    def setUp(self) -> None:
+        super().setUp()
+        shutil.copytree(ROOT / ".ci", self.root / ".ci")
+        self.write("bin/cargo", '#!/bin/sh\necho "cargo:$1:$2" >>started')
+        (self.root / "bin/cargo").chmod(0o755)
+        self.environment["PATH"] = f"{self.root}/bin:{os.environ['PATH']}"
+        self.write(".gitignore", "/target\n/started\n")
+        self.write("src/lib.rs", "code")
+        self.output_of("git", "add", ".")
+        self.commit()
+        self.stages = json.loads(self.output_of("scripts/checks.py", "ci", "--list"))
+
+    def selected(self, *options: str) -> list[str]:
+        command = ["scripts/checks.py", "changed", "--list", *options]
+        return json.loads(run(*command, cwd=self.root, env=self.environment).stdout)
+
+    def test_a_failure_in_the_background_is_shown_and_ci_starts_afresh(self) -> None:
+        self.write("lint.fails")
+        self.assertRegex(
+            self.output_of(".ci/run", status=1),
+            r"lint\] Error 1\n(make.*\n)?== lint: FAILED",
+        )
+        started = self.take_started()
+        self.assertEqual(len(started), len(self.stages))
+        self.assertIn("cargo:test:--workspace", started)
+        self.assertLess(started.index("test-programs"), started.index("lint"))
+
+        (self.root / "lint.fails").unlink()
+        self.output_of(".ci/run", status=1)
+        self.output_of(".ci/run", CI="true")
+        self.assertCountEqual(self.take_started(), started)
+
+    def test_tests_run_beside_a_background_stage_that_an_interruption_ends(
+        self,
+    ) -> None:
+        self.write("test-crates.hangs")
+        with Child(".ci/run", cwd=self.root, env=self.environment) as stages:
+            stages.expect("== pipelines: passed")
+            wait_for("the background stage", (self.root / "pid").exists)
+            pid = int((self.root / "pid").read_text())
+            self.assertGreater(os.getpriority(os.PRIO_PROCESS, pid), 0)
+            self.assertEqual(stages.stop(), 130)
+        self.assertFalse(Path(f"/proc/{pid}").exists())
+
+        self.take_started()
+        (self.root / "test-crates.hangs").unlink()
+        self.output_of(".ci/run")
+        self.assertEqual(self.take_started(), ["test-crates"])
+
+    def test_a_change_selects_its_checks_and_names_the_others(self) -> None:
+        self.write("clients/python/a new file.py")
+        for _ in range(2):
+            output = self.output_of("scripts/checks.py", "changed")
+            self.assertRegex(output, "Stages left to .* workspace, .* long, ")
+            started = self.take_started()
+            self.assertIn("test-python", started)
+            self.assertNotIn("test-long", started)
+
+        self.output_of("git", "add", ".")
+        self.commit()
+        self.assertEqual(self.selected(), [])
+        self.assertIn("python", self.selected("--since=HEAD~"))
+        self.output_of("scripts/checks.py", "changed", "--since=missing", status=1)
+
+    def test_an_unknown_path_selects_everything_also_after_a_move(self) -> None:
+        self.output_of("git", "mv", "src/lib.rs", "CHANGELOG.md")
+        self.assertEqual(self.selected(), self.stages)
+
+    def test_the_real_makefile_has_each_stage_and_each_selected_suite(self) -> None:
+        shutil.copy(ROOT / "Makefile", self.root)
+        names = "from suites import *; print(*set(STAGES).union(*AFFECTED.values()))"
+        for name in self.output_of(
+            "python3", "-c", names, PYTHONPATH="scripts"
+        ).split():
+            self.output_of(".ci/run", name, MAKEFLAGS="n")

@@ -1,5 +1,9 @@
 """Goal: no test is left out unnoticed, and a suite ignores the user's settings."""
 
+import shutil
+
+from support import pauses
+
 from tooling.repository import RepositoryTest
 
 PRINTS_VARIABLES = """
@@ -8,6 +12,14 @@ class Variables(unittest.TestCase):
     def test_print(self):
         names = "SHELL", "TICKETLOCK_INVITATION", "TICKETLOCK_KILLS", "FUZZ_SEED"
         print(*map(os.environ.get, names))
+"""
+MEETS_THE_OTHERS = """
+import glob, unittest
+from pauses import wait_for
+class Meeting(unittest.TestCase):
+    def test_meet(self):
+        open(f"{__name__}.started", "w").close()
+        wait_for("the others", lambda: len(glob.glob("*.started")) == 3)
 """
 RUN = ["scripts/run_tests.py", "--suite", "small"]
 
@@ -41,6 +53,14 @@ class SuitesTest(RepositoryTest):
         for path in stray:
             self.assertIn(f"{path} has tests", output)
         self.assertIn("no file matches */listed.py", output)
+
+    def test_two_waiting_programs_run_beside_another_one(self) -> None:
+        with (self.root / "scripts/suites.py").open("a") as table:
+            table.write('\nSUITES["small"].python.append("*/test_*.py")')
+        shutil.copy(pauses.__file__, self.root / "tests/python")
+        for name in "listed", "test_a", "test_b":
+            self.write(f"tests/python/{name}.py", MEETS_THE_OTHERS)
+        self.assertIn("3 tests passed", self.output_of(*RUN))
 
     def test_a_run_without_tests_fails(self) -> None:
         self.output_of(*RUN, "-k", "print")
