@@ -4,19 +4,30 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /build
 COPY . .
-# Cache mounts would need BuildKit, which not every Docker uses. The last command keeps the build's files out of Docker's cache.
-RUN cargo build --profile dist --locked --features jemalloc -p ticketlock \
-    && install -D target/dist/ticketlock /image/usr/local/bin/ticketlock \
-    && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE \
-    && scripts/notices.sh > /image/usr/share/doc/ticketlock/NOTICES.txt \
-    && rm -r target /usr/local/cargo/registry
-# Copies the dynamic loader and the shared libraries of the program to the same paths in the image.
-SHELL ["/bin/bash", "-o", "pipefail", "-c"]
-RUN ldd /image/usr/local/bin/ticketlock | grep -o '/[^ ]*' | sort -u \
-    | while read -r library; do install -D "$(realpath "$library")" "/image$library"; done \
+# With the name of a release's archive in the context, the image gets that program, and nothing is compiled.
+ARG ARCHIVE
+# Cache mounts would need BuildKit, which not every Docker uses. `rm` keeps the build's files out of Docker's cache.
+RUN if [ -n "$ARCHIVE" ]; then \
+        tar -xf "$ARCHIVE" \
+        && install -D bin/ticketlock /image/usr/local/bin/ticketlock \
+        && install -D share/doc/ticketlock/copyright /image/usr/share/doc/ticketlock/LICENSE \
+        && cp share/doc/ticketlock/NOTICES.txt /image/usr/share/doc/ticketlock; \
+    else \
+        cargo build --profile dist --locked --features jemalloc -p ticketlock \
+        && install -D target/dist/ticketlock /image/usr/local/bin/ticketlock \
+        && install -D LICENSE /image/usr/share/doc/ticketlock/LICENSE \
+        && scripts/notices.sh > /image/usr/share/doc/ticketlock/NOTICES.txt \
+        && rm -r target /usr/local/cargo/registry; \
+    fi
+# Copies the dynamic loader and the shared libraries of the program to the same paths in the image. Podman ignores the instruction SHELL,
+# so these commands have to work in sh.
+RUN ldd /image/usr/local/bin/ticketlock > ldd.txt \
+    && grep -o '/[^ ]*' ldd.txt > libraries.txt \
+    && while read -r library; do install -D "$library" "/image$library" || exit; done < libraries.txt \
     && install -d -m 0700 -o 65532 -g 65532 /image/data \
     && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
-    && cp --parents /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright /usr/share/common-licenses/* /image \
+    && cp --parents /usr/share/doc/libc6/copyright /usr/share/doc/libgcc-s1/copyright /usr/share/doc/ca-certificates/copyright \
+        /usr/share/common-licenses/* /image \
     && dpkg-query --show libc6 libgcc-s1 ca-certificates > /image/usr/share/doc/debian-packages.txt \
     && echo 'ticketlock:x:65532:65532::/nonexistent:/nonexistent' > /image/etc/passwd \
     && echo 'ticketlock:x:65532:' > /image/etc/group

@@ -29,8 +29,8 @@
 #   verify           checks documentation, API style and dependencies.
 #   test-outside     builds and runs an application outside of the workspace.
 #   package          runs `release`, uses each kind of its files, and follows docs/operate/standby.md with them.
-#   image            builds the container image without Docker, and tests it.
-#   compatibility    builds the releases from the history, and tests their clients and servers with this version.
+#   image            is the last part of `package`: it builds the container image from these files, without Docker, and tests it.
+#   compatibility    builds the two latest releases from the history, and tests their clients and servers with this version.
 #   test-earlier-crates
 #                    does the same as test-crates for the releases before the latest one.
 #   test-kubernetes  installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Needs the whole history.
@@ -51,6 +51,9 @@
 #   test-stubs       tests examples/stubs in all five languages, and holders in C++ on a busy machine.
 #   test-systems     compiles the crates for macOS, Windows and Linux on arm64, and the tests for macOS.
 #   test-portable    runs the tests of the command on Linux, with the code that handles processes and signals on macOS.
+#   compatibility-full
+#                    does the same as compatibility for all releases.
+#   test-dockerfile  builds the container image from source, with the defaults of Podman, and tests it.
 #   abuse            attacks servers in fourteen ways and checks that ordinary clients are not affected.
 #   soak             runs a server under mixed load for an hour, and then 10,000 locks of one client for twenty minutes.
 #   test-repeated    repeats each test that races threads or uses real time. ARGUMENTS=--help lists the options.
@@ -78,11 +81,12 @@ RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
 # Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
 ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
 SUITES = $(addprefix test-,integration long chart pipelines crates earlier-crates outside kubernetes stubs python typescript java go rust \
-  all-clients tidy oldest-python newest-python newest-node newest-java)
+  all-clients tidy dockerfile oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
 .PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
-  test-portable image compatibility sim journeys models torture fuzz abuse soak defects release samples bench bench-waiting bench-clients
+  test-portable image compatibility compatibility-full sim journeys models torture fuzz abuse soak defects \
+  release samples bench bench-waiting bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -122,9 +126,9 @@ torture: test-programs
 	$(RUN_SUITE) long:full
 
 # `test-programs` would need 2 GB more of the disk.
-compatibility:
+compatibility compatibility-full:
 	cargo build --locked --workspace --bin ticketlock --bin ticketlock-migrate
-	$(RUN_SUITE) compatibility
+	$(RUN_SUITE) $(subst -,:,$@)
 
 release-checks scheduled-checks: %-checks:
 	scripts/checks.py $* $(ARGUMENTS)
@@ -250,8 +254,7 @@ fix:
 	scripts/format.sh
 
 image:
-	scripts/prepare.sh image
-	$(ISOLATED) "$(TARGET)"/venv/bin/python scripts/image.py
+	$(RUN_SUITE) image
 	@echo "make image: passed"
 
 release:
@@ -263,6 +266,7 @@ ifdef GITHUB_ACTIONS
 	rm -rf "$(TARGET)"/{arm64,dist,x86_64-unknown-linux-gnu}
 endif
 	$(RUN_SUITE) package
+	$(RUN_SUITE) image
 	@echo "make package: passed"
 
 bench:

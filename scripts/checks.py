@@ -30,12 +30,11 @@ from suites import AFFECTED, BACKGROUND_STAGES, FIRST_STAGES, ROOT, STAGES, TARG
 
 LEVELS = {
     "ci": STAGES,
-    # The files of a release, and earlier releases. Together, these may take 150 minutes on two cores.
+    # The files of a release, and earlier releases. Together, these may take 100 minutes on two cores.
     "release": [
         "verify",
         "test-outside",
         "package",
-        "image",
         "compatibility",
         "test-earlier-crates",
         "test-kubernetes",
@@ -58,6 +57,8 @@ LEVELS = {
         "test-stubs",
         "test-systems",
         "test-portable",
+        "compatibility-full",
+        "test-dockerfile",
         "abuse",
         "soak",
         "test-repeated",

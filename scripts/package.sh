@@ -7,10 +7,12 @@ architecture=$1 profile=${PROFILE:-dist}
 platform=$architecture-unknown-linux-gnu
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 output=$target/package
-# maturin only takes licence files from the wheel's folder.
-notices=packaging/wheel/NOTICES.txt
+# maturin only takes licence files from the wheel's folder. Each architecture gets a copy, because it has its own standard library.
+wheel=packaging/wheel-$architecture
+notices=$wheel/NOTICES.txt
 work=$(mktemp -d)
-trap 'rm -rf "$work" "$notices"' EXIT
+trap 'rm -rf "$work" "$wheel"' EXIT
+cp -rT packaging/wheel "$wheel"
 
 export CARGO_TARGET_DIR=$target
 emulator=() libc=libc6-dev
@@ -28,7 +30,7 @@ if [ "$architecture" = aarch64 ]; then
 fi
 
 scripts/notices.sh >"$notices"
-(cd packaging/wheel && "$target/venv/bin/maturin" build --profile "$profile" --target "$platform" --locked --strip \
+(cd "$wheel" && "$target/venv/bin/maturin" build --profile "$profile" --target "$platform" --locked --strip \
   --features jemalloc --out "$work")
 python3 -m zipfile --extract "$work"/*.whl "$work/wheel"
 mv "$work"/*.whl "$output"
@@ -89,7 +91,8 @@ deb ticketlock ticketlock-cli "libgcc-s1, passwd" "the service and the command"
 source=packaging/static/name_services.c
 object=$CARGO_TARGET_DIR/$platform/name_services-$(sha256sum "$source" | cut -c-16).o
 "$architecture-linux-gnu-gcc" -Wall -Werror -fPIC -c "$source" -o "$object"
-cargo rustc --locked --profile "$profile" --target "$platform" --bin ticketlock -- \
+# With the same features, only the last crate is compiled again. src/main.rs leaves jemalloc out of this program.
+cargo rustc --locked --profile "$profile" --target "$platform" --features jemalloc --bin ticketlock -- \
   -C target-feature=+crt-static -C strip=symbols -C "link-arg=$object"
 static=$output/ticketlock-$version-$architecture-static
 install -m 755 "$CARGO_TARGET_DIR/$platform/${profile/#dev/debug}/ticketlock" "$static"

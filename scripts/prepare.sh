@@ -435,7 +435,6 @@ case $goal in
     ;;
   image)
     need buildah:buildah debootstrap:debootstrap ip:iproute2
-    prometheus
     python scripts/requirements.txt
     ;;
   release)

@@ -4,7 +4,7 @@
 steps:
   notes   prints the release's description, with the tag's section of the changelog
   files   checks the files of `make release`, and lists them
-  image   builds the image with Docker, and starts its program
+  image   builds the image from these files with Docker, compares its program with theirs, and takes a lock in it
   upload  pushes that image and creates the release, as GITHUB_ACTOR with GH_TOKEN
 """
 
@@ -14,6 +14,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
@@ -22,6 +23,8 @@ from set_version import present_version
 from suites import ROOT, TARGET
 
 PACKAGES = TARGET / "package"
+PROGRAM = "/usr/local/bin/ticketlock"
+UNTESTED_IMAGE = "ticketlock:untested"
 
 
 def variable(name: str) -> str:
@@ -39,6 +42,19 @@ def for_release_page(markdown: str, address: str) -> str:
         )
         parts[index] = re.sub(r"(?<=\S)\n *(?![-*] |\d+\. |[#|>])(?=\S)", " ", prose)
     return "".join(parts).strip()
+
+
+def check_image(archive: Path) -> None:
+    container = output_of("docker", "run", "--detach", "--network=none", UNTESTED_IMAGE)
+    try:
+        with tempfile.TemporaryDirectory() as folder:
+            output_of("tar", "-C", folder, "-xf", archive, "./bin/ticketlock")
+            output_of("docker", "cp", f"{container}:{PROGRAM}", folder)
+            output_of("cmp", "ticketlock", "bin/ticketlock", cwd=Path(folder))
+        lock = ["lock", "image/check", "--wait=60s", "--", PROGRAM, "version"]
+        print(output_of("docker", "exec", container, PROGRAM, *lock))
+    finally:
+        output_of("docker", "rm", "--force", "--volumes", container)
 
 
 class Release:
@@ -96,13 +112,19 @@ class Release:
         return files
 
     def build_image(self) -> None:
+        archive = PACKAGES / f"ticketlock-{self.version}-x86_64.tar.gz"
+        if archive not in self.files():
+            sys.exit(f"publish: {archive.name} is missing: run 'make release'")
+        source = ["--file=Dockerfile", f"--build-arg=ARCHIVE={archive.name}"]
         # By the first label, GitHub shows the image on the repository's page.
         labels = [
             f"--label=org.opencontainers.image.source={self.url}",
             f"--label=org.opencontainers.image.version={self.version}",
         ]
-        output_of("docker", "build", "--tag", self.image, *labels, ".")
-        output_of("docker", "run", "--rm", self.image, "version")
+        output_of("docker", "build", "-t", UNTESTED_IMAGE, *labels, *source, PACKAGES)
+        check_image(archive)
+        # Order: only a tested image gets the name that `upload` pushes.
+        output_of("docker", "tag", UNTESTED_IMAGE, self.image)
 
     def upload(self) -> None:
         notes = self.notes()

@@ -45,9 +45,8 @@ for module in . shedlock; do
   cp "clients/java/$module/pom.xml" "$output/$jar.pom"
 done
 
-for architecture in "${architectures[@]}"; do
-  scripts/package.sh "$architecture"
-done
+# Most of an optimised build uses only one core, so the architectures are built side by side.
+printf '%s\n' "${architectures[@]}" | sort -u | xargs --max-args=1 --max-procs=0 scripts/package.sh
 
 cd "$output"
 for file in *; do

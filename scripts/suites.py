@@ -95,6 +95,11 @@ JAVA = Suite(
     rust_tests=["*java::*"],
     python=["clients/java/tests/test_*.py", f"{READMES}::JavaTest"],
 )
+MIXED = Suite(
+    needs=["check", "test", "compatibility"],
+    python=["*/mixed_versions.py"],
+    timeout_hours=3,
+)
 
 SUITES = {
     "workspace": Suite(cargo={"workspace": ""}, variables={"RUST_TEST_THREADS": "8"}),
@@ -234,10 +239,16 @@ SUITES = {
         python=["tests/released/public_items.py::EarlierReleasesTest"],
         timeout_hours=3,
     ),
-    "compatibility": Suite(
-        needs=["check", "test", "compatibility"],
-        python=["tests/released/mixed_versions.py"],
-        timeout_hours=3,
+    "compatibility": replace(
+        MIXED,
+        python=[
+            f"*/mixed_versions.py::{it}ReleaseTest" for it in ("Latest", "Previous")
+        ],
+    ),
+    "compatibility:full": MIXED,
+    "image": Suite(needs=["image"], python=["*/installation/image.py::PackagedTest"]),
+    "dockerfile": Suite(
+        needs=["image"], python=["*/installation/image.py::SourceTest"]
     ),
     "outside": Suite(cargo={"outside": "--test long outside::"}),
     "package": Suite(
@@ -253,7 +264,7 @@ SUITES = {
 # These Rust targets need the program of a release. record.py and mixed_versions.py in tests/released build and start them.
 STARTED_BY_OTHERS = ["released/record", "released/take_over"]
 # These programs only compute, so they run beside the others with the lowest priority.
-COMPUTING = ["history/linearizability", "sim/seeds"]
+COMPUTING = ["fuzz/replay", "history/linearizability", "sim/seeds"]
 
 # The stages of .ci/run. The first ones install and build what the others share. The last ones only compute, and run beside the tests.
 FIRST_STAGES = ["format", "dependencies", "workspace", "random", "programs"]

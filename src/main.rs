@@ -4,7 +4,8 @@
 
 mod cli;
 
-#[cfg(feature = "jemalloc")]
+// The static program of a release only has the feature so that it shares the compiled library with the other one.
+#[cfg(all(feature = "jemalloc", not(all(target_env = "gnu", target_feature = "crt-static"))))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

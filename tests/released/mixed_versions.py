@@ -1,4 +1,7 @@
-"""`make compatibility`: builds the releases from the history, and uses them together with this version."""
+"""Builds the releases from the history, and uses them together with this version.
+
+`make compatibility` runs LatestReleaseTest and PreviousReleaseTest, and `make compatibility-full` runs all classes.
+"""
 
 import json
 import os
@@ -248,11 +251,11 @@ class MixedWith04Test(MixedVersionsTest):
         stored_sync_mark.check(self.folder, is_marked=True, server_program=self.old)
 
 
-class MixedWith05Test(MixedVersionsTest):
+class PreviousReleaseTest(MixedVersionsTest):
     version = "0.5"
 
 
-class MixedWith06Test(MixedVersionsTest):
+class LatestReleaseTest(MixedVersionsTest):
     version = "0.6"
 
 

@@ -28,6 +28,12 @@ class BuilderTest(unittest.TestCase):
         for text in texts:
             self.assertEqual(re.findall(NEEDS_BUILDKIT, text), [])
 
+    def test_no_instruction_needs_bash(self) -> None:
+        """By default, Podman ignores SHELL, and sh does not expand braces."""
+        self.assertNotRegex(
+            (ROOT / "Dockerfile").read_text(), r"(?m)^SHELL|\{\S*,\S*\}"
+        )
+
 
 class VolumeTest(unittest.TestCase):
     def setUp(self) -> None:

@@ -109,6 +109,8 @@ class DemoTest(unittest.TestCase):
         )
         self.assertEqual(screen.panel("Contention")["search/"], 0)
         self.assertEqual(screen.panel("Monitored jobs"), {"all jobs": 0})
+        rules = run("curl", "-fsS", "http://127.0.0.1:9090/api/v1/rules").stdout
+        self.assertIn('"type":"alerting"', rules)
 
         # Grafana assigns colours by position, so each graph needs a series for each prefix, also for an idle one.
         for title in GRAPHS:

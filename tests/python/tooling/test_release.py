@@ -15,6 +15,7 @@ from tooling.repository import RepositoryTest
 
 MANIFEST = tomllib.loads((ROOT / "Cargo.toml").read_text())
 VERSION = MANIFEST["workspace"]["package"]["version"]
+ARCHIVE = "ticketlock-1.2.3-x86_64.tar.gz"
 CHANGELOG = """# Changelog
 
 ## 1.2.30
@@ -54,6 +55,7 @@ RECORDER = """#!/bin/bash
 call="${0##*/} $*"
 echo "$call" >>calls
 if [[ $call = *--password-stdin* || $call = *--notes-file=-* ]]; then cat >"${0##*/}.input"; fi
+if [[ $1 = cp ]]; then cp bin/ticketlock "$3"; fi
 [[ ! $call =~ $FAILING ]]
 """
 
@@ -146,7 +148,9 @@ class PublishTest(RepositoryTest):
         self.write("Cargo.toml", 'workspace.package.version = "1.2.3"')
         self.write("CHANGELOG.md", CHANGELOG)
         self.write("target/package/a-1.2.3.jar", "content")
-        self.output_of("sh", "-c", "cd target/package; sha256sum *.jar >SHA256SUMS")
+        self.write("bin/ticketlock", "the program")
+        self.output_of("tar", "-czf", f"target/package/{ARCHIVE}", "./bin")
+        self.output_of("sh", "-c", "cd target/package; sha256sum *1.2.3* >SHA256SUMS")
         self.write("calls")
         for program in "bin/docker", "bin/gh":
             self.write(program, RECORDER)
@@ -182,15 +186,24 @@ class PublishTest(RepositoryTest):
         for step in re.findall(r"run: (scripts/publish.py .*)", workflow):
             self.output_of(*step.split(), GITHUB_SERVER_URL="https://git.example.com")
 
-        build, _, _, login, push, create = self.read("calls").splitlines()
+        build, *_, tag, _, login, push, create = self.read("calls").splitlines()
         image = "containers.git.example.com/some/locks:1.2.3"
-        self.assertIn(f"docker build --tag {image} ", build)
+        self.assertIn(f"--build-arg=ARCHIVE={ARCHIVE} ", build)
+        self.assertEqual(tag, f"docker tag ticketlock:untested {image}")
         self.assertIn("docker login containers.git.example.com --username ann", login)
         self.assertEqual(self.read("docker.input"), "secret")
         self.assertEqual(push, f"docker push {image}")
         self.assertIn("create v1.2.3 --repo https://git.example.com/Some/Locks", create)
-        self.assertRegex(create, r"/SHA256SUMS .*/a-1\.2\.3\.jar$")
+        self.assertRegex(create, rf"/SHA256SUMS .*/a-1\.2\.3\.jar .*/{ARCHIVE}$")
         self.assertIn("### When you update", self.read("gh.input"))
+
+    def test_an_image_without_a_lock_or_with_another_program_gets_no_name(self) -> None:
+        step = ["scripts/publish.py", "image"]
+        self.output_of(*step, status=1, FAILING="exec .* lock ")
+        self.write("bin/ticketlock", "another program")
+        self.assertIn("`cmp ", self.output_of(*step, status=1))
+        self.assertNotIn("locks:1.2.3", self.read("calls"))
+        self.assertEqual(self.read("calls").count("docker rm"), 2)
 
     def test_nothing_is_uploaded_after_an_error(self) -> None:
         self.check_refused("tag the commit as v1.2.3", GITHUB_REF_NAME="v1.2.4")
