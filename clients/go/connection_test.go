@@ -140,8 +140,8 @@ func ownLoopbackAddress() string {
 const namedPort = "18476"
 
 // startNamedServer starts a server on namedPort.
-func startNamedServer(t *testing.T) *process {
-	return startServer(t, "--listen", ownLoopbackAddress()+":"+namedPort)
+func startNamedServer(t *testing.T, flags ...string) *process {
+	return startServer(t, append(flags, "--listen", ownLoopbackAddress()+":"+namedPort)...)
 }
 
 func (p *process) host() string {

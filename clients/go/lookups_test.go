@@ -1,12 +1,14 @@
 //go:build linux
 
-// Goal: lookups that hang neither delay Close nor replace newer answers, and a context keeps its own error. The tests for all clients
-// cover the other rules, with a name server.
+// Goal: lookups that hang neither delay Close nor replace newer answers, a context keeps its own error, and a standby has to show its
+// store. The tests for all clients cover the other rules, with a name server.
 
 package ticketlock
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 )
 
@@ -61,4 +63,36 @@ func TestOlderLookupDoesNotReplaceANewerAnswer(t *testing.T) {
 	olderAnswer <- "127.0.0.2"
 	receive(older.done)
 	check(t, older.name.answer.addresses, []string{"127.0.0.3"})
+}
+
+func TestStandbyAtARememberedAddressHasToShowTheKnownStore(t *testing.T) {
+	t.Parallel()
+	_, _, store := startPartitions(t)
+	standby := startNamedServer(t, "--wait-for-store=1m", "--store", store+"?partition=default")
+	client := newTestClient(t, ClientOptions{Endpoints: "localhost:" + namedPort})
+	var isDown atomic.Bool
+	client.settings.lookUpHost = func(context.Context, string) ([]string, error) {
+		if isDown.Load() {
+			return nil, errors.New("no DNS")
+		}
+		return []string{standby.host()}, nil
+	}
+	awaitSession(client)
+	isDown.Store(true)
+
+	searchAgain := func(change func(*session)) error {
+		client.mu.Lock()
+		conn := client.connectionFor("k", false)
+		conn.servers = newServers(client.settings, conn.servers.endpoints)
+		change(conn.session)
+		client.mu.Unlock()
+		breakConnections(client)
+		return errorOf(client.Get(background, "k"))
+	}
+	check(t, searchAgain(func(*session) {}), nil)
+	err := searchAgain(func(s *session) {
+		s.storeID = []byte("another store")
+		s.timeout = second
+	})
+	check(t, reasonOf(err), noReason)
 }
