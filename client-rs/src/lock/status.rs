@@ -74,10 +74,23 @@ pub(crate) struct LockStatus {
     pub is_unlocked: bool,
     /// The reason that the lock is lost, which is final.
     pub lost_reason: Option<LostReason>,
+    /// The response to the unlock has said why the lock had ended. The client also reports
+    /// [`LostReason::Disconnected`] for a lock that the server has forgotten.
+    pub is_end_known_to_server: bool,
     /// The length of a stall of this program during which the lease has ended.
     pub stalled_for: Option<Duration>,
     /// The request or the run because of which the server has skipped this request.
     pub winner: Option<Arc<JobSummary>>,
+}
+
+impl LockStatus {
+    /// Returns the reason of a loss that can have cut the lease short.
+    pub(crate) fn loss_within_lease(&self) -> Option<LostReason> {
+        match self.lost_reason.as_ref()? {
+            LostReason::Expired | LostReason::MaxHold | LostReason::Unconfirmed | LostReason::Closed => None,
+            reason => Some(reason.clone()),
+        }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -322,6 +322,23 @@ impl<C: LockObserver> LockEntry<C> {
         });
     }
 
+    /// Answers the unlock. If that has failed, but the client has learnt of a loss meanwhile, the caller gets the loss.
+    pub(super) fn report_unlock(&mut self, answer: Result<Unlocked, Error>, callers: &mut Vec<Waker>) {
+        let answer = match (answer, self.status.loss_within_lease()) {
+            (Err(_), Some(reason)) => Ok(reason.into()),
+            (answer, _) => answer,
+        };
+        self.update_status(|status| match &answer {
+            // If the client was closed in the meantime, that remains the reason.
+            Ok(Unlocked::Unlocked) => status.is_unlocked = status.lost_reason.is_none(),
+            Ok(Unlocked::AlreadyLost(reason)) => status.lost_reason = Some(reason.clone()),
+            Err(_) => status.lost_reason = Some(LostReason::Unconfirmed),
+        });
+        if let Some(caller) = self.observer.on_unlocked(answer) {
+            callers.push(caller);
+        }
+    }
+
     /// Answers the request with an error, unless it was answered before.
     pub(super) fn report_error(&mut self, error: Error) {
         if !self.is_unanswered() {

@@ -99,6 +99,9 @@ impl<C: LockObserver> SessionState<C> {
 
         for id in ids {
             if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.remove(&id) {
+                if is_new_store && self.locks.get(&unlock.lock_id).is_some_and(LockEntry::is_held) {
+                    self.report_loss(unlock.lock_id, LostReason::StoreChanged);
+                }
                 self.send_unlock(id, &unlock);
                 self.pending_calls.insert(id, PendingCall::Unlock(unlock));
                 continue;
@@ -410,6 +413,11 @@ impl<C: LockObserver> SessionState<C> {
         // The call of a plain stream repeats itself.
         let is_repeated = entry.unlocks_sent() > 1 || self.is_plain;
         let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
+        let known_loss = entry.status.loss_within_lease();
+        entry.status.is_end_known_to_server = answer
+            .as_ref()
+            .is_ok_and(|response| response.ended_by() != v1::LostReason::Unspecified);
+
         let answer = answer.and_then(|response| match convert::own_unlock(response)? {
             UnlockResult::Released { .. } | UnlockResult::Cancelled => Ok(Unlocked::Unlocked),
             UnlockResult::AlreadyReleased { ended_by: None } if was_held && !is_repeated => {
@@ -423,7 +431,9 @@ impl<C: LockObserver> SessionState<C> {
             // An earlier attempt has probably released the lock, and its response was lost. But the server gives the
             // same answer if the store was restored from an older backup.
             UnlockResult::AlreadyReleased { ended_by: None } if was_held => {
-                if needs_record {
+                if let Some(reason) = known_loss {
+                    Ok(reason.into())
+                } else if needs_record {
                     let message = "the lock has ended, but no server has confirmed the success of its job";
                     Err(Error::no_answer(message.to_owned()))
                 } else {
@@ -437,15 +447,7 @@ impl<C: LockObserver> SessionState<C> {
             UnlockResult::LockByOther => Ok(LostReason::Unknown.into()),
         });
 
-        entry.update_status(|status| match &answer {
-            // If the client was closed in the meantime, that remains the reason.
-            Ok(Unlocked::Unlocked) => status.is_unlocked = status.lost_reason.is_none(),
-            Ok(Unlocked::AlreadyLost(reason)) => status.lost_reason = Some(reason.clone()),
-            Err(_) => status.lost_reason = Some(LostReason::Unconfirmed),
-        });
-        if let Some(caller) = entry.observer.on_unlocked(answer) {
-            self.answered_callers.push(caller);
-        }
+        entry.report_unlock(answer, &mut self.answered_callers);
     }
 
     /// Handles an error in response to the call with this id, which is an unlock, a renewal or a lock request.

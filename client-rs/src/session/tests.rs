@@ -110,10 +110,14 @@ impl TestSession {
     }
 
     fn receive_event(&self, as_of: u64, event: Event) {
+        self.receive_event_of(ID, as_of, event);
+    }
+
+    fn receive_event_of(&self, id: u64, as_of: u64, event: Event) {
         let event = v1::SessionEvent {
             wait_details: None,
             is_final_grant: false,
-            id: ID,
+            id,
             as_of,
             event: Some(event),
         };
@@ -267,17 +271,57 @@ fn a_forgotten_lock_is_not_blamed_on_another_program() {
             released_by: released_by.into(),
             ..v1::UnlockResponse::default()
         };
-        let event = v1::SessionEvent {
-            id,
-            event: Some(Event::Unlock(response)),
-            ..v1::SessionEvent::default()
-        };
-        client.session.on_message(v1::SessionResponse {
-            events: vec![event],
-            ..v1::SessionResponse::default()
-        });
+        client.receive_event_of(id, 0, Event::Unlock(response));
         assert_eq!(client.status.read().lost_reason, Some(expected));
     }
+}
+
+/// The command and `with_lock` report a success if their unlock only fails.
+#[test]
+fn an_unlock_without_a_response_reports_a_known_loss() {
+    let client = TestSession::new();
+    client.connect(0);
+    client.receive_grant(client.send_message(1));
+    client.session.update(|state| state.abandon(ID, Duration::from_secs(2)));
+    client.receive_event(0, Event::Refused(v1::Refused::default()));
+
+    client
+        .session
+        .update(|state| state.report_late_unlocks(Duration::from_secs(60)));
+    let answer = client
+        .status
+        .unlock_result()
+        .now_or_never()
+        .flatten()
+        .expect("answered");
+    assert_eq!(answer.ok(), Some(LostReason::Disconnected.into()));
+}
+
+/// In the same store, this response would mean that the first attempt has released the lock.
+#[test]
+fn an_unlock_that_is_repeated_in_another_store_reports_a_loss() {
+    let client = TestSession::new();
+    client.connect(0);
+    client.receive_grant(client.send_message(1));
+    let id = client.session.update(|state| {
+        state.abandon(ID, Duration::from_secs(2));
+        *state.pending_calls.keys().next().expect("an unlock")
+    });
+    client.session.on_stream_lost();
+    client.connect_to_store(3, 2);
+
+    let response = v1::UnlockResponse {
+        result: v1::UnlockResult::AlreadyReleased.into(),
+        ..v1::UnlockResponse::default()
+    };
+    client.receive_event_of(id, 0, Event::Unlock(response));
+    let answer = client
+        .status
+        .unlock_result()
+        .now_or_never()
+        .flatten()
+        .expect("answered");
+    assert_eq!(answer.ok(), Some(LostReason::StoreChanged.into()));
 }
 
 /// An operator has taken the lock away, so the client must not join the queue again.

@@ -8,7 +8,7 @@ use super::entry::{Intent, LockEntry, LockObserver};
 use super::outbox::UnlockCall;
 use super::state::{PendingCall, SessionState, ids_in_order};
 use crate::error::NO_RESPONSE;
-use crate::types::{LostReason, Outcome};
+use crate::types::Outcome;
 use crate::{Error, convert};
 
 /// The caller of an unlock gets an error if there is no response within this time.
@@ -92,10 +92,7 @@ impl<C: LockObserver> SessionState<C> {
                 }
             };
 
-            entry.update_status(|status| status.lost_reason = Some(LostReason::Unconfirmed));
-            if let Some(caller) = entry.observer.on_unlocked(Err(error)) {
-                self.answered_callers.push(caller);
-            }
+            entry.report_unlock(Err(error), &mut self.answered_callers);
             if let Some(unfinished) = unlock.unfinished.take() {
                 self.finished_unlocks.push(unfinished);
             }

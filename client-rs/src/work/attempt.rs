@@ -197,5 +197,5 @@ async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {
         answer = guard.unlock_shared(outcome) => answer.ok(),
         () = patience => None,
     };
-    judge_release(guard.options(), at_end, answer)
+    judge_release(guard.options(), &guard.status().read(), at_end, answer)
 }

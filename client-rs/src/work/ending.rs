@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::error::{Interruption, RunError};
 use crate::Error;
 use crate::lock::options::LockOptions;
+use crate::lock::status::LockStatus;
 use crate::types::refusal::RefusedReason;
 use crate::types::{LostReason, Unlocked};
 
@@ -38,18 +39,25 @@ pub(super) enum AtEnd {
     NotHeld { stalled_for: Option<Duration> },
 }
 
-/// Decides whether a lock has lasted as long as its work. `answer` is that of the unlock, if there was one.
-pub(super) fn judge_release(options: &LockOptions, at_end: AtEnd, answer: Option<Unlocked>) -> Release {
+/// Decides whether a lock has lasted as long as its work. `answer` is that of the unlock, if there was one, and
+/// `status` is the one after it.
+pub(super) fn judge_release(
+    options: &LockOptions,
+    status: &LockStatus,
+    at_end: AtEnd,
+    answer: Option<Unlocked>,
+) -> Release {
     let reason = match answer {
         Some(Unlocked::Unlocked) => return Release::Held,
         Some(Unlocked::AlreadyLost(reason)) => reason,
-        None => LostReason::Unconfirmed,
+        None => status.loss_within_lease().unwrap_or(LostReason::Unconfirmed),
     };
 
     // Time cannot end a lock within its lease, so that has happened after the work. An operator may have been earlier.
     let is_timeout = match reason {
         LostReason::Expired | LostReason::MaxHold | LostReason::Unconfirmed => true,
-        LostReason::Disconnected => options.on_disconnect.is_none(),
+        // A lock that the server has forgotten may have had another holder during the work.
+        LostReason::Disconnected => status.is_end_known_to_server && options.on_disconnect.is_none(),
         _ => false,
     };
     let stalled_for = match at_end {

@@ -7,6 +7,7 @@ use tonic::Code;
 
 use super::{AtEnd, Ending, Release, judge_release};
 use crate::lock::options::LockOptions;
+use crate::lock::status::LockStatus;
 use crate::types::{LostReason, Unlocked};
 use crate::work::error::{Interruption, RunError};
 use crate::{Error, convert};
@@ -114,6 +115,7 @@ fn release_of(word: &str, is_job: bool) -> Release {
     let (at_end, answer) = match *Vec::from_iter(word.split(':')) {
         ["held"] => (AtEnd::Held, Some(Unlocked::Unlocked)),
         ["unconfirmed"] => (AtEnd::Held, None),
+        ["forgotten"] => (AtEnd::Held, Some(LostReason::Disconnected.into())),
         ["late", reason] => (AtEnd::Held, Some(loss_of(reason).into())),
         ["lost", reason] => (AtEnd::NotHeld { stalled_for: None }, Some(loss_of(reason).into())),
         _ => panic!("unknown word: {word}"),
@@ -122,7 +124,11 @@ fn release_of(word: &str, is_job: bool) -> Release {
         record_run: is_job,
         ..LockOptions::default()
     };
-    judge_release(&options, at_end, answer)
+    let status = LockStatus {
+        is_end_known_to_server: word.starts_with("late:"),
+        ..LockStatus::default()
+    };
+    judge_release(&options, &status, at_end, answer)
 }
 
 fn word_for(result: Result<(), RunError<()>>) -> String {
