@@ -59,7 +59,8 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
 /// Describes one route: its parameters or its body, and its responses.
 fn operation(route: &Route, method: &MethodDescriptor) -> Value {
     let result = json!({ "schema": reference(&method.output()) });
-    let has_events = method.is_server_streaming();
+    // `Lock` also sends events to those who ask for them. But generated clients accept all types that are listed, and
+    // would wait for the end of a stream that keeps their lock.
     let content_type = if route.call == "WatchLocks" {
         "text/event-stream"
     } else {
@@ -77,10 +78,6 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
         },
     });
 
-    if has_events && content_type == "application/json" {
-        operation["responses"]["200"]["content"]["text/event-stream"] =
-            json!({ "schema": reference(&method.output()) });
-    }
     if ["Lock", "TryLock"].contains(&route.call) {
         let refused = json!({
             "description": "The lock was refused (`refused`), or the request contradicts an earlier one.",

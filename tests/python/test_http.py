@@ -83,6 +83,14 @@ class HttpTest(unittest.TestCase):
             for name in required:
                 self.assertEqual(status(path, {key: value for key, value in example.items() if key != name}), 400, (path, name))
 
+    def test_a_client_that_accepts_all_listed_types_gets_its_lock_as_json(self):
+        with urllib.request.urlopen(self.url + "/openapi.json", timeout=BOUND_SECONDS) as response:
+            types = json.load(response)["paths"]["/v1/lock"]["post"]["responses"]["200"]["content"]
+        request = urllib.request.Request(self.url + "/v1/lock", b'{"key": "generated", "owner": "x"}', {"Accept": ", ".join(types)})
+        with urllib.request.urlopen(request, timeout=BOUND_SECONDS) as response:
+            self.assertEqual(response.headers.get_content_type(), "application/json")
+            self.assertIn("granted", json.load(response))
+
     def test_responses_match_the_description(self):
         schemathesis = pathlib.Path(sys.executable).with_name("schemathesis")
         # Generated requests repeat their keys, and then wait for the lease of an earlier one.
