@@ -31,16 +31,18 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
+use crate::client::runtime::is_client_thread;
 use crate::work::attempt::run_blocking;
 use crate::{ClientBuilder, Error, LockBuilder, LostReason, Outcome, RunError, Stop, TryLockBuilder, Unlocked};
 
 /// A drop after which the program may exit waits at most this long for its unlocks.
 const EXIT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A connection to a lock server. It is cheap to clone, and all clones share the connection. Do not use it within an
-/// async runtime, because blocking calls panic there.
+/// A connection to a lock server. It is cheap to clone, and all clones share the connection. Do not call it in async
+/// code, because blocking calls panic there.
 ///
-/// Dropping the last of its clones and guards waits up to 1 s for the unlocks that are still in progress.
+/// The client and its guards can be dropped anywhere, also in async code. Dropping the last of them waits up to 1 s for
+/// the unlocks that are still in progress, except on the thread that runs a client's callbacks.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<SharedClient>,
@@ -59,7 +61,8 @@ pub struct Guard {
 #[derive(Debug)]
 struct SharedClient {
     client: crate::Client,
-    runtime: Runtime,
+    /// Runs the blocking calls. It is only `None` during the drop.
+    runtime: Option<Runtime>,
 }
 
 impl Client {
@@ -78,7 +81,10 @@ impl Client {
     pub fn build(builder: ClientBuilder) -> Result<Self, Error> {
         let runtime = new_runtime()?;
         let client = runtime.block_on(builder.connect())?;
-        let shared = Arc::new(SharedClient { client, runtime });
+        let shared = Arc::new(SharedClient {
+            client,
+            runtime: Some(runtime),
+        });
         Ok(Self { shared })
     }
 
@@ -90,7 +96,7 @@ impl Client {
     pub fn build_lazy(builder: ClientBuilder) -> Result<Self, Error> {
         let shared = Arc::new(SharedClient {
             client: builder.connect_lazy()?,
-            runtime: new_runtime()?,
+            runtime: Some(new_runtime()?),
         });
         Ok(Self { shared })
     }
@@ -113,7 +119,7 @@ impl Client {
         options: impl FnOnce(LockBuilder) -> LockBuilder,
         work: impl FnOnce(&crate::Guard, &Stop) -> Result<T, E>,
     ) -> Result<T, RunError<E, T>> {
-        run_blocking(&self.shared.runtime, options(self.shared.client.lock(key)), work)
+        run_blocking(self.shared.runtime(), options(self.shared.client.lock(key)), work)
     }
 
     /// Requests the lock of `key`, and waits in the queue until it is granted. `options` configures the request.
@@ -126,7 +132,7 @@ impl Client {
         options: impl FnOnce(LockBuilder) -> LockBuilder,
     ) -> Result<Guard, Error> {
         let request = options(self.shared.client.lock(key));
-        let guard = self.shared.runtime.block_on(request.into_future())?;
+        let guard = self.shared.runtime().block_on(request.into_future())?;
         Ok(self.guard(guard))
     }
 
@@ -140,13 +146,13 @@ impl Client {
         options: impl FnOnce(TryLockBuilder) -> TryLockBuilder,
     ) -> Result<Guard, Error> {
         let request = options(self.shared.client.try_lock(key));
-        let guard = self.shared.runtime.block_on(request.into_future())?;
+        let guard = self.shared.runtime().block_on(request.into_future())?;
         Ok(self.guard(guard))
     }
 
     /// Waits until all locks whose guards were dropped are unlocked.
     pub fn flush(&self) {
-        self.shared.runtime.block_on(self.shared.client.flush());
+        self.shared.runtime().block_on(self.shared.client.flush());
     }
 
     fn guard(&self, guard: crate::Guard) -> Guard {
@@ -172,7 +178,7 @@ impl Guard {
     /// Waits until the lock is lost, and returns the reason.
     #[must_use]
     pub fn wait_lost(&self) -> LostReason {
-        self.shared.runtime.block_on(self.guard.lost())
+        self.shared.runtime().block_on(self.guard.lost())
     }
 
     /// Unlocks, and passes `outcome` to the next holder.
@@ -180,7 +186,7 @@ impl Guard {
     /// # Errors
     /// The same errors as [`crate::Guard::unlock`].
     pub fn unlock(self, outcome: Outcome) -> Result<Unlocked, Error> {
-        self.shared.runtime.block_on(self.guard.unlock_shared(outcome))
+        self.shared.runtime().block_on(self.guard.unlock_shared(outcome))
     }
 }
 
@@ -195,8 +201,20 @@ impl Drop for Guard {
 }
 
 impl SharedClient {
+    fn runtime(&self) -> &Runtime {
+        let Some(runtime) = &self.runtime else {
+            unreachable!("only the drop takes the runtime");
+        };
+        runtime
+    }
+
     /// Waits without `block_on`, which would panic if this thread is within a runtime.
     fn wait_before_exit(&self, unlocked: impl Future<Output = ()> + Send + 'static) {
+        // This thread has to renew and release locks, and the program does not exit with it.
+        if is_client_thread() {
+            return;
+        }
+
         let (sender, finished) = mpsc::channel::<()>();
         self.client.inner.background.spawn(async move {
             unlocked.await;
@@ -213,6 +231,10 @@ impl Drop for SharedClient {
         if !thread::panicking() {
             let client = self.client.clone();
             self.wait_before_exit(async move { client.flush().await });
+        }
+        // An ordinary drop of a runtime panics in async code.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
         }
     }
 }

@@ -2,8 +2,11 @@
 
 #![expect(clippy::result_large_err, reason = "the work passes on the errors of the client")]
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Mutex, mpsc};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use test_support::PATIENCE;
@@ -11,9 +14,9 @@ use test_support::blocked_runtime::runtime_with;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve};
 use test_support::wait::wait_until;
-use ticketlock_client::blocking::Client;
+use ticketlock_client::blocking::{Client, Guard};
 use ticketlock_client::{Error, LockBuilder, RunError};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 fn start() -> (Runtime, SocketAddr, Client) {
     let server = runtime_with(1);
@@ -117,4 +120,79 @@ fn a_panic_and_the_end_of_the_client_wait_briefly_for_the_release() {
             .expect("the job has not succeeded");
         assert!(next.waited() < Duration::from_secs(15));
     }
+}
+
+/// The lease outlasts the test, so only an unlock frees the key.
+fn long_lease(request: LockBuilder) -> LockBuilder {
+    request.ttl(Duration::from_secs(3_600))
+}
+
+/// Returns a new client, and its guard of the key `k`.
+fn holder(address: SocketAddr) -> (Client, Guard) {
+    let client = Client::connect(address.to_string()).expect("connected");
+    let guard = client.lock("k", long_lease).expect("free");
+    (client, guard)
+}
+
+#[track_caller]
+fn expect_released(client: &Client) {
+    drop(client.lock("k", |lock| lock.wait(PATIENCE)).expect("released"));
+}
+
+#[test]
+fn a_client_and_its_guard_can_be_dropped_in_async_code() {
+    let (_server, address, other) = start();
+    for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+        let runtime = builder.build().expect("a runtime");
+        let (client, guard) = holder(address);
+        runtime.block_on(async { drop((client, guard)) });
+        expect_released(&other);
+
+        let (client, guard) = holder(address);
+        let task = runtime.spawn(async { drop((guard, client)) });
+        runtime.block_on(task).expect("no panic");
+        expect_released(&other);
+    }
+}
+
+#[test]
+fn a_client_and_its_guard_can_be_dropped_with_their_thread() {
+    thread_local!(static HOLDER: Cell<Option<(Client, Guard)>> = const { Cell::new(None) });
+    let (_server, address, other) = start();
+    // The variable is older than those of tokio, so it is destroyed after them.
+    let thread = thread::spawn(move || HOLDER.with(|cell| cell.set(Some(holder(address)))));
+    thread.join().expect("no panic");
+    expect_released(&other);
+}
+
+/// The thread of a callback also renews locks, so the drop must not wait there for a server that is silent.
+#[test]
+fn a_client_and_its_guard_can_be_dropped_in_a_callback() {
+    let (server, address, other) = start();
+    let time_of_drop = |_| {
+        let (proxy, link) = server.block_on(start_proxy(address));
+        let held = Mutex::new(Some(holder(proxy)));
+        link.send_replace(Link::NoRequests);
+        let (sender, times) = mpsc::channel();
+        let on_queued = move |_| {
+            let began = Instant::now();
+            drop(held.lock().expect("no panic").take());
+            sender.send(began.elapsed()).expect("the test runs");
+            link.send_replace(Link::Open);
+        };
+        let next = other.lock("k", |lock| lock.on_queued(on_queued).wait(PATIENCE));
+        drop(next.expect("released"));
+        times.recv_timeout(PATIENCE).expect("no panic")
+    };
+    // One attempt may meet a stall of the machine.
+    assert!((0..3).map(time_of_drop).any(|time| time < Duration::from_secs(1)));
+}
+
+#[test]
+fn a_guard_can_be_dropped_with_a_callback_of_its_client() {
+    let (_server, address, other) = start();
+    let (client, guard) = holder(address);
+    let on_queued = move |_| assert!(guard.is_held());
+    drop(client.lock("free", |lock| lock.on_queued(on_queued)).expect("free"));
+    expect_released(&other);
 }

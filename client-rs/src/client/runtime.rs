@@ -17,6 +17,7 @@ use crate::platform::Dial;
 
 /// Bound: the threads of all clients in a process. Further clients share them.
 const THREADS_MAX: usize = 16;
+const THREAD_NAME: &str = "ticketlock";
 
 /// The runtimes that clients have started.
 static STARTED: Mutex<Vec<Weak<Background>>> = Mutex::new(Vec::new());
@@ -54,7 +55,7 @@ impl Background {
         // Unlike a current-thread runtime, this lets the application's callbacks use `block_in_place`.
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
-            .thread_name("ticketlock")
+            .thread_name(THREAD_NAME)
             .enable_all()
             .build()
             .map_err(|error| Error::Argument(format!("cannot start the client's thread: {error}")))?;
@@ -95,6 +96,11 @@ impl Drop for Background {
             runtime.shutdown_background();
         }
     }
+}
+
+/// Returns true on a thread that a client has started, as in a callback of the application.
+pub(crate) fn is_client_thread() -> bool {
+    std::thread::current().name() == Some(THREAD_NAME)
 }
 
 /// The endpoints, and everything else that is necessary to connect to them.

@@ -163,6 +163,12 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Unlocks, or leaves the queue. Returns false if the lock has ended already, or is being unlocked.
     pub(super) fn unlock(&mut self, id: u64, outcome: Outcome, unfinished: C::Unlock, now: Duration) -> bool {
+        // From now on, the entry can outlive its caller's handle. It must not be the last owner of a callback, which
+        // can own a guard: dropping that while the state is locked would be a deadlock.
+        if let Some(entry) = self.locks.get_mut(&id) {
+            entry.options.remove_callbacks();
+        }
+
         let Some(entry) = self.locks.get_mut(&id).filter(|entry| !entry.is_unlocking()) else {
             self.finish_with_cancellation(id, unfinished);
             return false;

@@ -24,12 +24,12 @@ impl LossWatch {
         };
         for guard in guards {
             let stop = stop.clone();
-            let options = Arc::clone(guard.options());
+            let key = guard.key().to_owned();
             let may_warn = Arc::clone(&watch.may_warn);
             let runtime = client.background.handle().clone();
             guard.status().on_loss(move || {
                 stop.request();
-                runtime.spawn(warn_later(options.key.clone(), may_warn));
+                runtime.spawn(warn_later(key, may_warn));
             });
         }
         watch
