@@ -17,6 +17,7 @@ mod nginx;
 mod operators;
 mod overload;
 mod services;
+mod standby;
 
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,7 @@ use nginx::*;
 use operators::*;
 use overload::*;
 use rustix::process::{Pid, Signal, kill_process};
+use standby::*;
 use test_support::PATIENCE;
 use test_support::cli_server::ServerProcess;
 use test_support::databases::{Database, DatabaseKind};
@@ -279,6 +281,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     locks_survive_a_lost_connection,
     locks_survive_a_restart,
     a_standby_takes_over,
+    a_hanging_server_is_not_awaited_twice,
     an_overloaded_server_is_asked_again,
     a_lock_that_was_given_up_is_released,
     a_forgotten_lock_ends_with_its_program,
@@ -294,6 +297,7 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_paused_deployment_does_not_become_the_newest,
     a_disconnected_deployment_does_not_become_the_newest,
     a_success_needs_its_confirmation,
+    a_silent_client_keeps_one_permit_and_queues_again,
     a_job_runs_until_it_succeeds,
     an_older_deployment_does_not_follow_a_newer_one,
     the_history_has_the_outcome_of_a_run,

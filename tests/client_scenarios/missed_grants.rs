@@ -93,3 +93,28 @@ pub fn a_success_needs_its_confirmation(language: Language) {
     let (kind, value) = agent.next_event("job");
     assert!(["lost", "failed"].contains(&kind.as_str()), "{kind} {value}");
 }
+
+pub fn a_silent_client_keeps_one_permit_and_queues_again(language: Language) {
+    const REQUESTS: usize = 8;
+    let server = ServerProcess::start();
+    let [mut silent, mut living] = [(); 2].map(|()| Agent::start(language, &server.endpoint));
+    living.ask("lock all k 30000 - permits=3/3", "granted");
+    for number in 0..REQUESTS {
+        silent.ask(
+            &format!("lock s{number} k 30000 - permits=1/3 label=s{number}"),
+            "queued",
+        );
+    }
+    living.ask("lock two k 30000 - permits=2/3 label=two", "queued");
+
+    silent.signal(Signal::STOP);
+    living.unlock("all");
+    living.expect_grant("two");
+    assert_eq!(living.ask("get it k", "state"), "s0,two/");
+
+    silent.signal(Signal::CONT);
+    silent.expect_grant("s0");
+    wait_until("the other requests wait again", || {
+        living.ask("get it k", "state").matches('s').count() == REQUESTS
+    });
+}

@@ -25,6 +25,7 @@
 //!
 //! The agent writes the warnings of its client to standard error.
 
+mod late_unlocks;
 mod leaders;
 mod nesting;
 mod scene;
@@ -58,6 +59,13 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         outage_before,       outage_during,       outage_after,
     },
     table::{a_stall_is_named, a_job_reports_its_result, a_lock_shows_the_facts_of_its_grant, a_request_follows_its_own_unlock},
+    late_unlocks::{
+        a_late_unlock_after_a_disconnect_keeps_the_result,
+        a_late_unlock_of_a_forgotten_lock_interrupts,
+        a_late_unlock_in_another_store_interrupts,
+        a_late_unlock_after_an_operator_interrupts,
+        a_late_unlock_without_an_answer_hides_no_loss,
+    },
     stopping::{
         a_cut_off_leader_has_time_to_stop,
         work_that_returns_after_the_early_signal_is_no_success,

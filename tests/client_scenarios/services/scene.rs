@@ -6,10 +6,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use test_support::PATIENCE;
-use test_support::agent_programs::{clients, java, node, prepared, python};
+use test_support::agent_programs::{clients, java, node, on_eight_cores, prepared, python};
 use test_support::built::example_path;
 use test_support::cli_server::ServerProcess;
-use test_support::programs::isolated;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
 use ticketlock_client::{Client, Guard, LockInfo};
@@ -45,7 +44,7 @@ impl Form {
             (Language::Python, command)
         };
         let (language, mut command) = match self {
-            Self::Rust => (Language::Rust, isolated(example_path("rust_work_agent"))),
+            Self::Rust => (Language::Rust, on_eight_cores(example_path("rust_work_agent"))),
             Self::Python => python_with("blocking"),
             Self::Asyncio => python_with("asyncio"),
             Self::TypeScript => (
@@ -53,7 +52,7 @@ impl Form {
                 node(&clients().join("typescript/test/work-agent.js")),
             ),
             Self::Java => (Language::Java, java(Path::new("WorkAgent"))),
-            Self::Go => (Language::Go, isolated(prepared("clients/go/work-agent"))),
+            Self::Go => (Language::Go, on_eight_cores(prepared("clients/go/work-agent"))),
         };
         command
             .env("TICKETLOCK_ENDPOINT", endpoint)
@@ -104,7 +103,7 @@ impl Scene {
     }
 
     pub fn with_variables(form: Form, variables: &[(&str, &str)]) -> Self {
-        let mut scene = Self::start(form, Link::Open, variables);
+        let mut scene = Self::start(form, ServerProcess::start(), Link::Open, variables);
         scene.begin("run first first");
         scene.end("return first", "finished ok");
         scene
@@ -112,11 +111,14 @@ impl Scene {
 
     /// The agent starts while no server can be reached.
     pub fn in_outage(form: Form) -> Self {
-        Self::start(form, Link::Reset, &[])
+        Self::start(form, ServerProcess::start(), Link::Reset, &[])
     }
 
-    fn start(form: Form, link: Link, variables: &[(&str, &str)]) -> Self {
-        let server = ServerProcess::start();
+    pub fn with_server(form: Form, server: ServerProcess) -> Self {
+        Self::start(form, server, Link::Open, &[])
+    }
+
+    fn start(form: Form, server: ServerProcess, link: Link, variables: &[(&str, &str)]) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let address = server.endpoint.trim_start_matches("http://").parse();
         let proxy = runtime.block_on(Proxy::start(address.expect("an address")));
@@ -134,6 +136,15 @@ impl Scene {
 
     pub fn set_link(&self, link: Link) {
         self.proxy.link.send_replace(link);
+    }
+
+    /// Breaks the connection, and waits until the client has noticed that. So it sends nothing until the link is open.
+    pub fn disconnect(&self) {
+        let connections = self.proxy.accepted_connections();
+        self.set_link(Link::Reset);
+        wait_until("the client tries to connect again", || {
+            self.proxy.accepted_connections() > connections
+        });
     }
 
     /// Starts a call, and waits until its work has begun. Returns the grant of its first key.

@@ -1,5 +1,6 @@
 //! The commands that start the agent programs of the clients. `tests/client_scenarios/agent.rs` describes what an agent does.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,11 +21,11 @@ impl Language {
     /// Returns the command that starts the agent with these servers.
     pub fn agent(self, endpoints: &str) -> Command {
         let mut command = match self {
-            Self::Rust => isolated(example_path("rust_agent")),
+            Self::Rust => on_eight_cores(example_path("rust_agent")),
             Self::Python => python(&clients().join("python/tests/agent.py")),
             Self::TypeScript => node(&clients().join("typescript/test/agent.js")),
             Self::Java => java(Path::new("Agent")),
-            Self::Go => isolated(prepared("clients/go/agent")),
+            Self::Go => on_eight_cores(prepared("clients/go/agent")),
         };
         command.env("TICKETLOCK_ENDPOINT", endpoints);
         // Programs often read it from a file, with its line break.
@@ -37,10 +38,21 @@ impl Language {
 
 /// Returns the command that starts an agent of `tests/python/agents`, which uses no client library.
 pub fn api_agent(module: &str, endpoints: &str) -> Command {
-    let mut command = isolated(prepared("venv/bin/python"));
+    let mut command = on_eight_cores(prepared("venv/bin/python"));
     command.args(["-B", "-m"]).arg(format!("agents.{module}"));
     command.env("PYTHONPATH", repository().join("tests/python"));
     command.env("TICKETLOCK_ENDPOINT", endpoints);
+    command
+}
+
+/// Returns a command whose runtime acts as on a machine with eight cores, because few cores hide faults. For example,
+/// Java's `CompletableFuture` only uses the common pool with more than two. [`java`] sets an option instead.
+pub fn on_eight_cores(program: impl AsRef<OsStr>) -> Command {
+    let mut command = isolated(program);
+    // Python reads its variable from version 3.13 on. Node.js has no such setting.
+    for name in ["GOMAXPROCS", "TOKIO_WORKER_THREADS", "PYTHON_CPU_COUNT"] {
+        command.env(name, "8");
+    }
     command
 }
 
@@ -67,7 +79,7 @@ pub fn prepared(path: impl AsRef<Path>) -> PathBuf {
 /// Returns a command that runs a program with the Python client. `CLIENT_PYTHON` selects another interpreter.
 pub fn python(program: &Path) -> Command {
     let interpreter = std::env::var_os("CLIENT_PYTHON").unwrap_or_else(|| "venv/bin/python".into());
-    let mut command = isolated(prepared(interpreter));
+    let mut command = on_eight_cores(prepared(interpreter));
     command.env("PYTHONPATH", clients().join("python/src"));
     command.env("PYTHONDONTWRITEBYTECODE", "1").arg(program);
     command
@@ -83,6 +95,7 @@ pub fn node(program: &Path) -> Command {
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
     let mut command = isolated("java");
+    command.arg("-XX:ActiveProcessorCount=8");
     command.arg(format!("@{}", prepared("clients/java/options").display()));
     command.arg(program);
     command

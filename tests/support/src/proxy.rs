@@ -3,9 +3,9 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -41,7 +41,7 @@ pub struct Proxy {
 struct Shared {
     cut: Notify,
     request_bytes: AtomicUsize,
-    accepted_connections: AtomicUsize,
+    accepted_at: Mutex<Vec<Instant>>,
     ended_connections: AtomicUsize,
 }
 
@@ -68,7 +68,12 @@ impl Proxy {
 
     /// Returns the number of connections that clients have opened.
     pub fn accepted_connections(&self) -> usize {
-        self.shared.accepted_connections.load(Ordering::Relaxed)
+        self.accepted_at().len()
+    }
+
+    /// Returns the times at which clients have opened connections, in order.
+    pub fn accepted_at(&self) -> Vec<Instant> {
+        self.shared.accepted_at.lock().expect("no panic").clone()
     }
 
     /// Returns the number of connections that were closed or broken.
@@ -84,7 +89,7 @@ impl Proxy {
 
 async fn accept(listener: TcpListener, server: SocketAddr, link: watch::Receiver<Link>, shared: Arc<Shared>) {
     while let Ok((near, _)) = listener.accept().await {
-        shared.accepted_connections.fetch_add(1, Ordering::Relaxed);
+        shared.accepted_at.lock().expect("no panic").push(Instant::now());
         let (mut link, shared) = (link.clone(), Arc::clone(&shared));
         if *link.borrow() == Link::Forgotten {
             let (open, receiver) = watch::channel(Link::Open);
