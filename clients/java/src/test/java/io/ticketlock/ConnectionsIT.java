@@ -108,6 +108,7 @@ class ConnectionsIT extends WithServers {
     Server server = serve("--store file:store --listen " + before + ":0");
     String port = server.address().replaceFirst(".*:", ":");
     setAddress("new.test", before);
+    assertEquals(addresses[0], InetAddress.getByName("new.test"));
     Lock lock = connect("new.test" + port).lock("k");
 
     server.kill();

@@ -113,7 +113,7 @@ abstract class WithServers {
   }
 
   /** Completed by the first message in the log of the clients that contains the text. */
-  final Future<String> warning(String text) {
+  final CompletableFuture<String> warning(String text) {
     CompletableFuture<String> found = new CompletableFuture<>();
     Handler handler =
         new Handler() {

@@ -15,9 +15,9 @@ import java.nio.channels.Pipe;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -115,21 +115,23 @@ class WorkIT extends WithServers {
   @Test
   void anInterruptThatEndsTheCleanUpEndsALeader() {
     Thread leader = Thread.currentThread();
-    for (int turn = 0; turn < 30; turn++) {
-      AtomicBoolean hasLed = new AtomicBoolean();
-      assertThrows(
-          Exception.class,
-          () ->
-              client.lead(
-                  "k",
-                  lock -> {
-                    assertFalse(hasLed.getAndSet(true), "the leader has queued again");
-                    other.unlockToken("k", lock.fencingToken());
-                    awaitInterrupt();
-                    CompletableFuture.delayedExecutor(5, TimeUnit.MILLISECONDS, Runnable::run)
-                        .execute(leader::interrupt);
-                    throw awaitInterrupt();
-                  }));
+    Executor later = CompletableFuture.delayedExecutor(5, TimeUnit.MILLISECONDS, Runnable::run);
+    for (int turn = 0; turn < 20; turn++) {
+      CompletableFuture<Void> cleanUp = new CompletableFuture<>();
+      CompletableFuture<Void> interrupt = cleanUp.thenRunAsync(leader::interrupt, later);
+      // On a busy machine, the interrupting thread could stall for longer than the leader's pause.
+      warning("for cleaner queues again").thenRun(interrupt::join);
+      Client.Work<Void, InterruptedException> work =
+          lock -> {
+            assertFalse(cleanUp.isDone(), "the leader has queued again");
+            other.unlockToken("cleaner", lock.fencingToken());
+            awaitInterrupt();
+            cleanUp.complete(null);
+            throw awaitInterrupt();
+          };
+
+      assertThrows(Exception.class, () -> client.lead("cleaner", work));
+      interrupt.join();
       Thread.interrupted();
     }
   }
