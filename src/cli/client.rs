@@ -41,6 +41,11 @@ pub async fn connect_without_owner(server: &ServerArgs) -> anyhow::Result<Client
     connect_to_read(server, || builder_for(&server.endpoint)).await
 }
 
+/// As [`connect_without_owner`], but `wait` limits the wait for a slow lookup.
+pub async fn connect_within(server: &ServerArgs, wait: Option<Duration>) -> anyhow::Result<Client> {
+    connect_to_read(server, || builder_for(&server.endpoint).wait_for_lookups(wait)).await
+}
+
 pub async fn connect(connection: &ConnectionArgs) -> anyhow::Result<Client> {
     let owner = connection.owner.clone().unwrap_or_else(default_owner);
     let server = &connection.server;

@@ -1,9 +1,10 @@
 //! Tells operators that the server on their machine is a standby, whose socket gives them no rights over locks.
 
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use ticketlock_client::{Client, Error};
-use tokio::net::UdpSocket;
+use ticketlock_input::lookup::HostName;
 
 use super::args::connection::{ServerArgs, builder_for};
 use super::output::print_message;
@@ -41,13 +42,21 @@ async fn has_own_address(endpoint: &str) -> bool {
         return false;
     };
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    UdpSocket::bind((host, 0)).await.is_ok()
+    let Some(name) = HostName::of(host) else {
+        return UdpSocket::bind((host, 0)).is_ok();
+    };
+    // A hint is not worth the wait for a slow lookup.
+    let addresses = name.look_up().prompt_result().await.unwrap_or_default();
+    addresses
+        .into_iter()
+        .any(|address| UdpSocket::bind((address, 0)).is_ok())
 }
 
 async fn is_local_standby(server: &ServerArgs, endpoint: &str) -> Result<bool, Error> {
     let builder = builder_for(&[endpoint.to_owned()])
         .accept_standby(true)
         .connect_timeout(ANSWER_TIMEOUT)
+        .wait_for_lookups(None)
         .call_timeout(ANSWER_TIMEOUT);
     let client = server.credentials.apply_tls(builder).connect().await?;
     Ok(client.is_server_local() && client.server_info().await?.active_for.is_none())

@@ -20,13 +20,15 @@ use crate::client::runtime::Background;
 use crate::client::state::ClientState;
 use crate::clock::BootClock;
 use crate::net::connections::Connections;
-use crate::net::connector::{HTTPS, TransportOptions};
+use crate::net::connector::HTTPS;
+use crate::net::lookups::Resolver;
+use crate::net::options::TransportOptions;
 use crate::net::proxy::ProxySettings;
 use crate::net::tls::{ClientTls, Encryption};
 use crate::net::token::{ClientToken, TokenSource};
 use crate::net::token_function::TokenFunction;
 use crate::net::{environment, fallback, headers};
-use crate::platform::{Clock, Dial, OsRandom, RESOLVE, Random, Resolve};
+use crate::platform::{Clock, Dial, OsRandom, Random, Resolve};
 use crate::session::Session;
 
 /// Configures a [`Client`].
@@ -48,7 +50,7 @@ pub struct ClientBuilder {
     tls: ClientTls,
     tls_config: Option<ClientConfig>,
     token_function: Option<TokenSource>,
-    call_timeout: Duration,
+    call_timeout: Option<Duration>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     dial: Option<Dial>,
@@ -76,19 +78,21 @@ impl Default for ClientBuilder {
                 keepalive_interval: Duration::from_secs(10),
                 keepalive_timeout: Duration::from_secs(5),
                 connect_timeout: Duration::from_secs(5),
+                lookup_timeout: LOOKUP_TIMEOUT,
                 accepts_standby: false,
                 reads_as_operator: false,
                 tls: Arc::default(),
                 token: None,
                 headers: Arc::default(),
-                resolve: Some(RESOLVE),
+                resolver: Resolver::System,
+                expected_store: Arc::default(),
                 proxy: None,
                 user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             },
             tls: ClientTls::default(),
             tls_config: None,
             token_function: None,
-            call_timeout: Duration::from_secs(5),
+            call_timeout: None,
             clock: Arc::new(BootClock),
             random: Arc::new(OsRandom),
             dial: None,
@@ -228,10 +232,22 @@ impl ClientBuilder {
     }
 
     /// Limits the time to find a server. It is divided among the endpoints. A server that accepts the connection but
-    /// does not respond counts as down. Default: 5 s.
+    /// does not respond counts as down. Default: 5 s, or up to 13 s if the lookup of a host name is slow.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.transport.connect_timeout = timeout;
+        self.transport.lookup_timeout = timeout;
+        self
+    }
+
+    /// Waits for slow lookups as by default, despite an earlier [`connect_timeout`](Self::connect_timeout), but not
+    /// beyond `limit`. The command `ticketlock` has timeouts that its user has not stated.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wait_for_lookups(mut self, limit: Option<Duration>) -> Self {
+        self.transport.lookup_timeout = limit
+            .unwrap_or(LOOKUP_TIMEOUT)
+            .clamp(LOOKUP_TIMEOUT_MIN, LOOKUP_TIMEOUT);
         self
     }
 
@@ -258,10 +274,10 @@ impl ClientBuilder {
         self
     }
 
-    /// Limits the time of each call that does not wait in a queue. Default: 5 s.
+    /// Limits the time of each call that does not wait in a queue. Default: 5 s, without the wait for a slow lookup.
     #[must_use]
     pub fn call_timeout(mut self, timeout: Duration) -> Self {
-        self.call_timeout = timeout;
+        self.call_timeout = Some(timeout);
         self
     }
 
@@ -320,7 +336,15 @@ impl ClientBuilder {
     #[must_use]
     pub fn dial(mut self, dial: Dial) -> Self {
         self.dial = Some(dial);
-        self.transport.resolve = None;
+        self.transport.resolver = Resolver::Dial;
+        self
+    }
+
+    /// As [`dial`](Self::dial), but the client looks up host names, and the function receives addresses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial_addresses(mut self, dial: Dial) -> Self {
+        self.dial = Some(dial);
         self
     }
 
@@ -328,7 +352,7 @@ impl ClientBuilder {
     #[doc(hidden)]
     #[must_use]
     pub fn resolve(mut self, resolve: Resolve) -> Self {
-        self.transport.resolve = Some(resolve);
+        self.transport.resolver = Resolver::Function(resolve);
         self
     }
 
@@ -418,7 +442,8 @@ impl ClientBuilder {
                 random: self.random,
                 transport: self.transport,
                 dial: self.dial,
-                call_timeout: self.call_timeout,
+                call_timeout: self.call_timeout.unwrap_or(CALL_TIMEOUT),
+                is_call_timeout_stated: self.call_timeout.is_some(),
                 unfinished_unlocks: watch::Sender::new(0),
                 closing: Arc::default(),
                 last_attach_number: AtomicU64::new(0),
@@ -485,6 +510,11 @@ async fn connect_with_retries(
     connections
 }
 
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Suffices for the names of a standby and of the active server, if a DNS server that is down delays each by 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(13);
+/// Suffices for a distant DNS server that works.
+const LOOKUP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The pause between two attempts to connect.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The server's limit for the length of an owner name.

@@ -12,7 +12,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::Error;
 use crate::net::connections::Connections;
-use crate::net::connector::TransportOptions;
+use crate::net::options::TransportOptions;
 use crate::platform::Dial;
 
 /// Bound: the threads of all clients in a process. Further clients share them.

@@ -13,7 +13,7 @@ use crate::client::runtime::Background;
 use crate::error::NO_RESPONSE;
 use crate::net::channel::Channel;
 use crate::net::connections::{Connections, CountedChannel};
-use crate::net::connector::TransportOptions;
+use crate::net::options::TransportOptions;
 use crate::platform::{Clock, Dial, Random};
 use crate::session::Session;
 use crate::work::signal::Signal;
@@ -28,6 +28,8 @@ pub(crate) struct ClientState {
     pub transport: TransportOptions,
     pub dial: Option<Dial>,
     pub call_timeout: Duration,
+    /// True if the application has set `call_timeout`. It then also limits the wait for a lookup.
+    pub is_call_timeout_stated: bool,
     /// The number of unlocks that are not finished yet. [`Client::flush`] waits until it is zero.
     pub unfinished_unlocks: watch::Sender<usize>,
     /// Tells the runs to stop. Each follows this signal, and [`Client::close`] waits until none is left.
@@ -59,6 +61,7 @@ impl ClientState {
             transport: self.transport.clone(),
             dial: self.dial.clone(),
             call_timeout: self.call_timeout,
+            is_call_timeout_stated: self.is_call_timeout_stated,
             unfinished_unlocks: watch::Sender::new(0),
             closing: Arc::default(),
             unused_request_ids: Mutex::new(Vec::new()),
@@ -103,7 +106,7 @@ impl ClientState {
         Q: Clone + Send,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        self.connections.find_first_server().await?;
+        self.limit_lookup(self.connections.find_first_server()).await?;
         let mut retries = 0;
         loop {
             let (channel, generation) = self.connections.unary_channel()?;
@@ -117,10 +120,23 @@ impl ClientState {
 
             // If the search for a server fails, return the error of the call, because the server may have processed the
             // request.
-            let retry = self.connections.prepare_retry(&error, generation, &mut retries).await;
-            if !matches!(retry, Ok(true)) {
+            let retry = self.connections.prepare_retry(&error, generation, &mut retries);
+            if !matches!(self.limit_lookup(retry).await, Ok(true)) {
                 return Err(error);
             }
+        }
+    }
+
+    /// Runs a search for a server. Fails if it still waits for a lookup at the end of a stated call timeout.
+    async fn limit_lookup<T>(&self, search: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let late_lookup = async {
+            tokio::time::sleep(self.call_timeout).await;
+            self.connections.unfinished_lookup()
+        };
+        tokio::select! {
+            biased;
+            found = search => found,
+            Some(lookup) = late_lookup, if self.is_call_timeout_stated => Err(Error::no_answer(lookup.to_string())),
         }
     }
 

@@ -434,7 +434,15 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
         None => (limit, ANSWER_TIMEOUT),
     };
     // Boxed, because the future of each lock would otherwise have room for it.
-    let timeout = Box::pin(inner.background.timer(limit.saturating_add(answer_timeout)));
+    let timeout = Box::pin(async {
+        inner.background.timer(limit.saturating_add(answer_timeout)).await;
+        // A slow lookup does not count against the default time to find a server.
+        if wait.is_zero() && inner.connections.was_delayed() {
+            let stated = handle.options.timeout.unwrap_or(Duration::MAX);
+            let extended = inner.transport.lookup_timeout.min(stated);
+            inner.background.timer(extended.saturating_sub(limit)).await;
+        }
+    });
     tokio::select! {
         biased;
         answer = handle.status.grant() => answer,
@@ -455,6 +463,9 @@ fn timeout_error(handle: &LockHandle, limit: Duration) -> Error {
             reason: RefusedReason::WaitTimeout,
             obstacle: None,
         },
-        None => Error::no_answer(format!("{} did not respond within {limit:.1?}", connections.url())),
+        None => match connections.unfinished_lookup() {
+            Some(lookup) => Error::no_answer(lookup.to_string()),
+            None => Error::no_answer(format!("{} did not respond within {limit:.1?}", connections.url())),
+        },
     }
 }

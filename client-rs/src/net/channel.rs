@@ -18,7 +18,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::{Code, Status, Streaming, transport};
 
-use crate::net::connector::TransportOptions;
+use crate::net::options::TransportOptions;
 use crate::net::token::TokenSource;
 use crate::net::token_function::TokenFunctionError;
 

@@ -5,19 +5,23 @@
 //! ready.
 
 use std::collections::VecDeque;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use ticketlock_input::lookup::LookupError;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::lock_service_client::LockServiceClient;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{ConnectFailure, Error};
 use crate::net::channel::Channel;
-use crate::net::connector::{HTTPS, KnownServer, TransportOptions, server, servers};
+use crate::net::connector::{HTTPS, KnownServer, server, servers};
+use crate::net::lookups::Lookups;
+use crate::net::options::TransportOptions;
 use crate::net::probe::{ASK_NEXT_AFTER, Answer, Problem, TRY_OTHER_WAY_AFTER, probe, probe_addresses};
 use crate::platform::Dial;
 
@@ -60,6 +64,10 @@ struct ConnectionsState {
     /// True for a short time after a failed search. Until then, other callers get the same error, because many calls
     /// that are repeated would otherwise cause as many searches.
     is_pausing: bool,
+    /// The lookups of the latest round of probes, until a server is found.
+    lookups: Option<Arc<Lookups>>,
+    /// A slow lookup has delayed the latest search.
+    was_delayed: bool,
     store: Option<KnownStore>,
     /// The current server has version 0.1.
     is_first_release: bool,
@@ -130,6 +138,14 @@ impl Search {
         ASK_NEXT_AFTER
     }
 
+    fn give_up_unanswered(&mut self, lookups: &Lookups) {
+        for index in std::mem::take(&mut self.unanswered) {
+            if let Some(server) = self.servers.get(index) {
+                self.add_failure(index, Problem::timeout(server, lookups));
+            }
+        }
+    }
+
     /// Records why the server with this index cannot be used.
     fn add_failure(&mut self, index: usize, problem: Problem) {
         if let Some(server) = self.servers.get(index) {
@@ -162,6 +178,7 @@ impl ConnectionsState {
             return Err(message);
         }
 
+        server.transport.expected_store.set(info.store_id.clone());
         self.store = Some(KnownStore { id: info.store_id, url });
         self.is_first_release = info.version.starts_with("0.1.");
         self.is_local = !info.admin_socket.is_empty();
@@ -178,6 +195,7 @@ impl ConnectionsState {
         self.index = index;
         self.generation += 1;
         self.finish_search(None);
+        self.lookups = None;
         self.channels = vec![CountedChannel::new(channel)];
         Ok(())
     }
@@ -202,13 +220,17 @@ impl Connections {
 
     /// Checks the endpoints. There is no channel until a search has found a server.
     pub(crate) fn new(urls: &[String], transport: &TransportOptions, dial: Option<Dial>) -> Result<Self, Error> {
+        let transport = TransportOptions {
+            expected_store: Arc::default(),
+            ..transport.clone()
+        };
         let state = ConnectionsState {
-            servers: servers(urls, transport, dial.as_ref())?,
+            servers: servers(urls, &transport, dial.as_ref())?,
             ..ConnectionsState::default()
         };
         Ok(Self {
             dial,
-            transport: transport.clone(),
+            transport,
             state: Mutex::new(state),
             search_lock: tokio::sync::Mutex::default(),
         })
@@ -335,49 +357,78 @@ impl Connections {
 
     /// Searches for the active server, starting with the endpoint of index `from`. If there are only standby servers,
     /// one of them is about to take over, so this repeats the search. Takes at most the connect timeout.
+    ///
+    /// It also repeats the search while a lookup is slow. The lookup timeout is the limit then.
     async fn find_server(&self, from: usize) -> Result<(), Error> {
         let mut deadline = pin!(sleep(self.transport.connect_timeout));
+        let mut lookup_deadline = pin!(sleep(self.transport.lookup_timeout));
+        let mut was_delayed = false;
         let mut failures = Vec::new();
         loop {
             let mut search = Search::new(&self.state(), from);
-            let is_in_time = tokio::select! {
+            let lookups = self.start_lookups(&search.servers);
+            self.state().lookups = Some(Arc::clone(&lookups));
+            self.state().was_delayed = was_delayed;
+            let end_of_delay = async {
+                lookup_deadline.as_mut().await;
+                if !was_delayed && !lookups.has_slow() {
+                    pending::<()>().await;
+                }
+            };
+            let is_complete = tokio::select! {
                 biased;
-                is_found = self.ask_servers(&mut search) => {
+                is_found = self.ask_servers(&mut search, &lookups) => {
                     if is_found {
                         return Ok(());
                     }
                     true
                 }
+                () = lookups.late_result() => false,
                 () = &mut deadline => false,
+                () = end_of_delay => false,
             };
 
-            for index in std::mem::take(&mut search.unanswered) {
-                search.add_failure(index, Problem::retryable("no answer in time".to_owned()));
-            }
-            // A round that the deadline has cut short says less than the one before.
-            if is_in_time || failures.is_empty() {
+            search.give_up_unanswered(&lookups);
+            // A round that was cut short says less than the one before, unless that lacked an address.
+            if is_complete || failures.is_empty() || was_delayed {
                 failures = search.failures;
             }
             let error = Error::Connect(failures.clone());
             self.state().finish_search(Some(error.clone()));
 
-            if !is_in_time || !search.has_standby {
+            let should_repeat = if lookups.has_slow() {
+                was_delayed = true;
+                deadline.set(sleep(self.transport.connect_timeout));
+                true
+            } else {
+                is_complete && search.has_standby
+            };
+            let is_too_late = was_delayed && lookup_deadline.as_mut().now_or_never().is_some();
+            if !should_repeat || is_too_late {
                 return Err(error);
             }
             sleep(SEARCH_PAUSE).await;
         }
     }
 
+    fn start_lookups(&self, servers: &[KnownServer]) -> Arc<Lookups> {
+        let lookups = Lookups::new(self.transport.resolver);
+        for name in servers.iter().filter_map(KnownServer::name) {
+            lookups.prepare(name);
+        }
+        Arc::new(lookups)
+    }
+
     /// Asks the endpoints until one belongs to the active server. If an endpoint does not answer soon, the next one is
     /// asked, too.
-    async fn ask_servers(&self, search: &mut Search) -> bool {
+    async fn ask_servers(&self, search: &mut Search, lookups: &Lookups) -> bool {
         let mut probes = FuturesUnordered::new();
         loop {
             if let Some(index) = search.unasked.pop_front()
                 && let Some(server) = search.servers.get(index).cloned()
             {
                 search.unanswered.push(index);
-                probes.push(async move { (index, probe(&server, &self.transport).await) });
+                probes.push(async move { (index, probe(&server, lookups, &self.transport).await) });
             }
 
             let (index, answer) = match timeout(search.patience(), probes.next()).await {
@@ -394,6 +445,7 @@ impl Connections {
                     if let Some(known) = &mut self.state().store
                         && known.url == server.url
                     {
+                        self.expect_store(info.store_id.clone());
                         known.id = info.store_id;
                     }
                     self.on_standby(search, index, &info.active_server);
@@ -476,8 +528,7 @@ impl Connections {
         };
 
         let address = servers.get(current).and_then(KnownServer::address);
-        // A server only has an address of its own if its host name has several.
-        let has_other_addresses = address.is_some();
+        let has_other_addresses = servers.get(current).is_some_and(|server| server.has_other_addresses);
         // A proxy hides the addresses.
         let uses_proxy = servers.get(current).is_some_and(|server| server.proxy().is_some());
         let has_other_servers = servers.len() > 1 || has_other_addresses || uses_proxy;
@@ -495,13 +546,14 @@ impl Connections {
             return false;
         }
 
+        let lookups = &Lookups::new(self.transport.resolver);
         let mut ways = Vec::new();
         for (index, server) in servers.into_iter().enumerate() {
             ways.extend(server.by_other_way().map(|other| (index, other)));
             ways.push((index, server));
         }
         let probes = ways.into_iter().map(|(index, server)| async move {
-            let answer = probe_addresses(&server, &self.transport).await;
+            let answer = probe_addresses(&server, lookups, &self.transport).await;
             (index, server, answer)
         });
         let mut probes: FuturesUnordered<_> = probes.collect();
@@ -550,6 +602,26 @@ impl Connections {
         self.state().is_local
     }
 
+    /// Notes the store that a server has shown. A remembered address has to show the same one.
+    pub(crate) fn expect_store(&self, id: Vec<u8>) {
+        self.transport.expected_store.set(id);
+    }
+
+    /// Describes a lookup that the search for a server still waits for.
+    pub(crate) fn unfinished_lookup(&self) -> Option<LookupError> {
+        let state = self.state();
+        let lookups = state.lookups.as_ref()?;
+        state
+            .servers
+            .iter()
+            .find_map(|server| lookups.unfinished(server.name()?))
+    }
+
+    /// Returns true if a slow lookup has delayed the latest search for a server.
+    pub(crate) fn was_delayed(&self) -> bool {
+        self.state().was_delayed
+    }
+
     /// Records why a stream could not be opened, or that this has succeeded.
     pub(crate) fn set_error(&self, error: Option<Error>) {
         self.state().last_error = error;
@@ -577,6 +649,7 @@ impl Connections {
     /// Replaces the endpoints. If the current server is not among the new ones, its connections are closed.
     pub(crate) fn set_urls(&self, urls: &[String]) -> Result<(), Error> {
         let mut servers = servers(urls, &self.transport, self.dial.as_ref())?;
+        self.start_lookups(&servers);
 
         let mut state = self.state();
         let before = state.servers.get(state.index).cloned();
@@ -591,6 +664,7 @@ impl Connections {
             state.index = 0;
             // The user has chosen other servers on purpose, so they may have another store.
             state.store = None;
+            self.expect_store(Vec::new());
             state.channels = match servers.first() {
                 Some(server) => vec![self.lazy_channel(server)],
                 None => Vec::new(),

@@ -5,53 +5,28 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use ticketlock_input::lookup::HostName;
 use ticketlock_proto::task_group::TaskGroup;
 use tokio::sync::watch;
 use tonic::codegen::Service;
-use tonic::codegen::http::HeaderMap;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::error::Error;
-use crate::net::proxy::{ProxyRoute, ProxySettings};
+use crate::net::options::TransportOptions;
+use crate::net::probe::confirm_address;
+use crate::net::proxy::ProxyRoute;
 use crate::net::server_io::ServerIo;
 use crate::net::stream_limit::StreamLimit;
 use crate::net::tls::Encryption;
-use crate::net::token::TokenSource;
-use crate::platform::{Dial, Io, Resolve};
+use crate::platform::{Dial, Io};
 
 /// The HTTP/2 stack limits small unread frames. This limit grows with the window, and is never reached with this size.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// The start of the URL of an encrypted endpoint.
 pub(crate) const HTTPS: &str = "https://";
-
-/// Timeouts and keepalive settings of the connections.
-#[derive(Clone)]
-pub(crate) struct TransportOptions {
-    /// A connection that is silent for this long is pinged.
-    pub keepalive_interval: Duration,
-    /// The connection is closed if a ping is not answered within this time.
-    pub keepalive_timeout: Duration,
-    /// Limits each attempt to connect.
-    pub connect_timeout: Duration,
-    /// True to use a server even if it is a standby.
-    pub accepts_standby: bool,
-    /// True to use the socket for operators for queries that the port would refuse.
-    pub reads_as_operator: bool,
-    /// Used for endpoints that start with `https`.
-    pub tls: Arc<Encryption>,
-    pub token: Option<TokenSource>,
-    /// The further headers of the application.
-    pub headers: Arc<HeaderMap>,
-    /// `None` leaves host names to the function that opens connections.
-    pub resolve: Option<Resolve>,
-    pub proxy: Option<Arc<ProxySettings>>,
-    /// Sent with all calls, and to the proxy.
-    pub user_agent: String,
-}
 
 impl TransportOptions {
     /// Returns the connector for an endpoint.
@@ -79,34 +54,35 @@ pub(crate) struct KnownServer {
     pub url: String,
     endpoint: Endpoint,
     connector: Connector,
+    pub transport: Arc<TransportOptions>,
+    /// The host name of the endpoint, if the client looks it up.
+    name: Option<Arc<HostName>>,
+    /// True if the name had several addresses when the one in use was chosen.
+    pub has_other_addresses: bool,
 }
 
 impl KnownServer {
+    /// The name that a connection needs an address for. A proxy resolves that of the endpoint itself.
+    pub(crate) fn name(&self) -> Option<&Arc<HostName>> {
+        match self.proxy() {
+            Some(proxy) => proxy.name.as_ref(),
+            None => self.name.as_ref(),
+        }
+    }
+
     /// Returns this server once for each address of its host name, beginning with the one in use. Each can be another
     /// process.
-    pub(crate) async fn for_each_address(&self, resolve: Option<Resolve>) -> Vec<Self> {
-        let host = self.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
-        let mut addresses = match resolve {
-            // The proxy resolves the name itself.
-            _ if self.proxy().is_some() => Vec::new(),
-            Some(resolve) if host.parse::<IpAddr>().is_err() => resolve(host.to_owned()).await,
-            _ => Vec::new(),
-        };
+    pub(crate) fn for_each_address(&self, mut addresses: Vec<IpAddr>) -> Vec<Self> {
         addresses.dedup();
         // `false` sorts first, so this moves the address in use to the front.
         addresses.sort_by_key(|address| Some(*address) != self.address());
-        let with_address = |address| {
+        let with_address = |address: &IpAddr| {
             let mut server = self.clone();
-            server.connector.address = address;
+            server.connector.address = Some(*address);
+            server.has_other_addresses = addresses.len() > 1;
             server
         };
-        if addresses.len() < 2 {
-            return vec![with_address(None)];
-        }
-        addresses
-            .into_iter()
-            .map(|address| with_address(Some(address)))
-            .collect()
+        addresses.iter().map(with_address).collect()
     }
 
     /// The proxy through which the connections go.
@@ -120,6 +96,7 @@ impl KnownServer {
         let mut server = self.clone();
         server.connector.uses_proxy = !self.connector.uses_proxy;
         server.connector.address = None;
+        server.has_other_addresses = false;
         Some(server)
     }
 
@@ -128,7 +105,7 @@ impl KnownServer {
         self.connector.tls.is_none() && !is_local(self.endpoint.uri())
     }
 
-    /// The address in use, if the host name has several.
+    /// The address in use, if the client has looked it up.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.connector.address
     }
@@ -138,12 +115,21 @@ impl KnownServer {
         self.connector.stream_limit.get()
     }
 
+    /// Connects to the address in use, which the caller has to check.
     pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
-        self.new_endpoint().connect_with_connector(self.connector.clone()).await
+        let connector = ChannelConnector {
+            server: self.clone(),
+            is_address_checked: true,
+        };
+        self.new_endpoint().connect_with_connector(connector).await
     }
 
     pub(crate) fn connect_lazily(&self) -> Channel {
-        self.new_endpoint().connect_with_connector_lazy(self.connector.clone())
+        let connector = ChannelConnector {
+            server: self.clone(),
+            is_address_checked: false,
+        };
+        self.new_endpoint().connect_with_connector_lazy(connector)
     }
 
     /// Returns the endpoint for a new channel, with an executor that runs all background work of that channel in one
@@ -202,6 +188,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
     }
 
     let connector = transport.connector(url, uri, dial);
+    let name = transport.resolver.name_of(uri.host().unwrap_or_default());
     let endpoint = endpoint
         .user_agent(transport.user_agent.as_str())
         .map_err(|error| Error::Argument(error.to_string()))?
@@ -218,6 +205,9 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         url: if may_contain_secrets { shown } else { url.to_owned() },
         endpoint,
         connector,
+        transport: Arc::new(transport.clone()),
+        name,
+        has_other_addresses: false,
     })
 }
 
@@ -256,7 +246,41 @@ async fn connect_tcp(host: String, port: u16) -> io::Result<Box<dyn Io>> {
     Ok(Box::new(stream.into_inner()))
 }
 
-/// Lets a channel open its connections with a [`Dial`], and encrypts them.
+/// Opens the connections of one channel. A channel reconnects by itself and then sends its calls at once, so this first
+/// makes sure that the address has not passed to another store.
+struct ChannelConnector {
+    server: KnownServer,
+    /// Only applies to the next connection.
+    is_address_checked: bool,
+}
+
+impl Service<Uri> for ChannelConnector {
+    type Response = TokioIo<ServerIo>;
+    type Error = io::Error;
+    type Future = Connecting;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Connecting {
+        let is_address_checked = std::mem::take(&mut self.is_address_checked);
+        if is_address_checked || self.server.name().is_none() {
+            return self.server.connector.connect(&uri);
+        }
+
+        let server = self.server.clone();
+        Box::pin(async move {
+            let confirmed = confirm_address(&server, &server.transport).await;
+            let confirmed = confirmed.map_err(|problem| io::Error::other(problem.message))?;
+            confirmed.connector.connect(&uri).await
+        })
+    }
+}
+
+type Connecting = Pin<Box<dyn Future<Output = io::Result<TokioIo<ServerIo>>> + Send>>;
+
+/// Opens connections with a [`Dial`], and encrypts them.
 #[derive(Clone)]
 pub(crate) struct Connector {
     dial: Dial,
@@ -265,7 +289,7 @@ pub(crate) struct Connector {
     /// False if the connections bypass that proxy.
     uses_proxy: bool,
     tls: Option<Arc<Encryption>>,
-    /// Set if the host name has several addresses: the one to which all connections go.
+    /// Replaces the host name, or the name of the proxy if that is in use.
     address: Option<IpAddr>,
     stream_limit: StreamLimit,
     /// Each message closes all connections.
@@ -276,24 +300,13 @@ impl Connector {
     fn proxy_in_use(&self) -> Option<&Arc<ProxyRoute>> {
         self.proxy_route.as_ref().filter(|_| self.uses_proxy)
     }
-}
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<ServerIo>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
+    fn connect(&self, uri: &Uri) -> Connecting {
         let host = uri.host().unwrap_or_default().to_owned();
-        let address = match self.address {
-            Some(IpAddr::V4(address)) => address.to_string(),
-            Some(IpAddr::V6(address)) => format!("[{address}]"),
-            None => host.clone(),
-        };
+        let address = self.address.map(|address| match address {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("[{address}]"),
+        });
         let port = uri.port_u16().unwrap_or(80);
 
         let dial = Arc::clone(&self.dial);
@@ -303,8 +316,8 @@ impl Service<Uri> for Connector {
         let mut closing = self.closing.subscribe();
         Box::pin(async move {
             let dialed = match proxy_route {
-                Some(route) => route.connect(&dial).await?,
-                None => dial(address, port).await?,
+                Some(route) => route.connect(&dial, address).await?,
+                None => dial(address.unwrap_or_else(|| host.clone()), port).await?,
             };
 
             let io = match tls {
@@ -339,7 +352,7 @@ mod tests {
     #[tokio::test]
     async fn closing_ends_the_wait_for_a_silent_server() {
         for tls in [None, Some(Arc::default())] {
-            let mut connector = Connector {
+            let connector = Connector {
                 dial: Arc::new(|_, _| Box::pin(dial_silent_server())),
                 proxy_route: None,
                 uses_proxy: false,
@@ -348,7 +361,7 @@ mod tests {
                 stream_limit: StreamLimit::unknown(),
                 closing: Arc::new(watch::Sender::new(())),
             };
-            let connecting = connector.call(Uri::from_static("http://localhost:1"));
+            let connecting = connector.connect(&Uri::from_static("http://localhost:1"));
             let mut reading = Box::pin(async { connecting.await?.into_inner().read_u8().await });
             assert!(reading.as_mut().now_or_never().is_none());
 

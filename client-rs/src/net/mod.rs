@@ -10,6 +10,8 @@ pub(crate) mod connector;
 pub(crate) mod environment;
 pub(crate) mod fallback;
 pub(crate) mod headers;
+pub(crate) mod lookups;
+pub(crate) mod options;
 pub(crate) mod probe;
 pub(crate) mod proxy;
 mod server_io;

@@ -11,7 +11,9 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::error::Error;
 use crate::net::channel::Channel;
-use crate::net::connector::{HTTPS, KnownServer, TransportOptions, root_cause};
+use crate::net::connector::{HTTPS, KnownServer, root_cause};
+use crate::net::lookups::{Addresses, Lookups};
+use crate::net::options::TransportOptions;
 use crate::net::proxy::ProxyRoute;
 use crate::net::token_function::TokenFunctionError;
 
@@ -43,6 +45,14 @@ impl Problem {
         }
     }
 
+    /// The server has not answered in time.
+    pub(crate) fn timeout(server: &KnownServer, lookups: &Lookups) -> Self {
+        match server.name().and_then(|name| lookups.unfinished(name)) {
+            Some(lookup) => Self::retryable(lookup.to_string()),
+            None => Self::retryable("no answer in time".to_owned()),
+        }
+    }
+
     fn join(problems: Vec<Self>, separator: &str) -> Self {
         let is_retryable = problems.iter().all(|problem| problem.is_retryable);
         let messages: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
@@ -57,9 +67,13 @@ impl Problem {
 ///
 /// If a proxy applies, this tries the ways with and without it, beginning with the one in use. Only the answer of a
 /// server proves a way, because a proxy can also accept a tunnel and then close it, or inspect TLS.
-pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
+pub(crate) async fn probe(
+    server: &KnownServer,
+    lookups: &Lookups,
+    transport: &TransportOptions,
+) -> Result<Answer, Problem> {
     let Some(other) = server.by_other_way() else {
-        return probe_addresses(server, transport).await;
+        return probe_addresses(server, lookups, transport).await;
     };
     // The second way needs a part of a short connect timeout.
     let patience = TRY_OTHER_WAY_AFTER.min(transport.connect_timeout / 2);
@@ -73,19 +87,24 @@ pub(crate) async fn probe(server: &KnownServer, transport: &TransportOptions) ->
         None => first_limit - patience,
     };
     let probes = vec![
-        probe_way(server, transport, first_limit),
-        probe_way(&other, transport, second_limit),
+        probe_way(server, lookups, transport, first_limit),
+        probe_way(&other, lookups, transport, second_limit),
     ];
     let found = first_active(probes, patience, transport).await;
     found.map_err(|problems| Problem::join(problems, "; "))
 }
 
 /// Asks an endpoint either through the proxy or directly. A problem names the way.
-async fn probe_way(way: &KnownServer, transport: &TransportOptions, limit: Duration) -> Result<Answer, Problem> {
-    let mut problem = match timeout(limit, probe_addresses(way, transport)).await {
+async fn probe_way(
+    way: &KnownServer,
+    lookups: &Lookups,
+    transport: &TransportOptions,
+    limit: Duration,
+) -> Result<Answer, Problem> {
+    let mut problem = match timeout(limit, probe_addresses(way, lookups, transport)).await {
         Ok(Ok(answer)) => return Ok(answer),
         Ok(Err(problem)) => problem,
-        Err(_) => Problem::retryable("no answer in time".to_owned()),
+        Err(_) => Problem::timeout(way, lookups),
     };
     let name = way.proxy().map_or_else(|| "directly".to_owned(), ProxyRoute::describe);
     problem.message = format!("{name}: {}", problem.message);
@@ -94,9 +113,57 @@ async fn probe_way(way: &KnownServer, transport: &TransportOptions, limit: Durat
 
 /// Asks the addresses of an endpoint until one belongs to the active server. Otherwise, returns the answer of a
 /// standby.
-pub(crate) async fn probe_addresses(server: &KnownServer, transport: &TransportOptions) -> Result<Answer, Problem> {
-    let addresses = server.for_each_address(transport.resolve).await;
-    let probes = addresses.into_iter().map(|server| probe_address(server, transport));
+pub(crate) async fn probe_addresses(
+    server: &KnownServer,
+    lookups: &Lookups,
+    transport: &TransportOptions,
+) -> Result<Answer, Problem> {
+    let Some(name) = server.name() else {
+        return probe_address(server.clone(), transport).await;
+    };
+    let (remembered, reason) = match lookups.addresses(name).await {
+        Addresses::Fresh(addresses) => return probe_each(server.for_each_address(addresses), None, transport).await,
+        Addresses::Remembered(addresses, reason) => (addresses, reason),
+    };
+
+    let store_id = transport.expected_store.get();
+    if remembered.is_empty() || store_id.is_empty() {
+        return Err(Problem::retryable(reason.to_string()));
+    }
+    let found = probe_each(server.for_each_address(remembered), Some(&store_id), transport).await;
+    // Even a refusal is temporary, because it can come from another server.
+    found.map_err(|problem| Problem::retryable(format!("{reason}; at its last address: {}", problem.message)))
+}
+
+/// Returns the server with an address that a further connection may use.
+pub(crate) async fn confirm_address(
+    server: &KnownServer,
+    transport: &TransportOptions,
+) -> Result<KnownServer, Problem> {
+    let lookups = Lookups::new(transport.resolver);
+    if let (Some(name), Some(address)) = (server.name(), server.address())
+        && let Addresses::Fresh(addresses) = lookups.addresses(name).await
+        && addresses.contains(&address)
+    {
+        return Ok(server.clone());
+    }
+    Ok(probe_addresses(server, &lookups, transport).await?.server)
+}
+
+/// Asks a server at each of its addresses. With `store_id`, an answer from another store is a failure, so that not even
+/// its referral is followed.
+async fn probe_each(
+    addresses: Vec<KnownServer>,
+    store_id: Option<&[u8]>,
+    transport: &TransportOptions,
+) -> Result<Answer, Problem> {
+    let probes = addresses.into_iter().map(|server| async move {
+        let answer = probe_address(server, transport).await?;
+        if store_id.is_some_and(|id| id != answer.info.store_id) {
+            return Err(Problem::retryable("the server uses a different store".to_owned()));
+        }
+        Ok(answer)
+    });
     let found = first_active(probes.collect(), ASK_NEXT_AFTER, transport).await;
     found.map_err(|problems| Problem::join(problems, "; at another address: "))
 }

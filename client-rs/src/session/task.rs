@@ -149,6 +149,16 @@ impl SessionTask {
         }
     }
 
+    /// Tells the connections the store of this stream, because a channel can reach a new one without a search.
+    fn report_store(&self) {
+        let store_id = self.session.shared().state.store_id.clone();
+        if !store_id.is_empty()
+            && let Some(inner) = self.inner.upgrade()
+        {
+            inner.connections.expect_store(store_id);
+        }
+    }
+
     /// Prepares the next stream, and fails the waiting requests if another stream cannot help them.
     fn on_stream_end(&self, end: StreamEnd) {
         if !end.has_received
@@ -255,8 +265,11 @@ impl SessionTask {
                         if !has_received {
                             self.on_first_response();
                         }
-                        has_received = true;
                         self.session.on_message(message);
+                        if !has_received {
+                            self.report_store();
+                        }
+                        has_received = true;
                         if !self.session.shared().state.unacked_grants.is_empty() {
                             // Let the callers run that have just received their grants. If one of them unlocks
                             // immediately, no acknowledgement is necessary.

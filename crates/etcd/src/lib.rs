@@ -4,6 +4,7 @@
 //! It does not repeat requests, because only the caller knows if that is safe. The exception is an expired authentication token.
 
 mod maintenance;
+mod member;
 mod messages;
 
 use std::collections::BTreeSet;
@@ -12,8 +13,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use member::{Cluster, Member, host_name};
 pub use messages::*;
 use prost::Message;
+use ticketlock_input::lookup::{KnownStore, LOOKUP_TIMEOUT};
+use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -72,13 +76,12 @@ pub struct Client {
 }
 
 struct ClientInner {
-    members: Vec<Channel>,
+    members: Vec<Member>,
     /// The addresses of the members, for errors.
     endpoints: Vec<String>,
-    timeout: Duration,
+    cluster: Arc<Cluster>,
     /// The number of the member that is used. The numbers start again after the last member.
     current_member: AtomicUsize,
-    user: Option<(String, String)>,
     /// The authentication token, which is sent with each request if the cluster requires authentication.
     token: Mutex<Option<MetadataValue<Ascii>>>,
 }
@@ -89,25 +92,48 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] if an endpoint is not `HOST:PORT`, or there are no endpoints.
     pub fn new(config: Config) -> Result<Self, Error> {
+        Self::build(config, None)
+    }
+
+    /// As [`new`](Self::new), but if DNS is slow or fails, the client uses a remembered address that shows this store.
+    #[doc(hidden)]
+    pub fn for_store(config: Config, store: Arc<KnownStore>) -> Result<Self, Error> {
+        Self::build(config, Some(store))
+    }
+
+    fn build(config: Config, store: Option<Arc<KnownStore>>) -> Result<Self, Error> {
         let timeout = config.response_timeout.unwrap_or(RESPONSE_TIMEOUT);
-        let mut members = Vec::new();
+        let mut endpoints = Vec::new();
         for address in &config.endpoints {
-            members.push(lazy_channel(address, config.tls.as_ref(), timeout)?);
+            endpoints.push(parse_endpoint(address, config.tls.as_ref(), timeout)?);
         }
-        if members.is_empty() {
+        if endpoints.is_empty() {
             return Err(Error::Refused("there must be at least one endpoint".to_owned()));
         }
+
+        let cluster = Arc::new(Cluster {
+            timeout,
+            user: config.user,
+            store,
+            names: endpoints.iter().filter_map(host_name).collect(),
+        });
+        let members = endpoints
+            .into_iter()
+            .map(|endpoint| Member::new(endpoint, None, &cluster));
+        Ok(Self::of_members(members.collect(), config.endpoints, cluster))
+    }
+
+    fn of_members(members: Vec<Member>, endpoints: Vec<String>, cluster: Arc<Cluster>) -> Self {
         let shared = ClientInner {
             members,
-            endpoints: config.endpoints,
-            timeout,
+            endpoints,
+            cluster,
             current_member: AtomicUsize::new(0),
-            user: config.user,
             token: Mutex::default(),
         };
-        Ok(Self {
+        Self {
             shared: Arc::new(shared),
-        })
+        }
     }
 
     /// Repeats a request until a member responds, at most once per member. The request must be safe to repeat.
@@ -120,7 +146,9 @@ impl Client {
     {
         let mut problems = BTreeSet::new();
         let mut is_unknown = false;
-        for _ in &self.shared.members {
+        let lookup_deadline = Instant::now() + LOOKUP_TIMEOUT;
+        let mut attempts = 0;
+        while attempts < self.shared.members.len() {
             match request().await {
                 // A full cluster has responded.
                 Err(error @ (Error::Unavailable(_) | Error::Unknown(_)))
@@ -131,6 +159,10 @@ impl Client {
                 }
                 result => return result,
             }
+            attempts += 1;
+            if self.has_awaited_first_lookup() && Instant::now() < lookup_deadline {
+                attempts = 0;
+            }
         }
         let problems = Vec::from_iter(problems).join("; ");
         Err(if is_unknown {
@@ -138,6 +170,12 @@ impl Client {
         } else {
             Error::Unavailable(problems)
         })
+    }
+
+    /// Returns true if the client of a store had to wait for a slow lookup, because it cannot check a remembered address yet.
+    fn has_awaited_first_lookup(&self) -> bool {
+        let store = self.shared.cluster.store.as_ref();
+        store.is_some_and(|store| store.id().is_none()) && self.shared.members.iter().any(Member::take_delay)
     }
 
     /// Executes a transaction.
@@ -195,11 +233,11 @@ impl Client {
         let mut responses = self
             .stream::<_, Lease, _>(path, || tokio_stream::once(LeaseId { id }))
             .await?;
-        let lease = with_timeout(self.shared.timeout, responses.message())
+        let lease = with_timeout(self.shared.cluster.timeout, responses.message())
             .await
             .map_err(|status| self.member_error(number, status))?;
         // Read the end of the stream. Otherwise, it would be reset, and the number of resets per connection is limited.
-        let _ = with_timeout(self.shared.timeout, responses.message()).await;
+        let _ = with_timeout(self.shared.cluster.timeout, responses.message()).await;
         let Some(lease) = lease else {
             return Err(Error::Unknown("the stream ended without a response".to_owned()));
         };
@@ -245,7 +283,7 @@ impl Client {
                     let request = with_token(message.clone(), token);
                     let codec = ProstCodec::<I, O>::default();
                     let call = member.unary(request, PathAndQuery::from_static(path), codec);
-                    with_timeout(self.shared.timeout, call).await
+                    with_timeout(self.shared.cluster.timeout, call).await
                 }
                 Err(status) => Err(status),
             };
@@ -271,7 +309,7 @@ impl Client {
                     let request = with_token(requests(), token);
                     let codec = ProstCodec::<I, O>::default();
                     let call = member.streaming(request, PathAndQuery::from_static(path), codec);
-                    with_timeout(self.shared.timeout, call).await
+                    with_timeout(self.shared.cluster.timeout, call).await
                 }
                 Err(status) => Err(status),
             };
@@ -286,8 +324,8 @@ impl Client {
         let Some(member) = self.shared.members.get(number % self.shared.members.len()) else {
             return Err(Status::unavailable("there must be at least one endpoint"));
         };
-        let mut grpc = Grpc::new(member.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        with_timeout(self.shared.timeout, async {
+        let mut grpc = Grpc::new(member.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        with_timeout(self.shared.cluster.timeout, async {
             grpc.ready()
                 .await
                 .map_err(|error| Status::unavailable(error_with_causes(&error)))
@@ -315,7 +353,7 @@ impl Client {
         ];
         let needs_token =
             status.code() == Code::Unauthenticated || texts.iter().any(|text| status.message().contains(text));
-        if needs_token && self.shared.user.is_some() && !*is_retry {
+        if needs_token && self.shared.cluster.user.is_some() && !*is_retry {
             *is_retry = true;
             self.set_token(None);
             return None;
@@ -348,7 +386,7 @@ impl Client {
 
     /// Returns the authentication token, and requests a new one if necessary.
     async fn token(&self) -> Result<Option<MetadataValue<Ascii>>, Error> {
-        let Some((name, password)) = self.shared.user.clone() else {
+        let Some((name, password)) = self.shared.cluster.user.clone() else {
             return Ok(None);
         };
         let known = self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -363,7 +401,12 @@ impl Client {
             .member(number)
             .await
             .map_err(|status| self.member_error(number, status))?;
-        let token = match with_timeout(self.shared.timeout, member.unary(Request::new(request), path, codec)).await {
+        let token = match with_timeout(
+            self.shared.cluster.timeout,
+            member.unary(Request::new(request), path, codec),
+        )
+        .await
+        {
             Ok(response) => response.into_inner().token.parse().ok(),
             Err(status) if status.message().contains("authentication is not enabled") => None,
             Err(status) => return Err(self.member_error(number, status)),
@@ -377,8 +420,8 @@ impl Client {
     }
 }
 
-/// Checks the address of a member, and returns a channel that connects when it is first used.
-fn lazy_channel(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result<Channel, Error> {
+/// Checks the address of a member, and applies the settings.
+fn parse_endpoint(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result<Endpoint, Error> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     if address.starts_with("https://") && tls.is_none() {
         return Err(Error::Refused(
@@ -406,11 +449,9 @@ fn lazy_channel(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result<C
             .tls_config(roots)
             .map_err(|error| Error::Refused(error_with_causes(&error)))?;
     }
-    let endpoint = endpoint
-        .connect_timeout(timeout)
+    Ok(endpoint
         .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(timeout);
-    Ok(endpoint.connect_lazy())
+        .keep_alive_timeout(timeout))
 }
 
 fn with_token<T>(message: T, token: Option<MetadataValue<Ascii>>) -> Request<T> {

@@ -5,6 +5,9 @@
 
 #![warn(missing_docs)]
 
+#[cfg(feature = "lookup")]
+#[doc(hidden)]
+pub mod lookup;
 #[cfg(feature = "pem")]
 pub mod pem;
 mod secrets;

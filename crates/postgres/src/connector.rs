@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use ticketlock_input::lookup::{KnownStore, Lookup, RememberedAddress};
 use ticketlock_input::read_password;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config};
@@ -40,6 +41,17 @@ pub struct Connection {
     /// Notices and notifications, except those of the login. A notice arrives before the result of its statement. Read them, or close
     /// the receiver.
     pub messages: mpsc::UnboundedReceiver<AsyncMessage>,
+    /// Set if the connection was opened without an answer from DNS.
+    remembered: Option<RememberedAddress>,
+}
+
+impl Connection {
+    /// Returns false if the connection is closed, or if its host name has turned out to lead elsewhere.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        !self.client.is_closed() && !self.remembered.as_ref().is_some_and(RememberedAddress::is_outdated)
+    }
 }
 
 impl Connector {
@@ -128,10 +140,30 @@ impl Connector {
     /// # Errors
     /// If each host has failed, or has not responded within `timeout`.
     pub fn connect<'a>(&'a self, setup: &'a str, timeout: Duration) -> BoxFuture<'a, Result<Connection, ConnectError>> {
+        self.connect_to_store(None, setup, timeout)
+    }
+
+    /// As [`connect`](Self::connect), but if DNS is slow or fails, this uses a remembered address that shows `store`.
+    #[doc(hidden)]
+    pub fn connect_to_store<'a>(
+        &'a self,
+        store: Option<&'a KnownStore>,
+        setup: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Connection, ConnectError>> {
         Box::pin(async move {
             let first = self.latest.load(Ordering::Relaxed);
+            // DNS may be slow when the other hosts are needed.
+            for (number, host) in self.hosts.iter().enumerate() {
+                if number != first
+                    && let Some(name) = &host.dns_name
+                {
+                    name.look_up();
+                }
+            }
+
             let deadline = Instant::now() + timeout;
-            let attempt = |host| self.connect_to_host(host, setup, deadline);
+            let attempt = |host| self.connect_to_host(host, store, setup, deadline);
             match first_success(&self.hosts, first, deadline, attempt).await {
                 Ok((number, connection)) => {
                     self.latest.store(number, Ordering::Relaxed);
@@ -148,16 +180,56 @@ impl Connector {
     }
 
     /// Connects to the first address of a host that accepts the connection.
-    async fn connect_to_host(&self, host: &Host, setup: &str, deadline: Instant) -> Result<Connection, ConnectError> {
-        let addresses: Vec<_> = if host.address.is_some() || host.name.starts_with('/') {
-            vec![host.address]
-        } else {
-            let found = tokio::net::lookup_host((host.name.as_str(), host.port)).await;
-            let found = found.map_err(ConnectError::unavailable)?;
-            found.map(|address| Some(address.ip())).collect()
+    async fn connect_to_host(
+        &self,
+        host: &Host,
+        store: Option<&KnownStore>,
+        setup: &str,
+        deadline: Instant,
+    ) -> Result<Connection, ConnectError> {
+        let Some(name) = &host.dns_name else {
+            let address = host.address.or(host.name.parse().ok());
+            return self.connect_to_address(host, address, setup).await;
         };
-        let attempt = |address| self.connect_to_address(host, address, setup);
+
+        let lookup = name.look_up();
+        if let Some(store) = store
+            && let Some(reason) = store.reason_to_fall_back(&lookup).await
+        {
+            let connected = self.connect_to_remembered(host, &lookup, store, setup, deadline).await;
+            // Even a refused login is temporary, because it can come from another database.
+            return connected
+                .map_err(|error| ConnectError::unavailable(format!("{reason}; at its last address: {error}")));
+        }
+
+        let _ = timeout_at(deadline, lookup.finished()).await;
+        let addresses = lookup.result().map_err(ConnectError::unavailable)?;
+        let attempt = |address: &IpAddr| self.connect_to_address(host, Some(*address), setup);
         let connected = first_success(&addresses, 0, deadline, attempt).await;
+        let (_, connection) = connected.map_err(ConnectError::join)?;
+        Ok(connection)
+    }
+
+    /// Connects to the first remembered address that shows this store.
+    async fn connect_to_remembered(
+        &self,
+        host: &Host,
+        lookup: &Lookup,
+        store: &KnownStore,
+        setup: &str,
+        deadline: Instant,
+    ) -> Result<Connection, ConnectError> {
+        let attempt = |&address: &IpAddr| async move {
+            let mut connection = self.connect_to_address(host, Some(address), setup).await?;
+            let rows = connection.client.query_typed(&store.request, &[]).await;
+            let mut entries = rows.iter().flatten().filter_map(|row| row.try_get(0).ok());
+            if !entries.any(|entry| store.owns(entry)) {
+                return Err(ConnectError::unavailable("the database does not show the known store"));
+            }
+            connection.remembered = Some(RememberedAddress::new(lookup.clone(), address));
+            Ok(connection)
+        };
+        let connected = first_success(&lookup.remembered(), 0, deadline, attempt).await;
         let (_, connection) = connected.map_err(ConnectError::join)?;
         Ok(connection)
     }
@@ -166,13 +238,13 @@ impl Connector {
     async fn connect_to_address(
         &self,
         host: &Host,
-        address: &Option<IpAddr>,
+        address: Option<IpAddr>,
         setup: &str,
     ) -> Result<Connection, ConnectError> {
         let mut config = self.config.clone();
         config.host(&host.name).port(host.port);
         match address {
-            Some(address) => config.hostaddr(*address),
+            Some(address) => config.hostaddr(address),
             None => config.ssl_mode(SslMode::Disable),
         };
         let (client, mut connection) = match config.connect(self.tls.clone()).await {
@@ -197,7 +269,12 @@ impl Connector {
         // Discard the notices of the login and of the setup.
         while messages.try_recv().is_ok() {}
         let host = host.label.clone();
-        Ok(Connection { client, host, messages })
+        Ok(Connection {
+            client,
+            host,
+            messages,
+            remembered: None,
+        })
     }
 }
 

@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
+use ticketlock_input::lookup::HostName;
 
 use crate::error::{InvalidSetting, invalid};
 
@@ -53,6 +55,8 @@ pub(crate) struct Host {
     pub name: String,
     /// The value of `hostaddr`, which replaces the lookup of the name.
     pub address: Option<IpAddr>,
+    /// Set if the name has to be looked up.
+    pub dns_name: Option<Arc<HostName>>,
     pub port: u16,
     /// Describes the host in messages.
     pub label: String,
@@ -219,7 +223,9 @@ impl Settings {
                 name if name.contains(':') => format!("[{name}]:{port}"),
                 name => format!("{name}:{port}"),
             };
+            let needs_address = address.is_none() && !name.starts_with('/');
             Ok(Host {
+                dns_name: HostName::of(&name).filter(|_| needs_address),
                 name,
                 address,
                 port,

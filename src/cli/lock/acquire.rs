@@ -39,9 +39,9 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
     let limit = args.wait.unwrap_or(CONNECT_TIMEOUT_MAX);
     let attempt = || async {
         client_builder(&args.connection)?
-            .dial(connections.dial())
-            .resolve(ticketlock_client::platform::RESOLVE)
+            .dial_addresses(connections.dial())
             .connect_timeout(limit.clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX))
+            .wait_for_lookups(args.wait)
             .connect()
             .await
     };

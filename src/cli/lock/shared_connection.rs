@@ -13,7 +13,7 @@ pub struct ConnectionTracker {
 }
 
 impl ConnectionTracker {
-    /// Returns the function for [`ClientBuilder::dial`](ticketlock_client::ClientBuilder::dial).
+    /// Returns the function for [`ticketlock_client::ClientBuilder::dial_addresses`].
     pub fn dial(&self) -> Dial {
         let latest = self.latest.clone();
         Arc::new(move |host, port| {

@@ -48,6 +48,7 @@ pub async fn ask(
     let builder = builder_for(&[endpoint.to_owned()])
         .accept_standby(true)
         .connect_timeout(ANSWER_TIMEOUT)
+        .wait_for_lookups(None)
         .call_timeout(ANSWER_TIMEOUT);
     let client = add_credentials(builder)?.connect().await?;
     Answer::of(&client, without_secrets(endpoint)).await

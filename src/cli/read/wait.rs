@@ -7,7 +7,7 @@ use serde_json::json;
 use ticketlock_client::{Availability, Client, Error, WatchChange};
 use tokio::time::{sleep, timeout};
 
-use crate::cli::client::{RETRY_PAUSE, connect_without_owner, is_moving};
+use crate::cli::client::{RETRY_PAUSE, connect_within, is_moving};
 use crate::cli::lock::progress::describe_current_obstacle;
 use crate::cli::output::{Format, print_json, print_message, printable, short_duration};
 use crate::cli::{args, exit};
@@ -16,7 +16,7 @@ use crate::cli::{args, exit};
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
-    let client = connect_without_owner(&args.server).await?;
+    let client = connect_within(&args.server, args.wait).await?;
     let wait = async {
         loop {
             match watch_until_free(&client, &args.key).await {

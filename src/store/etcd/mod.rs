@@ -8,6 +8,7 @@ mod requests;
 mod reserve;
 mod url;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ticketlock_core::partition::DEFAULT_PARTITION;
@@ -15,6 +16,7 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
     Client, Config, DeleteRangeRequest, MemberStatus, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use ticketlock_input::lookup::KnownStore;
 
 use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
@@ -30,6 +32,8 @@ use url::ClusterUrl;
 
 /// The next member of the cluster is used if one does not respond within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(700);
+/// The end of the key that contains the start of the newest entry.
+const NEWEST: &str = "newest";
 /// The part of an entry that other servers read to get its header.
 const HEADER_BYTES_MAX: usize = 1024;
 /// Longer entries are divided, because etcd accepts requests of up to 1.5 MiB.
@@ -53,7 +57,8 @@ pub async fn open(
 ) -> Result<JournalStore, DriverError> {
     let driver = EtcdDriver::new(url)?;
     let durability = driver.check_cluster().await?;
-    let partition = Some(database(url)?.partition_for_server(ids).await?);
+    let database = Database(Prefixes::new(url, &driver));
+    let partition = Some(database.partition_for_server(ids).await?);
 
     driver
         .create(&first_entry(StoreIdentity::new(shards, ids), &[]))
@@ -79,10 +84,7 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    Ok(Database(Prefixes {
-        url: url.to_owned(),
-        partition: EtcdDriver::new(url)?.partition,
-    }))
+    Ok(Database(Prefixes::new(url, &EtcdDriver::new(url)?)))
 }
 
 /// Reads the store in a cluster.
@@ -100,6 +102,8 @@ enum KeyKind {
 /// Stores the journal under the keys that begin with a prefix.
 pub struct EtcdDriver {
     config: Config,
+    /// Identifies the cluster by the journal that the URL names, also for the drivers of its other journals.
+    store: Arc<KnownStore>,
     prefix: String,
     /// Empty if there are no partitions.
     partition: String,
@@ -116,11 +120,11 @@ pub struct EtcdDriver {
 impl EtcdDriver {
     /// Prepares the use of the cluster at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
-        Self::of(url, None)
+        Self::of(url, None, None)
     }
 
     /// `partition` replaces the one in the URL.
-    fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
+    fn of(url: &str, partition: Option<&str>, store: Option<Arc<KnownStore>>) -> Result<Self, DriverError> {
         let invalid = |problem| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
         let url = ClusterUrl::parse(url).map_err(invalid)?;
         let partition = partition.unwrap_or(&url.partition).to_owned();
@@ -129,10 +133,13 @@ impl EtcdDriver {
             ASSIGNMENT_MARK => format!("{}partitions/", url.prefix),
             name => format!("{}partition/{name}/", url.prefix),
         };
+        let own_store = || Arc::new(KnownStore::new(format!("{prefix}{NEWEST}"), EntryHeader::store_id_in));
+        let store = store.unwrap_or_else(own_store);
 
         Ok(Self {
-            reserve: Reserve::new(&url.config, &prefix, url.compacts),
+            reserve: Reserve::new(&url.config, Arc::clone(&store), &prefix, url.compacts),
             config: url.config,
+            store,
             prefix,
             partition,
             compacts: url.compacts,
@@ -148,7 +155,8 @@ impl EtcdDriver {
         match &*client {
             Some(client) => Ok(client.clone()),
             None => {
-                let created = Client::new(self.config.clone()).map_err(|error| driver_error(&error))?;
+                let created = Client::for_store(self.config.clone(), Arc::clone(&self.store));
+                let created = created.map_err(|error| driver_error(&error))?;
                 Ok(client.insert(created).clone())
             }
         }
@@ -205,12 +213,16 @@ impl EtcdDriver {
         let client = self.client()?;
         let found = client.try_members(|| client.range(request.clone())).await;
         let newest = found.map_err(|error| driver_error(&error))?.kvs.pop();
+        if let Some(newest) = &newest
+            && newest.key == self.store.request.as_bytes()
+        {
+            self.store.learn(&newest.value);
+        }
         Ok(newest.map(|newest| newest.value))
     }
 
-    /// This key contains the start of the newest entry.
     fn newest_key(&self) -> Vec<u8> {
-        format!("{}newest", self.prefix).into()
+        format!("{}{NEWEST}", self.prefix).into()
     }
 
     /// Returns the start of all keys of this kind.
@@ -389,6 +401,10 @@ impl JournalDriver for EtcdDriver {
 
     fn newest_timeout(&self) -> Duration {
         RESPONSE_TIMEOUT * u32::try_from(self.config.endpoints.len() + 1).unwrap_or(u32::MAX)
+    }
+
+    fn may_await_lookup(&self) -> bool {
+        self.store.id().is_none()
     }
 
     async fn newest(&self) -> Result<EntryHeader, DriverError> {

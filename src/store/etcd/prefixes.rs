@@ -1,6 +1,9 @@
 //! Finds and creates the journals of all partitions, each of which has its own prefix of keys.
 
+use std::sync::Arc;
+
 use ticketlock_core::partition::DEFAULT_PARTITION;
+use ticketlock_input::lookup::KnownStore;
 
 use super::EtcdDriver;
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, Journals, Partition};
@@ -8,8 +11,20 @@ use crate::store::journal::{ASSIGNMENT_MARK, DriverError, Journals, Partition};
 /// The journals in a cluster.
 #[derive(Clone)]
 pub(super) struct Prefixes {
-    pub(super) url: String,
-    pub(super) partition: String,
+    url: String,
+    partition: String,
+    store: Arc<KnownStore>,
+}
+
+impl Prefixes {
+    /// `driver` is that of the journal which the URL names.
+    pub(super) fn new(url: &str, driver: &EtcdDriver) -> Self {
+        Self {
+            url: url.to_owned(),
+            partition: driver.partition.clone(),
+            store: Arc::clone(&driver.store),
+        }
+    }
 }
 
 impl Journals for Prefixes {
@@ -20,11 +35,12 @@ impl Journals for Prefixes {
     }
 
     fn driver(&self, name: &str) -> Result<EtcdDriver, DriverError> {
-        EtcdDriver::of(&self.url, Some(name))
+        EtcdDriver::of(&self.url, Some(name), Some(Arc::clone(&self.store)))
     }
 
     async fn create(&self, name: &str, first_entry: &[u8]) -> Result<bool, DriverError> {
-        let driver = self.driver(name)?;
+        // This driver knows no store, so it never creates one at a remembered address.
+        let driver = EtcdDriver::of(&self.url, Some(name), None)?;
         // A server has checked the cluster before it creates the assignment.
         if name != ASSIGNMENT_MARK {
             driver.check_cluster().await?;

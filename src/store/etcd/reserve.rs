@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, PutRequest, TxnRequest};
+use ticketlock_input::lookup::KnownStore;
 
 use super::requests::{driver_error, exists, if_permitted};
 use crate::store::journal::DriverError;
@@ -21,6 +22,7 @@ const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Reserve {
     config: Config,
+    store: Arc<KnownStore>,
     /// The start of its keys.
     keys: String,
     /// False if only the operator may free the space of the cluster.
@@ -39,12 +41,13 @@ struct ReserveState {
 }
 
 impl Reserve {
-    pub(super) fn new(config: &Config, prefix: &str, frees_space: bool) -> Self {
+    pub(super) fn new(config: &Config, store: Arc<KnownStore>, prefix: &str, frees_space: bool) -> Self {
         Self {
             config: Config {
                 response_timeout: Some(FREE_SPACE_TIMEOUT),
                 ..config.clone()
             },
+            store,
             keys: format!("{prefix}reserve/"),
             frees_space,
             state: Arc::new(ReserveState {
@@ -163,7 +166,7 @@ impl Reserve {
                 let client = match reserve.state.client.get() {
                     Some(client) => client.clone(),
                     None => {
-                        let client = Client::new(reserve.config.clone())?;
+                        let client = Client::for_store(reserve.config.clone(), Arc::clone(&reserve.store))?;
                         reserve.state.client.get_or_init(|| client).clone()
                     }
                 };

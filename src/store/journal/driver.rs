@@ -23,6 +23,12 @@ pub trait JournalDriver: Send + Sync + 'static {
         Duration::from_secs(1)
     }
 
+    /// True if a new connection would have to wait for a slow lookup, because the driver has not seen its store yet.
+    #[doc(hidden)]
+    fn may_await_lookup(&self) -> bool {
+        false
+    }
+
     /// Appends an entry if `after` is the newest one. `Ok` means that the entry is as durable as the store promises.
     fn append(&self, id: EntryId, entry: &[u8], after: EntryId)
     -> impl Future<Output = Result<(), DriverError>> + Send;

@@ -201,6 +201,12 @@ impl EntryHeader {
         }
     }
 
+    /// Returns the id of the store to which an entry belongs.
+    pub(in crate::store) fn store_id_in(entry: &[u8]) -> Option<[u8; 16]> {
+        let header = WireHeader::decode_length_delimited(entry).ok()?;
+        header.store_id.try_into().ok()
+    }
+
     /// Writes an entry with these changes into `entry`, which is cleared first.
     pub(super) fn encode(&self, changes: &[u8], entry: &mut Vec<u8>) {
         self.encode_for("", changes, entry);

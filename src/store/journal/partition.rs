@@ -14,6 +14,7 @@ use prost::Message;
 use ticketlock_core::partition::{Assignment, DEFAULT_PARTITION, PrefixOwner, RunTransfer};
 use ticketlock_core::record::Extra;
 use ticketlock_core::sharding::ShardCount;
+use ticketlock_input::lookup::LOOKUP_TIMEOUT;
 
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId, StoreIdentity, check_entry};
@@ -190,11 +191,10 @@ impl Partition {
 
     /// Waits for a read or a write, and makes its result the known version.
     async fn request(&self, request: VersionFuture<'_>) -> VersionResult {
-        let mut result = Err(DriverError::Unknown(format!("no response within {REQUEST_TIMEOUT:?}")));
+        let timeout = self.journal.request_timeout();
+        let mut result = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
         let work = async { result = make_known(&self.known, request).await };
-        self.clock
-            .run_until(self.clock.now().after(REQUEST_TIMEOUT), work)
-            .await;
+        self.clock.run_until(self.clock.now().after(timeout), work).await;
         result
     }
 }
@@ -218,11 +218,20 @@ type VersionFuture<'a> = BoxFuture<'a, VersionResult>;
 
 /// The use of a [`JournalDriver`] for the assignment. A driver cannot be a trait object itself.
 trait AssignmentJournal: Send + Sync {
+    fn request_timeout(&self) -> Duration;
     fn read_if_changed(&self, known: Arc<AssignmentVersion>) -> VersionFuture<'_>;
     fn write(&self, next: AssignmentVersion, after: EntryId) -> VersionFuture<'_>;
 }
 
 impl<D: JournalDriver> AssignmentJournal for D {
+    fn request_timeout(&self) -> Duration {
+        if self.may_await_lookup() {
+            LOOKUP_TIMEOUT + REQUEST_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
+        }
+    }
+
     fn read_if_changed(&self, known: Arc<AssignmentVersion>) -> VersionFuture<'_> {
         Box::pin(async move {
             let newest = self.newest().await?;

@@ -1,13 +1,16 @@
 //! The URL of a PostgreSQL store, and the connections to its database.
 
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, Settings};
+use ticketlock_core::partition::DEFAULT_PARTITION;
+use ticketlock_input::lookup::KnownStore;
+use ticketlock_postgres::{ConnectError, ConnectErrorKind, Connection, Connector, Settings};
 use tokio_postgres::AsyncMessage;
 use tokio_postgres::error::Severity;
 
-use crate::store::journal::{DriverError, Partition};
+use super::{HEADER_BYTES_MAX, START_TIMEOUT};
+use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Partition};
 
 /// The settings of each connection. Locks of other sessions must not delay the journal, and [`has_warning`] needs the
 /// warnings.
@@ -17,6 +20,8 @@ const SESSION: &str = "set synchronous_commit = on; set lock_timeout = '1s'; set
 /// The database that a URL describes.
 pub(super) struct DatabaseUrl {
     connector: Connector,
+    /// Identifies the database by the journal that the URL names, also for the drivers of its other journals.
+    pub(super) store: Arc<KnownStore>,
     /// The start of the table's name, which can include a schema. It allows several journals in one database.
     pub(super) prefix: String,
     /// Empty if there are no partitions.
@@ -54,10 +59,14 @@ impl DatabaseUrl {
             WARNED.call_once(|| tracing::warn!("{warning}. If a store exists, keep its host"));
         }
 
+        let partition = partition.unwrap_or_default();
+        let table = table_name(&prefix, &partition);
+        let newest = format!("select substring(data for {HEADER_BYTES_MAX}) from {table} order by number desc limit 1");
         Ok(Self {
             connector,
+            store: Arc::new(KnownStore::new(newest, EntryHeader::store_id_in)),
             prefix,
-            partition: partition.unwrap_or_default(),
+            partition,
             warning: settings.warning(),
         })
     }
@@ -65,13 +74,26 @@ impl DatabaseUrl {
     /// Opens a connection. Its statements must never be cancelled: the database would report a cancelled wait for a
     /// replica as a success.
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Connection, DriverError> {
-        self.connector.connect(SESSION, timeout).await.map_err(|error| {
-            let problem = format!("PostgreSQL at {error}");
-            match error.kind {
-                ConnectErrorKind::Denied => DriverError::Failed(problem),
-                _ => DriverError::Unknown(problem),
-            }
-        })
+        if self.store.id().is_none() {
+            return self.connect_by_lookup().await;
+        }
+        let connected = self.connector.connect_to_store(Some(&self.store), SESSION, timeout);
+        connected.await.map_err(|error| connect_error(&error))
+    }
+
+    /// As [`connect`](Self::connect), but waits for a slow lookup instead of using a remembered address.
+    pub(super) async fn connect_by_lookup(&self) -> Result<Connection, DriverError> {
+        let connected = self.connector.connect(SESSION, START_TIMEOUT);
+        connected.await.map_err(|error| connect_error(&error))
+    }
+}
+
+/// Returns the table that contains the journal of a partition.
+pub(super) fn table_name(prefix: &str, partition: &str) -> String {
+    match partition {
+        "" | DEFAULT_PARTITION => format!("{prefix}journal"),
+        ASSIGNMENT_MARK => format!("{prefix}journal_partitions"),
+        name => format!("{prefix}partition_{}_journal", name.replace('-', "_")),
     }
 }
 
@@ -85,6 +107,14 @@ pub(super) fn has_warning(connection: &mut Connection) -> bool {
         }
     }
     false
+}
+
+fn connect_error(error: &ConnectError) -> DriverError {
+    let problem = format!("PostgreSQL at {error}");
+    match error.kind {
+        ConnectErrorKind::Denied => DriverError::Failed(problem),
+        _ => DriverError::Unknown(problem),
+    }
 }
 
 fn invalid_url(problem: impl std::fmt::Display) -> DriverError {

@@ -10,21 +10,20 @@ mod tables;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_postgres::{Connection, describe, warn_about_second_table};
 use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
 
 use crate::store::journal::{
-    ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
-    Journals, Partition, StoreIdentity, first_entry,
+    Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Journals, Partition,
+    StoreIdentity, first_entry,
 };
 use crate::store::{Role, Store as _};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
-use connection::{DatabaseUrl, has_warning};
+use connection::{DatabaseUrl, has_warning, table_name};
 use tables::Tables;
 
 /// The part of an entry that is read to get its header.
@@ -55,21 +54,22 @@ pub async fn open(
     clock: Clock,
     ids: &IdSource,
 ) -> Result<JournalStore, DriverError> {
-    let database = database(url)?;
-    let driver = PostgresDriver::new(url)?;
+    let database = Database(Tables::new(url)?);
+    let Database(tables) = &database;
+    let new_driver = || tables.driver(tables.partition());
+    let driver = new_driver()?;
     let partition = database.partition_for_server(ids).await?;
 
     let first = first_entry(StoreIdentity::new(shards, ids), &[]);
-    let Database(tables) = &database;
     tables.create(tables.partition(), &first).await?;
 
-    let observer = PostgresDriver::new(url)?;
+    let observer = new_driver()?;
     let properties = ("postgres", observer.durability().await?);
     let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
     Handle::current().spawn(observer.follow_durability(Arc::downgrade(&store.durability), clock));
     if let Some(role) = store.role() {
         let obstacle = Arc::downgrade(&store.write_obstacle);
-        Handle::current().spawn(PostgresDriver::new(url)?.follow_write_access(obstacle, role, clock));
+        Handle::current().spawn(new_driver()?.follow_write_access(obstacle, role, clock));
     }
     Ok(store)
 }
@@ -86,10 +86,7 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    Ok(Database(Tables {
-        url: url.to_owned(),
-        parsed: Arc::new(DatabaseUrl::parse(url)?),
-    }))
+    Ok(Database(Tables::new(url)?))
 }
 
 /// Reads the store in a database. A server may use it at the same time.
@@ -109,6 +106,8 @@ pub async fn inspect(url: &str) -> Result<JournalContent, DriverError> {
 pub struct PostgresDriver {
     database: DatabaseUrl,
     table: String,
+    /// True if the URL names this journal, and not another one of the database.
+    is_named_by_url: bool,
     /// The connection for appends, with their statement. It is only used again after a success, because a statement may
     /// still be running after an error.
     writes: Mutex<Option<(Connection, Statement)>>,
@@ -127,15 +126,13 @@ impl PostgresDriver {
     /// `partition` replaces the one in the URL.
     fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
         let mut database = DatabaseUrl::parse(url)?;
+        let is_named_by_url = partition.is_none_or(|partition| partition == database.partition);
         if let Some(partition) = partition {
             partition.clone_into(&mut database.partition);
         }
         Ok(Self {
-            table: match database.partition.as_str() {
-                "" | DEFAULT_PARTITION => format!("{}journal", database.prefix),
-                ASSIGNMENT_MARK => format!("{}journal_partitions", database.prefix),
-                name => format!("{}partition_{}_journal", database.prefix, name.replace('-', "_")),
-            },
+            table: table_name(&database.prefix, &database.partition),
+            is_named_by_url,
             database,
             writes: Mutex::default(),
             reads: Mutex::default(),
@@ -145,7 +142,7 @@ impl PostgresDriver {
 
     /// Creates the table with its first entry. Returns false if it exists already.
     pub async fn create(&self, first_entry: &[u8]) -> Result<bool, DriverError> {
-        let mut connection = self.database.connect(START_TIMEOUT).await?;
+        let mut connection = self.database.connect_by_lookup().await?;
         let create = async {
             let transaction = connection.client.transaction().await?;
             transaction
@@ -280,15 +277,19 @@ impl PostgresDriver {
     async fn newest_entry(&self) -> Result<Vec<u8>, DriverError> {
         let header = format!("substring(data for {HEADER_BYTES_MAX})");
         let mut rows = self.query(&header, 0, "number desc limit 1", HEADER_TIMEOUT).await?;
-        rows.pop()
-            .ok_or_else(|| DriverError::Damaged(format!("the table {} is empty", self.table)))
+        let empty = || DriverError::Damaged(format!("the table {} is empty", self.table));
+        let entry = rows.pop().ok_or_else(empty)?;
+        if self.is_named_by_url {
+            self.database.store.learn(&entry);
+        }
+        Ok(entry)
     }
 
     /// Returns the connection for reads. The caller has to put it back after a success.
     async fn reader(&self, timeout: Duration) -> Result<Arc<Connection>, DriverError> {
         let open = self.reads.lock().take();
         if let Some(connection) = open
-            && !connection.client.is_closed()
+            && connection.is_usable()
         {
             return Ok(connection);
         }
@@ -350,6 +351,10 @@ impl JournalDriver for PostgresDriver {
         CONNECT_TIMEOUT + HEADER_TIMEOUT
     }
 
+    fn may_await_lookup(&self) -> bool {
+        self.database.store.id().is_none()
+    }
+
     async fn newest(&self) -> Result<EntryHeader, DriverError> {
         let (header, _) = self.newest_with_access().await?;
         Ok(header)
@@ -368,14 +373,12 @@ impl JournalDriver for PostgresDriver {
 
     async fn append(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
         let mut open = self.writes.lock().take();
-        let was_closed = open
-            .as_ref()
-            .is_some_and(|(connection, _)| connection.client.is_closed());
-        if was_closed {
+        let was_lost = open.as_ref().is_some_and(|(connection, _)| !connection.is_usable());
+        if was_lost {
             open = None;
         }
         let was_unconfirmed = self.is_unconfirmed.swap(true, Ordering::Relaxed);
-        if was_unconfirmed || was_closed {
+        if was_unconfirmed || was_lost {
             // Another host may be the primary now.
             *self.reads.lock() = None;
         }

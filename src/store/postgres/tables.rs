@@ -12,8 +12,8 @@ use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Journals}
 /// The journals in a database.
 #[derive(Clone)]
 pub(super) struct Tables {
-    pub(super) url: String,
-    pub(super) parsed: Arc<DatabaseUrl>,
+    url: String,
+    parsed: Arc<DatabaseUrl>,
 }
 
 impl Journals for Tables {
@@ -24,7 +24,9 @@ impl Journals for Tables {
     }
 
     fn driver(&self, name: &str) -> Result<PostgresDriver, DriverError> {
-        PostgresDriver::of(&self.url, Some(name))
+        let mut driver = PostgresDriver::of(&self.url, Some(name))?;
+        driver.database.store = Arc::clone(&self.parsed.store);
+        Ok(driver)
     }
 
     async fn create(&self, name: &str, first_entry: &[u8]) -> Result<bool, DriverError> {
@@ -68,6 +70,13 @@ impl Journals for Tables {
 }
 
 impl Tables {
+    pub(super) fn new(url: &str) -> Result<Self, DriverError> {
+        Ok(Self {
+            url: url.to_owned(),
+            parsed: Arc::new(DatabaseUrl::parse(url)?),
+        })
+    }
+
     /// Returns the partition whose journal is in this table, or `None` if the table belongs to a store with another
     /// prefix. The name of the table does not show that, and has `_` in the place of `-`, so this reads the newest
     /// entry.

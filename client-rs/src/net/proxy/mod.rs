@@ -11,8 +11,10 @@ mod tunnel;
 use std::io;
 use std::sync::Arc;
 
-use crate::net::connector::TransportOptions;
+use ticketlock_input::lookup::HostName;
+
 use crate::net::environment::variable;
+use crate::net::options::TransportOptions;
 use crate::platform::{Dial, Io};
 use exceptions::Exceptions;
 use tunnel::HttpProxy;
@@ -47,6 +49,8 @@ impl ProxySettings {
 /// The way to an endpoint through the proxy.
 pub(crate) struct ProxyRoute {
     settings: Arc<ProxySettings>,
+    /// The name of the proxy, if the client looks it up.
+    pub name: Option<Arc<HostName>>,
     /// `HOST:PORT` of the endpoint, as in its URL. The proxy resolves the name.
     target: String,
     user_agent: String,
@@ -61,18 +65,24 @@ impl ProxyRoute {
         }
         Some(Arc::new(Self {
             settings: Arc::clone(settings),
+            name: settings
+                .proxy
+                .as_ref()
+                .and_then(|proxy| transport.resolver.name_of(&proxy.host)),
             target: format!("{host}:{port}"),
             user_agent: transport.user_agent.clone(),
         }))
     }
 
-    pub(crate) async fn connect(&self, dial: &Dial) -> io::Result<Box<dyn Io>> {
+    /// `address` replaces the name of the proxy.
+    pub(crate) async fn connect(&self, dial: &Dial, address: Option<String>) -> io::Result<Box<dyn Io>> {
         let Some(proxy) = &self.settings.proxy else {
             return Err(io::Error::other(
                 "invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT]",
             ));
         };
-        proxy.open_tunnel(dial, &self.target, &self.user_agent).await
+        let io = dial(address.unwrap_or_else(|| proxy.host.clone()), proxy.port).await?;
+        proxy.open_tunnel(io, &self.target, &self.user_agent).await
     }
 
     /// Names the proxy and its variable, for messages.

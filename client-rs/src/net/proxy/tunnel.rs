@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::codegen::http::StatusCode;
 use tonic::codegen::http::uri::Authority;
 
-use crate::platform::{Dial, Io};
+use crate::platform::Io;
 
 const DEFAULT_PORT: u16 = 80;
 /// Bound: the status line and the headers of the proxy's response.
@@ -17,8 +17,8 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The address of a proxy, and the login for it.
 pub(super) struct HttpProxy {
-    host: String,
-    port: u16,
+    pub host: String,
+    pub port: u16,
     /// `USER:PASSWORD` in Base64.
     login: Option<String>,
 }
@@ -52,14 +52,18 @@ impl HttpProxy {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Returns a connection that leads to `target`, which has the form `HOST:PORT`.
-    pub(super) async fn open_tunnel(&self, dial: &Dial, target: &str, user_agent: &str) -> io::Result<Box<dyn Io>> {
+    /// Lets a connection to the proxy lead to `target`, which has the form `HOST:PORT`.
+    pub(super) async fn open_tunnel(
+        &self,
+        mut io: Box<dyn Io>,
+        target: &str,
+        user_agent: &str,
+    ) -> io::Result<Box<dyn Io>> {
         let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {user_agent}\r\n");
         if let Some(login) = &self.login {
             request += &format!("Proxy-Authorization: Basic {login}\r\n");
         }
         request += "\r\n";
-        let mut io = dial(self.host.clone(), self.port).await?;
         io.write_all(request.as_bytes()).await?;
         io.flush().await?;
         let head = read_head(&mut io).await?;
