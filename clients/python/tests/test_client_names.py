@@ -3,12 +3,12 @@
 The shared test of lookups has a real name server. Here, the test ends each lookup itself, in any order.
 """
 
-import math
 import queue
 import socket
 import sys
 import tempfile
 import threading
+import time
 from concurrent.futures import Future
 from unittest import mock
 from urllib.parse import urlsplit
@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 from processes import BOUND_SECONDS, Server
 from support.cases import TestCase
 from support.paths import ROOT
-from support.pauses import wait_for
+from support.pauses import pause, wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 import ticketlock  # noqa: E402
-from ticketlock import _names  # noqa: E402
+from ticketlock import _names, _requests  # noqa: E402
 from ticketlock._servers import Failure, Servers  # noqa: E402
 
 PEER = urlsplit("http://localhost:1")
@@ -153,6 +153,32 @@ class ClientTest(LookupCase):
         with self.assertRaisesRegex(ticketlock.Error, UNFINISHED):
             client.run("k", print, timeout=1)
 
+    def test_a_slow_no_such_name_only_extends_the_limit_once(self) -> None:
+        def deny_slowly(*_: object, **__: object) -> None:
+            pause(0.5)
+            raise socket.gaierror(socket.EAI_NONAME, "no such name")
+
+        self.enterContext(mock.patch("socket.getaddrinfo", deny_slowly))
+        self.enterContext(mock.patch.object(_requests, "_CONNECT_SECONDS", 0.5))
+        client = self.enterContext(ticketlock.Client(PEER.geturl()))
+        started = time.monotonic()
+        self.assertRaisesRegex(ticketlock.Unavailable, "no such name", client.lock, "k")
+        self.assertLess(time.monotonic() - started, _requests._LOOKUP_SECONDS)
+
+    def test_without_dns_only_a_stated_timeout_keeps_a_call_waiting(self) -> None:
+        self.enterContext(mock.patch.object(_requests, "_LOOKUP_SECONDS", 0))
+        server = self.enterContext(Server())
+        endpoint = server.grpc.replace("127.0.0.1", "localhost")
+        failure = socket.gaierror(socket.EAI_AGAIN, "try again")
+        results = [failure] * 3 + [infos("127.0.0.1", int(endpoint.split(":")[-1]))]
+
+        with mock.patch("socket.getaddrinfo", side_effect=results):
+            client = self.enterContext(ticketlock.Client(endpoint, timeout=30.0))
+            self.assertFalse(client.get("k").holders)
+        with mock.patch("socket.getaddrinfo", side_effect=results):
+            client = self.client_of(server)
+            self.assertRaisesRegex(ticketlock.Unavailable, "lookup of", client.get, "k")
+
 
 class SearchTest(TestCase):
     """The standby's name for the active server differs from that in the list."""
@@ -177,12 +203,3 @@ class SearchTest(TestCase):
         self.assertEqual(self.after(self.error, Failure.UNFINISHED_LOOKUP), "listed")
         self.assertEqual(self.after(self.error), "standby")
         self.assertEqual(self.after(self.referral), "named")
-
-    def test_short_waits_need_a_standby_and_come_to_an_end(self) -> None:
-        self.servers.suspect("address", 0)
-        self.assertEqual(self.servers.patience("address", 1), math.inf)
-        self.servers.standby_seconds = 0.25
-        self.assertEqual(self.servers.patience("address", 1), 0.75)
-        self.assertEqual(self.servers.patience("another", 1), math.inf)
-        self.servers.suspect("address", 9)
-        self.assertEqual(self.servers.patience("address", 10), math.inf)

@@ -19,7 +19,7 @@ from ticketlock import _process
 from ticketlock._grpc import Channel, Displaced
 from ticketlock._link import OTHER_STORE, Link
 from ticketlock._loops import Loop, Task, Timer
-from ticketlock._names import PROMPT_SECONDS, unfinished_text
+from ticketlock._names import unfinished_text
 from ticketlock._process import clock
 from ticketlock._requests import RETRY_SECONDS
 from ticketlock._servers import Failure, Servers
@@ -160,8 +160,6 @@ class Connection:
         self, link: Link, response: _messages.Message | Error, now: float
     ) -> None:
         if isinstance(response, Error):
-            if response.reason == "NOT_ACTIVE":
-                self.servers.standby_seconds = now - link.started
             # If a proxy ends a stream that has worked, the address is probably still
             # the right one.
             is_from_proxy = response.reason in ("CANCELLED", "INTERNAL", "UNKNOWN")
@@ -205,16 +203,16 @@ class Connection:
         self.stalls.expect_turn(now, now)
         self.session.tick(now)
         requests = self.session.requests
-        resolver = self.servers.resolver
-        if not requests.is_welcomed and resolver.unfinished(PROMPT_SECONDS):
+        if not requests.is_welcomed and self.servers.resolver.has_slow_lookup():
             requests.awaited_lookup_at = requests.run_time
         for link in self._links:
             if link.is_looking_up():
                 link.silent_since = None
-            elif link.silent_since is not None:
-                patience = min(_SILENCE_SECONDS, link.patience(now))
-                if requests.run_time - link.silent_since > patience:
-                    self._on_silence(link)
+            elif (
+                link.silent_since is not None
+                and requests.run_time - link.silent_since > _SILENCE_SECONDS
+            ):
+                self._on_silence(link)
         if self._main and self._main.silent_since is not None:
             self.session.test_server(self._main.silent_since)
         self._step()
@@ -412,4 +410,5 @@ class Connection:
             self.servers.begin_search()
         elif isinstance(error, Unavailable):
             error = error._with_message(self.with_lookup(error._message))
+        self.session.requests.lacks_dns = self.servers.lacks_dns()
         self.session.on_stream_lost(error, clock())

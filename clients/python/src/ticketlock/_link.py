@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import math
 import socket
 import ssl
 from typing import TYPE_CHECKING, Protocol, cast
@@ -11,7 +10,6 @@ from typing import TYPE_CHECKING, Protocol, cast
 from ticketlock import _api, _remedies, _sockets
 from ticketlock._grpc import Channel
 from ticketlock._loops import Loop, Wire
-from ticketlock._process import clock
 from ticketlock._servers import Failure, Servers
 from ticketlock._settings import Settings
 from ticketlock._threads import start_thread
@@ -49,14 +47,11 @@ class Link:
         self.is_used = False
         # The run time since which the peer has owed a response.
         self.silent_since: float | None = None
-        self.started = clock()
         self._loop = loop
-        self._servers = servers
         self._settings = settings
         self._attempt = _sockets.Attempt(servers, settings.prefers_proxy)
         self._needs_store_id = False
         self._has_asked_store_id = False
-        self._has_received = False
         self._has_timed_out = False
         # The peer has spoken HTTP/2.
         self._has_worked = False
@@ -79,12 +74,6 @@ class Link:
     def is_looking_up(self) -> bool:
         return self._attempt.is_looking_up
 
-    def patience(self, now: float) -> float:
-        """Returns a shorter limit for the silence of a server that probably hangs."""
-        if self._has_received:
-            return math.inf
-        return self._servers.patience(self._attempt.target, now)
-
     def is_draining(self) -> bool:
         return self.channel is not None and self.channel.http.is_draining
 
@@ -105,7 +94,6 @@ class Link:
 
     def record_timeout(self) -> None:
         self._has_timed_out = True
-        self._servers.suspect(self._attempt.target, clock())
 
     def failure(self) -> Failure:
         if self._has_timed_out:
@@ -125,7 +113,6 @@ class Link:
     def on_data(self, data: bytes) -> None:
         if self._is_closed or not self.channel:
             return
-        self._has_received = True
         channel = self.channel
         awaited_ping = channel.http.awaits_ping
         try:

@@ -105,13 +105,26 @@ class Resolver:
                 name.changed.wait(time_left)
         return addresses
 
-    def unfinished(self, seconds: float = 0.0) -> str | None:
-        """Returns a needed host whose lookup has been running for at least `seconds`."""
+    def unfinished(self) -> str | None:
+        """Returns a needed host whose lookup is running."""
         for host, name in self._needed.copy().items():
-            lookup = name.latest
-            if lookup and not lookup.has_ended() and not lookup.time_left(seconds):
+            if name.latest and not name.latest.has_ended():
                 return host
         return None
+
+    def has_slow_lookup(self) -> bool:
+        """Leaves out the names that are known not to exist."""
+        for name in self._needed.copy().values():
+            if name.answer and not name.answer.infos:
+                continue
+            if name.latest and name.latest.is_slow():
+                return True
+        return False
+
+    def is_unanswered(self) -> bool:
+        """True if the search has needed names, and none of them was ever answered."""
+        names = self._needed.copy().values()
+        return bool(names) and not any(name.answer for name in names)
 
     def _take(
         self, answer: _Lookup | None, peer: SplitResult, may_remember: bool
@@ -145,6 +158,9 @@ class _Lookup:
 
     def has_ended(self) -> bool:
         return self.ended < math.inf
+
+    def is_slow(self) -> bool:
+        return not self.has_ended() and not self.time_left(PROMPT_SECONDS)
 
     def time_left(self, seconds: float) -> float:
         """Returns what is left of a time that counts from the start."""

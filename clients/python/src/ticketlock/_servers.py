@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import enum
-import math
 from collections.abc import Sequence
 from urllib.parse import SplitResult
 
@@ -20,10 +19,6 @@ from ticketlock.errors import Error
 # The address that a standby names may be unreachable from here. After a failure, it is
 # ignored for this time.
 _IGNORE_SECONDS = 5.0
-# For this time after a timeout, a server is suspected of hanging.
-_SUSPECT_SECONDS = 10.0
-# Such a server may need this much longer than its standby for its first bytes.
-_SUSPECT_PATIENCE_SECONDS = 0.5
 
 
 class Failure(enum.Enum):
@@ -50,10 +45,6 @@ class Servers:
         # the latest one last.
         self.tried: dict[object, None] = {}
         self.resolver = Resolver(settings.names)
-        # The time in which a standby has answered in the present search.
-        self.standby_seconds = math.inf
-        # The targets of attempts that have timed out, with the end of their suspicion.
-        self._suspects: dict[object, float] = {}
 
     def current(self) -> SplitResult:
         return self._advertised or self.endpoints[self._index]
@@ -68,23 +59,10 @@ class Servers:
     def begin_search(self) -> None:
         """Makes the addresses so far count as remembered."""
         self.resolver = Resolver(self._settings.names)
-        self.standby_seconds = math.inf
 
-    def suspect(self, target: object, now: float) -> None:
-        """Records a timeout. A suspicion is never extended, so that a server which is
-        only slow gets a whole wait again.
-        """
-        self._suspects = {it: end for it, end in self._suspects.items() if now < end}
-        if target:
-            self._suspects.setdefault(target, now + _SUSPECT_SECONDS)
-
-    def patience(self, target: object, now: float) -> float:
-        """Returns the time for the first bytes. It only has a limit if the target has
-        just timed out, and a standby may be about to take over.
-        """
-        if now < self._suspects.get(target, -math.inf):
-            return self.standby_seconds + _SUSPECT_PATIENCE_SECONDS
-        return math.inf
+    def lacks_dns(self) -> bool:
+        """True if neither a server nor a lookup has ever answered."""
+        return not self.store_id() and self.resolver.is_unanswered()
 
     def branch(self) -> Servers:
         """Returns a copy for further connections, which begins with the same server."""

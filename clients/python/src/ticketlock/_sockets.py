@@ -36,9 +36,7 @@ class Attempt:
     def __init__(
         self, servers: Servers, prefers_proxy: dict[SplitResult, bool]
     ) -> None:
-        # The socket address that is being tried, or the endpoint behind a proxy.
-        self.target: object = None
-        # Set if that address is only remembered: the server has to show this store id.
+        # Set if the address is only remembered: the server has to show this store id.
         self.required_store_id = b""
         # The wait for a lookup has a limit of its own, and says nothing about a server.
         self.is_looking_up = False
@@ -112,7 +110,6 @@ class Attempt:
         for family, kind, protocol, _, address in sorted(addresses, key=rank_of):
             self._tried.pop(address, None)
             self._tried[address] = None
-            self.target = self._endpoint if self._proxy else address
             try:
                 with contextlib.ExitStack() as on_error:
                     connection = on_error.enter_context(
