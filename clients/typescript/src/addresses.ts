@@ -50,6 +50,11 @@ class Name {
     return this.answered > 0;
   }
 
+  /** True if the last answer was "no such name". */
+  get isAbsent(): boolean {
+    return this.wasAnswered && this.addresses.length === 0;
+  }
+
   /** Waits for a lookup. With `mayRemember`, returns the earlier addresses as soon as that lookup is slow or has failed. */
   async resolve(mayRemember: boolean): Promise<Resolution> {
     if (clock() < this.freshUntil) {

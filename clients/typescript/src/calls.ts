@@ -12,6 +12,13 @@ export const DEFAULT_TIMEOUT_MS = 30_000;
 /** Bound: calls in progress. Further ones wait in the client. A peer can allow fewer on a connection. */
 const CALLS_MAX = 64;
 
+/** The time without any server after which a call fails. */
+export interface ClientTimeout {
+  ms: number;
+  /** The caller has stated none. */
+  isDefault: boolean;
+}
+
 export class Calls {
   private transport: Transport | undefined;
   /** The number of calls in progress on each connection. One that was replaced stays open until its last call has ended. */
@@ -24,7 +31,7 @@ export class Calls {
 
   constructor(
     private readonly servers: Servers,
-    private readonly timeoutMs: number,
+    private readonly timeout: ClientTimeout,
   ) {}
 
   /** Repeats a call until a server answers, or none has done so for the timeout. */
@@ -80,10 +87,9 @@ export class Calls {
   /** Returns the time at which a call gives up. Without DNS, that is as soon as for a lock, unless the caller has chosen a timeout. */
   private deadline(started: number, failingSince: number): number {
     if (!this.servers.lacksDns) {
-      return failingSince + this.timeoutMs;
+      return failingSince + this.timeout.ms;
     }
-    const isDefault = this.timeoutMs === DEFAULT_TIMEOUT_MS;
-    return started + (isDefault ? LOOKUPS_MS : this.timeoutMs);
+    return started + (this.timeout.isDefault ? LOOKUPS_MS : this.timeout.ms);
   }
 
   /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */

@@ -72,8 +72,10 @@ export class Servers {
     this.current = this.endpoints[0]!;
   }
 
+  /** Leaves out the names that are known not to exist. */
   get hasSlowLookup(): boolean {
-    return this.network.addresses.slowNames.length > 0;
+    const { addresses } = this.network;
+    return addresses.slowNames.some((host) => !addresses.of(host).isAbsent);
   }
 
   /** True if neither a server nor a lookup has ever answered. */

@@ -34,7 +34,7 @@ const EXTRA_MS = 3_000;
 /** The same for a server that keeps its stream alive. */
 const OWED_MS = 5_000;
 /**
- * Replaces `CONNECT_MS` and `EXTRA_MS` after a slow lookup. It covers lookups of 5 s for a standby and for the server that it names.
+ * Slow lookups extend `CONNECT_MS` and `EXTRA_MS` up to this time. It allows 5 s each for a standby and for the server that it names.
  * With the attempt that runs at its end, it stays below 15 s.
  */
 export const LOOKUPS_MS = 12_000;
@@ -806,8 +806,8 @@ export class Session {
       ticket.hasReachedServer ? Infinity : CONNECT_MS,
       now > ticket.request.waitEnd ? EXTRA_MS : Infinity,
     );
-    if (this.slowLookupAt > since) {
-      limitMs = Math.max(limitMs, LOOKUPS_MS);
+    if (this.slowLookupAt > since && limitMs < LOOKUPS_MS) {
+      limitMs = Math.min(limitMs + this.slowLookupAt - since, LOOKUPS_MS);
     }
     return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
   }
