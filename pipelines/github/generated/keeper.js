@@ -815,6 +815,10 @@ var Name = class {
   get wasAnswered() {
     return this.answered > 0;
   }
+  /** True if the last answer was "no such name". */
+  get isAbsent() {
+    return this.wasAnswered && this.addresses.length === 0;
+  }
   /** Waits for a lookup. With `mayRemember`, returns the earlier addresses as soon as that lookup is slow or has failed. */
   async resolve(mayRemember) {
     if (clock() < this.freshUntil) {
@@ -2118,8 +2122,10 @@ var Servers = class {
   transports = /* @__PURE__ */ new Set();
   network;
   isClosed = false;
+  /** Leaves out the names that are known not to exist. */
   get hasSlowLookup() {
-    return this.network.addresses.slowNames.length > 0;
+    const { addresses } = this.network;
+    return addresses.slowNames.some((host) => !addresses.of(host).isAbsent);
   }
   /** True if neither a server nor a lookup has ever answered. */
   get lacksDns() {
@@ -3651,8 +3657,8 @@ var Session = class {
       ticket.hasReachedServer ? Infinity : CONNECT_MS,
       now > ticket.request.waitEnd ? EXTRA_MS : Infinity
     );
-    if (this.slowLookupAt > since) {
-      limitMs = Math.max(limitMs, LOOKUPS_MS);
+    if (this.slowLookupAt > since && limitMs < LOOKUPS_MS) {
+      limitMs = Math.min(limitMs + this.slowLookupAt - since, LOOKUPS_MS);
     }
     return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
   }
@@ -3766,12 +3772,12 @@ async function askForToken(supply) {
 var DEFAULT_TIMEOUT_MS = 3e4;
 var CALLS_MAX = 64;
 var Calls = class {
-  constructor(servers, timeoutMs) {
+  constructor(servers, timeout) {
     this.servers = servers;
-    this.timeoutMs = timeoutMs;
+    this.timeout = timeout;
   }
   servers;
-  timeoutMs;
+  timeout;
   transport;
   /** The number of calls in progress on each connection. One that was replaced stays open until its last call has ended. */
   users = /* @__PURE__ */ new Map();
@@ -3823,10 +3829,9 @@ var Calls = class {
   /** Returns the time at which a call gives up. Without DNS, that is as soon as for a lock, unless the caller has chosen a timeout. */
   deadline(started, failingSince) {
     if (!this.servers.lacksDns) {
-      return failingSince + this.timeoutMs;
+      return failingSince + this.timeout.ms;
     }
-    const isDefault = this.timeoutMs === DEFAULT_TIMEOUT_MS;
-    return started + (isDefault ? LOOKUPS_MS : this.timeoutMs);
+    return started + (this.timeout.isDefault ? LOOKUPS_MS : this.timeout.ms);
   }
   /** Makes a call once. If the server is unavailable, the next attempt goes to another one. */
   async attempt(method, request2) {
@@ -6134,15 +6139,15 @@ function isResult({ notification }) {
 // ../../clients/typescript/src/partitions.ts
 var ROUTES_MAX = 2e3;
 var Partition = class {
-  constructor(servers, owner, timeoutMs) {
+  constructor(servers, owner, timeout) {
     this.servers = servers;
     this.owner = owner;
-    this.timeoutMs = timeoutMs;
-    this.calls = new Calls(servers, timeoutMs);
+    this.timeout = timeout;
+    this.calls = new Calls(servers, timeout);
   }
   servers;
   owner;
-  timeoutMs;
+  timeout;
   calls;
   connections = [];
   /** Returns a connection whose session has room for another request. */
@@ -6150,7 +6155,7 @@ var Partition = class {
     let connection = this.connections.find(({ session }) => session.hasRoom);
     if (!connection) {
       const limits = this.connections[0]?.session.limits;
-      const session = new Session(this.owner, this.timeoutMs, limits);
+      const session = new Session(this.owner, this.timeout.ms, limits);
       connection = new Connection(session, this.servers);
       this.connections.push(connection);
     }
@@ -6163,15 +6168,15 @@ var Partition = class {
   }
 };
 var Partitions = class {
-  constructor(urls, identity, owner, timeoutMs) {
+  constructor(urls, identity, owner, timeout) {
     this.identity = identity;
     this.owner = owner;
-    this.timeoutMs = timeoutMs;
+    this.timeout = timeout;
     this.first = this.at(urls);
   }
   identity;
   owner;
-  timeoutMs;
+  timeout;
   /** The partition of the configured endpoints. */
   first;
   byEndpoints = /* @__PURE__ */ new Map();
@@ -6223,7 +6228,7 @@ var Partitions = class {
   at(urls) {
     const servers = new Servers(urls, this.identity);
     const name = [...servers.endpoints].sort().join();
-    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeoutMs);
+    const partition = this.byEndpoints.get(name) ?? new Partition(servers, this.owner, this.timeout);
     this.byEndpoints.set(name, partition);
     return partition;
   }
@@ -6280,12 +6285,10 @@ var Client = class {
       metadata: this.metadata,
       hasOwnHeaders: Object.keys(this.metadata.getMap()).length > 0
     };
-    const partitions = new Partitions(
-      urls,
-      identity,
-      this.owner,
-      this.timeoutMs
-    );
+    const partitions = new Partitions(urls, identity, this.owner, {
+      ms: this.timeoutMs,
+      isDefault: options.timeoutMs === void 0 || options.timeoutMs === null
+    });
     this[DISPATCHER] = new Dispatcher(this, partitions, followsPartitions);
   }
   run(key, second, third) {
