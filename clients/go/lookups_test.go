@@ -10,6 +10,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // newClientWithLookups returns a channel that has one entry for each lookup, to which the test sends the address.
@@ -45,6 +46,24 @@ func TestLookupOutlivesADeadlineAndClose(t *testing.T) {
 	closed := make(chan error)
 	go func() { closed <- client.Close() }()
 	check(t, receive(closed), nil)
+}
+
+func TestWithoutDNSOnlyAStatedTimeoutKeepsACallWaiting(t *testing.T) {
+	t.Parallel()
+	for _, timeout := range []time.Duration{0, 30 * second} {
+		client := newTestClient(t, ClientOptions{Endpoints: "failing.test:1", Timeout: timeout})
+		client.settings.getenv = environment("")
+		var lookups atomic.Int32
+		client.settings.lookUpHost = func(context.Context, string) ([]string, error) {
+			client.mu.Lock()
+			defer client.mu.Unlock()
+			client.connectionFor("k", false).session.runTime += 3 * second
+			lookups.Add(1)
+			return nil, errors.New("no DNS")
+		}
+		check(t, errors.Is(errorOf(client.Get(background, "k")), ErrUnavailable), true)
+		check(t, lookups.Load() > 7, timeout != 0)
+	}
 }
 
 func TestOlderLookupDoesNotReplaceANewerAnswer(t *testing.T) {
