@@ -79,6 +79,10 @@ final class AddressSearch {
     }
 
     boolean isFresh = takeIfFresh(new Target(server, attempt.route), lookup, now);
+    if (!knowsStore && lookup.hasAddresses() && now < lookup.latestUntil) {
+      // A new client has no other address, and may need several attempts.
+      isFresh = true;
+    }
     if (!isFresh && lookup.isRunning()) {
       setSlow(lookup);
     } else if (slow == lookup || slow != null && !slow.isRunning()) {

@@ -49,6 +49,7 @@ public final class ClientOptions {
   boolean isCaInherited = true;
   boolean isCertInherited = true;
   Duration timeout = Duration.ofSeconds(30);
+  boolean isTimeoutStated;
   boolean followsPartitions;
 
   /** The name that other users see. Default: host and process id. */
@@ -153,6 +154,7 @@ public final class ClientOptions {
       throw new IllegalArgumentException("timeout: expected zero or more, not " + timeout);
     }
     this.timeout = timeout;
+    isTimeoutStated = true;
     return this;
   }
 

@@ -1,6 +1,8 @@
 package io.ticketlock;
 
 import io.ticketlock.AddressSearch.Verdict;
+import io.ticketlock.v1.GetServerInfoRequest;
+import io.ticketlock.v1.GetServerInfoResponse;
 import io.ticketlock.v1.SessionRequest;
 import io.ticketlock.v1.SessionResponse;
 import java.net.InetSocketAddress;
@@ -143,7 +145,7 @@ final class Connection implements Transport.Listener {
   public void onMessage(SessionResponse message) {
     // Order: at a welcome, the session sends its calls, or declares the locks of another store
     // lost.
-    if (attempt.lookupProblem != null && !session.isKnownStore(message.getWelcome())) {
+    if (attempt.lookupProblem != null && !session.isKnownStore(message.getWelcome().getStoreId())) {
       fail(unavailable("UNAVAILABLE", "the server has another store"), false);
       return;
     }
@@ -164,12 +166,27 @@ final class Connection implements Transport.Listener {
       open();
     } else if (!attempt.isConnected && error instanceof UnavailableException) {
       failRoute(error);
+    } else if (attempt.lookupProblem != null && error.reason().equals("NOT_ACTIVE")) {
+      checkStandby(error);
     } else if (isRefusalOfPreviousToken(error)) {
       fail(previousTokenRefused(), true);
     } else {
       letCallsFinish();
       fail(error, session.isWelcomed() && RESETS.contains(error.reason()));
     }
+  }
+
+  /** A standby sends no welcome, so one at a remembered address is asked for its store. */
+  private void checkStandby(TicketlockException referral) {
+    transport.call(
+        GetServerInfoRequest.getDefaultInstance(),
+        (response, error) -> {
+          if (response instanceof GetServerInfoResponse info
+              && session.isKnownStore(info.getStoreId())) {
+            attempt.lookupProblem = null;
+          }
+          fail(referral, false);
+        });
   }
 
   private boolean isRefusalOfPreviousToken(TicketlockException error) {
@@ -363,6 +380,7 @@ final class Connection implements Transport.Listener {
       return;
     }
     limitTunnel();
+    attempt.lacksAddress = true;
     attempt.lookupJoinedAt = Clock.now();
     attempt.lookup = search.lookUp(route.peer(servers.current()));
   }
@@ -395,6 +413,7 @@ final class Connection implements Transport.Listener {
     if (verdict == Verdict.REMEMBERED) {
       attempt.lookupProblem = lookup.problem();
     }
+    attempt.lacksAddress = false;
     int port = attempt.route.peer(servers.current()).port();
     attempt.addresses.addAll(servers.inOrder(lookup.addresses(port)));
     limitTunnel();
@@ -462,6 +481,8 @@ final class Connection implements Transport.Listener {
   }
 
   private void loseStream(TicketlockException error) {
+    session.limitCallsToLookups(
+        attempt.lacksAddress && !session.knowsStore() && !settings.isTimeoutStated);
     disconnect();
     session.onStreamLost(error, Clock.now());
     runNotifications();

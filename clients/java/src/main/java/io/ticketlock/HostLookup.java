@@ -24,6 +24,12 @@ final class HostLookup {
   /** When the last answer has arrived, or 0. */
   long answeredAt;
 
+  /**
+   * No newer answer can be expected before this time, because lookups are slow or come from the
+   * JVM's cache.
+   */
+  long latestUntil;
+
   private final Loop loop;
   private final String host;
   private final Resolver resolver;
@@ -92,10 +98,15 @@ final class HostLookup {
   }
 
   private void onAnswer(long started, List<InetAddress> found) {
-    if (started >= knownAsOf) {
+    if (resolver.isRepetition(found, addresses)) {
+      failure = "the JVM has answered from its cache";
+      latestUntil = Clock.now() + PROMPT_NANOS;
+      onEnded(started);
+    } else if (started >= knownAsOf) {
       knownAsOf = started;
       addresses = found;
       answeredAt = Clock.now();
+      latestUntil = answeredAt + (answeredAt - started);
       onEnded(started);
     }
   }

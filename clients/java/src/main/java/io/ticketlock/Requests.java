@@ -64,6 +64,12 @@ final class Requests {
   /** The part of the run time with such a delay. */
   private long lookupTime;
 
+  /**
+   * A new client without a stated timeout finds no address, so its calls fail as early as its
+   * requests.
+   */
+  boolean limitsCallsToLookups;
+
   boolean isWelcomed;
 
   /** From the welcome. */
@@ -225,9 +231,10 @@ final class Requests {
     if (isDropped(call)) {
       return false;
     }
+    long limit = limitsCallsToLookups && !isWelcomed ? LOOKUPS_NANOS : timeout;
     if (call.unservedSince == Clock.NEVER) {
       call.unservedSince = runTime;
-    } else if (runTime - call.unservedSince >= timeout) {
+    } else if (runTime - call.unservedSince >= limit) {
       if (call.done != null) {
         answer(call, null, error);
         return false;

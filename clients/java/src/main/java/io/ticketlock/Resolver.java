@@ -76,6 +76,17 @@ final class Resolver {
     return listed.isEmpty() || !Collections.disjoint(listed, found) ? found : ask(host);
   }
 
+  /**
+   * True if the JVM has repeated an answer of DNS, as it does while a short name keeps its
+   * spelling. Its cache returns the same objects.
+   */
+  boolean isRepetition(List<InetAddress> found, List<InetAddress> previous) {
+    return ignoresCase
+        && !found.isEmpty()
+        && !previous.isEmpty()
+        && found.get(0) == previous.get(0);
+  }
+
   /** Some resolvers need the exact spelling. */
   private List<InetAddress> askExactlyAfter(UnknownHostException error)
       throws UnknownHostException {

@@ -156,13 +156,18 @@ final class Session {
     return !storeId.isEmpty();
   }
 
-  boolean isKnownStore(Welcome welcome) {
-    return storeId.equals(welcome.getStoreId());
+  boolean isKnownStore(ByteString id) {
+    return storeId.equals(id);
   }
 
   /** Reports the error of a slow lookup that keeps the session from a server, or null. */
   void setLookupDelay(UnavailableException delay) {
     requests.lookupDelay = delay;
+  }
+
+  /** See {@link Requests#limitsCallsToLookups}. */
+  void limitCallsToLookups(boolean isLimited) {
+    requests.limitsCallsToLookups = isLimited;
   }
 
   /** Returns why the session has no server, if that is known, or null. Any thread may call this. */
@@ -428,7 +433,7 @@ final class Session {
   }
 
   private void onWelcome(Welcome welcome) {
-    boolean isNewStore = knowsStore() && !isKnownStore(welcome);
+    boolean isNewStore = knowsStore() && !isKnownStore(welcome.getStoreId());
     requests.isWelcomed = true;
     outage = null;
     storeId = welcome.getStoreId();

@@ -16,6 +16,7 @@ import io.grpc.netty.shaded.io.netty.channel.ChannelOption;
 import io.grpc.netty.shaded.io.netty.channel.socket.nio.NioSocketChannel;
 import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2ConnectionHandler;
 import io.ticketlock.v1.GetLockRequest;
+import io.ticketlock.v1.GetServerInfoRequest;
 import io.ticketlock.v1.LockServiceGrpc;
 import io.ticketlock.v1.RenewRequest;
 import io.ticketlock.v1.SessionRequest;
@@ -165,6 +166,8 @@ final class Transport {
     callsInFlight++;
     if (request instanceof GetLockRequest get) {
       call(LockServiceGrpc.getGetLockMethod(), get, done);
+    } else if (request instanceof GetServerInfoRequest info) {
+      call(LockServiceGrpc.getGetServerInfoMethod(), info, done);
     } else if (request instanceof RenewRequest renew) {
       call(LockServiceGrpc.getRenewMethod(), renew, done);
     } else {

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.ticketlock.v1.AttachMode;
+import io.ticketlock.v1.GetLockRequest;
 import io.ticketlock.v1.LockRequest;
 import io.ticketlock.v1.OutcomeStatus;
 import io.ticketlock.v1.SessionCall;
@@ -357,6 +358,17 @@ class SessionTest extends ScriptedSession {
 
     runFor(seconds(2));
     assertEquals(List.of("k answer DEADLINE_EXCEEDED"), events());
+  }
+
+  @Test
+  void aCallWithoutAnAddressFailsAsEarlyAsARequest() {
+    session.onStreamLost(BROKEN, now);
+    session.limitCallsToLookups(true);
+    session.call(GetLockRequest.getDefaultInstance(), (response, error) -> lastError = error);
+    runFor(seconds(13));
+    session.onStreamLost(BROKEN, now);
+    events();
+    assertEquals("UNAVAILABLE", lastError.reason());
   }
 
   @Test
