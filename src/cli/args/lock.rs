@@ -115,7 +115,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub ttl: Duration,
     /// Maximum time to wait for the lock, including the time to reach a server. Default: wait without limit, but fail
-    /// if no server responds within 5s.
+    /// if no server responds within 5s, or 13s if DNS is slow.
     #[arg(short, long, alias = "timeout", value_name = "DURATION", value_parser = parse_duration)]
     #[arg(conflicts_with = "no_wait", allow_negative_numbers = true)]
     pub wait: Option<Duration>,

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
+use ticketlock_client::platform::{BootClock, Clock as _};
 use ticketlock_client::{Availability, Client, Error, WatchChange};
 use tokio::time::{sleep, timeout};
 
@@ -14,9 +15,17 @@ use crate::cli::{args, exit};
 
 /// The interval at which the command checks if an operator has ended a freeze, or has put a member back.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A slow connection leaves at least this much of `--wait` for a look at the key.
+const FIRST_LOOK: Duration = Duration::from_millis(500);
 
 pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
+    let started = BootClock.now();
     let client = connect_within(&args.server, args.wait).await?;
+    let limit = args.wait.unwrap_or(Duration::MAX);
+    let left = limit
+        .saturating_sub(BootClock.now() - started)
+        .max(limit.min(FIRST_LOOK));
+
     let wait = async {
         loop {
             match watch_until_free(&client, &args.key).await {
@@ -30,7 +39,7 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
         }
     };
 
-    match timeout(args.wait.unwrap_or(Duration::MAX), wait).await {
+    match timeout(left, wait).await {
         Ok(result) => {
             result?;
             if args.output == Format::Json {
