@@ -30,6 +30,8 @@ use crate::platform::Dial;
 const STREAMS_MAX: u32 = 100;
 /// The time between two searches for a server.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
+/// During a slow lookup, that time grows up to this, because each round can repeat a refused login elsewhere.
+const LOOKUP_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Bound: the number of times that a search follows the address that a standby server reports.
 const REDIRECTS_MAX: usize = 3;
 /// Bound: the number of times that a call is repeated at once because it has reached a standby.
@@ -362,6 +364,7 @@ impl Connections {
     async fn find_server(&self, from: usize) -> Result<(), Error> {
         let mut deadline = pin!(sleep(self.transport.connect_timeout));
         let mut lookup_deadline = pin!(sleep(self.transport.lookup_timeout));
+        let mut lookup_pause = SEARCH_PAUSE;
         let mut was_delayed = false;
         let mut failures = Vec::new();
         loop {
@@ -396,18 +399,26 @@ impl Connections {
             let error = Error::Connect(failures.clone());
             self.state().finish_search(Some(error.clone()));
 
-            let should_repeat = if lookups.has_slow() {
-                was_delayed = true;
-                deadline.set(sleep(self.transport.connect_timeout));
-                true
-            } else {
-                is_complete && search.has_standby
-            };
+            was_delayed |= lookups.has_slow();
+            let should_repeat = lookups.has_slow() || (is_complete && search.has_standby);
             let is_too_late = was_delayed && lookup_deadline.as_mut().now_or_never().is_some();
             if !should_repeat || is_too_late {
                 return Err(error);
             }
-            sleep(SEARCH_PAUSE).await;
+
+            if search.has_standby {
+                sleep(SEARCH_PAUSE).await;
+            } else {
+                tokio::select! {
+                    biased;
+                    () = lookups.late_result() => {}
+                    () = &mut lookup_deadline => return Err(error),
+                    () = sleep(lookup_pause) => lookup_pause = (lookup_pause * 2).min(LOOKUP_PAUSE_MAX),
+                }
+            }
+            if lookups.has_slow() {
+                deadline.set(sleep(self.transport.connect_timeout));
+            }
         }
     }
 
@@ -570,9 +581,11 @@ impl Connections {
                 }
                 // A server with another store cannot replace this one.
                 Ok(answer) if answer.info.active && has_same_store(&answer) => {
-                    // Another way can lead to the same server, which may only have been paused.
-                    let is_other_way = index == current && server.proxy().is_some() != uses_proxy;
-                    if is_other_way && timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
+                    // Another way can lead to the same server, which may only have been paused. So can an address that
+                    // a channel has found by itself.
+                    let is_other_way = server.proxy().is_some() != uses_proxy;
+                    let may_be_same = index == current && (is_other_way || !has_other_addresses);
+                    if may_be_same && timeout(ANSWER_TIMEOUT, &mut reply).await.is_ok() {
                         return false;
                     }
                     let has_switched = self.state().switch_to(generation, index, answer).is_ok();
