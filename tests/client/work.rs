@@ -2,14 +2,16 @@
 
 use std::future::pending;
 use std::panic::resume_unwind;
+use std::process::Command;
 use std::time::Duration;
 
 use test_support::PATIENCE;
 use test_support::blocked_runtime::runtime_with;
+use test_support::cli_server::ServerProcess;
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{connect, serve, wait_for_lock};
-use test_support::wait::wait_until;
-use ticketlock_client::{Client, Error, Outcome, OutcomeStatus, RunError, SplitErrors as _};
+use test_support::wait::{wait_until, wait_until_async};
+use ticketlock_client::{Client, Error, OnDisconnect, Outcome, OutcomeStatus, RunError, SplitErrors as _};
 use tokio::sync::oneshot;
 
 /// The unlock of a client is sent before its later requests, so the first grant here comes after a wrong unlock.
@@ -179,4 +181,34 @@ async fn each_kind_of_call_connects_a_lazy_client() {
 
     let invalid = Client::builder().endpoint("ftp://a").connect_lazy();
     assert!(matches!(invalid, Err(Error::Argument(_))), "{invalid:?}");
+}
+
+/// This lock has no stream, so only its unlock can show that the server has returned with an earlier copy of its store.
+#[tokio::test]
+async fn a_forgotten_lock_interrupts_work_on_plain_streams() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [store, copy] = ["store", "copy"].map(|name| folder.path().join(name));
+    let server = ServerProcess::start_with(&format!("file:{}", store.display()), "127.0.0.1:0");
+    let builder = Client::builder().endpoint(&server.endpoint).connect_timeout(PATIENCE);
+    let client = builder.plain_streams(true).connect().await.expect("a server");
+    let earlier = client.lock("k").await.expect("free");
+    earlier.unlock(Outcome::success()).await.expect("held");
+    let copied = Command::new("cp").arg("-R").args([&store, &copy]).status();
+    assert!(copied.expect("cp runs").success());
+
+    let (begin, begun) = oneshot::channel();
+    let (end, ended) = oneshot::channel::<()>();
+    let request = client.lock("k").ttl(PATIENCE * 10).wait(Duration::ZERO);
+    let run = request.on_disconnect(OnDisconnect::Lease).run(async |_, _| {
+        begin.send(()).expect("the test waits");
+        ended.await
+    });
+    let working = tokio::spawn(run.into_future());
+    begun.await.expect("the work begins");
+
+    let _server = server.kill_and_restart(&format!("file:{}", copy.display()));
+    let _other = wait_until_async("the key is granted again", async || client.try_lock("k").await.ok()).await;
+    end.send(()).expect("the work waits");
+    let result = working.await.expect("no panic");
+    assert!(matches!(result, Err(RunError::Interrupted { .. })), "{result:?}");
 }

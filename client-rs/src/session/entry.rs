@@ -254,6 +254,12 @@ impl<C> LockEntry<C> {
             Intent::Unlock { times_sent, .. } => times_sent,
         }
     }
+
+    pub(super) fn count_unlock(&mut self) {
+        if let Intent::Unlock { times_sent, .. } = &mut self.intent {
+            *times_sent = times_sent.saturating_add(1);
+        }
+    }
 }
 
 impl<C: LockObserver> LockEntry<C> {

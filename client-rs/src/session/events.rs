@@ -410,8 +410,7 @@ impl<C: LockObserver> SessionState<C> {
         // The lock was held when the unlock was first sent, even if the lease has ended since.
         let was_held = entry.status.promised_until > Some(unlock.started);
         let was_waiting = !entry.is_held();
-        // The call of a plain stream repeats itself.
-        let is_repeated = entry.unlocks_sent() > 1 || self.is_plain;
+        let is_repeated = entry.unlocks_sent() > 1;
         let needs_record = entry.options.depends_on_runs() && unlock.outcome.status == OutcomeStatus::Success;
         let known_loss = entry.status.loss_within_lease();
         entry.status.is_end_known_to_server = answer

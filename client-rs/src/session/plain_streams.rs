@@ -178,8 +178,12 @@ impl PlainTransport {
             Some(Call::Unlock(request)) => {
                 self.may_end = true;
                 let request = v1::UnlockRequest { owner, ..request };
+                let session = Arc::clone(&self.requests.session);
                 self.calls.push(Box::pin(async move {
-                    let call = |channel, request| async move { LockServiceClient::new(channel).unlock(request).await };
+                    let call = |channel, request| {
+                        session.update(|state| state.count_plain_unlock(origin.id));
+                        async move { LockServiceClient::new(channel).unlock(request).await }
+                    };
                     // Each request that has failed during an outage repeats its unlock. They must not all try to
                     // connect.
                     let answer = match inner.connections.check_reachable() {

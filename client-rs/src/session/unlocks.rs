@@ -59,11 +59,20 @@ impl<C: LockObserver> SessionState<C> {
         if !self.is_welcomed {
             return;
         }
-        if let Intent::Unlock { times_sent, .. } = &mut entry.intent {
-            *times_sent = times_sent.saturating_add(1);
+        if !self.is_plain {
+            entry.count_unlock();
         }
         let call = unlock_call(entry, &unlock.outcome);
         self.outbox.unlock(id, &entry.options, &call);
+    }
+
+    /// Counts an attempt of the unlock `id` of a plain stream, whose transport repeats a call or holds it back.
+    pub(super) fn count_plain_unlock(&mut self, id: u64) {
+        if let Some(PendingCall::Unlock(unlock)) = self.pending_calls.get(&id)
+            && let Some(entry) = self.locks.get_mut(&unlock.lock_id)
+        {
+            entry.count_unlock();
+        }
     }
 
     /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a
