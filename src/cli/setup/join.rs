@@ -181,8 +181,8 @@ async fn try_connection(invitation: &Invitation, tls: &ClientTls) -> anyhow::Res
         }
         if !is_refused {
             return Err(error).context(
-                "not joined; check that the server of this invitation runs, and was restarted after `init`. \
-                 If it has a new authority, ask for a new invitation",
+                "not joined; check that DNS knows the server of this invitation, that it runs, and that it was \
+                 restarted after `init`. If it has a new authority, ask for a new invitation",
             );
         }
         if clock.now() >= end {
