@@ -56,6 +56,7 @@ LONG = Suite(
     ],
     python=[
         "*/test_alerts.py",
+        "*/test_client_lookups.py",
         "*/test_connections.py",
         "*/test_dashboard.py",
         "*/test_incidents.py",

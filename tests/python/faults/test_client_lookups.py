@@ -30,9 +30,9 @@ from faults.lookup_scene import (
 )
 
 CLIENTS = ["Python", "TypeScript", "Java", "Go", "Rust", COMMAND]
-CASES_AT_ONCE = 20
+CASES_AT_ONCE = 12
 # The cases mostly wait, but the start of many programs at once would stall the others.
-STARTS_AT_ONCE = 3
+STARTS_AT_ONCE = 2
 # With the usual settings, a lookup takes this long if the first of two DNS servers is down.
 SLOW_SECONDS = 5
 # Without DNS, a new request fails within this time.
