@@ -1,5 +1,7 @@
 //! Goal: `ExplainWait` and `GetOverview` only call a cycle certain if it is a deadlock.
 
+use std::time::{Duration, Instant};
+
 use test_support::calls::request;
 use test_support::wait::wait_until_async;
 use ticketlock_proto::v1;
@@ -11,6 +13,14 @@ async fn explain(site: &Site, key: &str) -> v1::ExplainWaitResponse {
     let request = v1::ExplainWaitRequest { key: key.into() };
     let response = site.locks().await.explain_wait(request).await;
     response.expect("answered").into_inner()
+}
+
+async fn wait_for_cycle(site: &Site, key: &str) -> v1::ExplainWaitResponse {
+    let with_cycle = async || {
+        let explanation = explain(site, key).await;
+        (!explanation.cycle.is_empty()).then_some(explanation)
+    };
+    wait_until_async("the explanation has a cycle", with_cycle).await
 }
 
 /// Lets two owners hold `PREFIX/a` and `PREFIX/b`, and wait for the key of the other. `build` gets the held key if there is one, the
@@ -37,8 +47,14 @@ async fn cross(
 async fn only_enclosing_locks_make_a_cycle_certain() {
     let site = Site::start("");
     let _cron = cross(&site, "cron", |_, key, owner| within(&[], key, owner)).await;
+    let started = Instant::now();
     let _library = cross(&site, "library", |_, key, owner| request(key, owner)).await;
     let nested = cross(&site, "nested", within).await;
+
+    // Only a guess has to last.
+    assert!(!explain(&site, "nested/a").await.cycle.is_empty());
+    wait_for_cycle(&site, "library/a").await;
+    assert!(started.elapsed() >= Duration::from_secs(5));
 
     let separate = explain(&site, "cron/a").await;
     assert!(separate.cycle.is_empty() && separate.steps.len() == 1, "{separate:?}");
@@ -92,5 +108,5 @@ async fn a_cycle_through_a_frozen_pool_is_a_guess() {
     let mut for_member = members("pool", "bob", 1);
     for_member.enclosing = within(&["db"], "pool", "bob").enclosing;
     let _for_member = site.enqueue(for_member).await;
-    assert!(explain(&site, "db").await.is_cycle_guessed);
+    assert!(wait_for_cycle(&site, "db").await.is_cycle_guessed);
 }

@@ -464,7 +464,10 @@ fn why_explains_a_wait_across_keys() {
     assert!(lines[2].starts_with("    bob waits for c: held by carl"), "{why}");
 
     let (mut deadlock, _stderr, _) = start(&server, &["lock", "a", "--owner", "carl", "--", "true"]);
-    let why = text(&server.run(&["why", "b"]).stdout);
+    let why = wait_until("the cycle has lasted", || {
+        let why = text(&server.run(&["why", "b"]).stdout);
+        why.contains("each other").then_some(why)
+    });
     assert!(
         why.contains("the holders of b, c, a may wait for each other. This is a guess") && !why.contains("Stop one"),
         "{why}"

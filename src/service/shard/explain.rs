@@ -9,7 +9,7 @@ use ticketlock_core::types::{TicketId, Time};
 
 use super::Shards;
 use super::reads::Reads;
-use super::wait_graph::{Cycle, KeyTickets, WaitGraph};
+use super::wait_graph::{Cycle, DEADLOCK_WAIT_MIN, KeyTickets, WaitGraph};
 use crate::service::context::KeyState;
 use crate::status::ApiError;
 
@@ -24,8 +24,6 @@ const TICKETS_MAX: usize = 1_000;
 /// Bound: contended keys that are searched for deadlocks in all shards together, and the holders and waiters of each.
 const DEADLOCK_KEYS_MAX: usize = 8_192;
 const DEADLOCK_TICKETS_MAX: usize = 10;
-/// The independent tasks of two programs often wait for each other's keys for a moment.
-const DEADLOCK_WAIT_MIN: Duration = Duration::from_secs(5);
 
 /// The keys that a request has to wait for.
 #[derive(Default)]
@@ -66,7 +64,8 @@ pub(in crate::service) async fn explain(
     });
     let first = first.await?;
     let graph = WaitGraph::new(&contended);
-    let cycle = graph.cycles_from(std::slice::from_ref(&first)).into_iter().next();
+    let now = shards.context.clock.now();
+    let cycle = graph.cycles_from(std::slice::from_ref(&first), now).into_iter().next();
 
     let mut links = Vec::new();
     for visit in graph.chain_from(&first).into_iter().take(STEPS_MAX) {
@@ -128,7 +127,7 @@ pub(in crate::service) async fn deadlocks(shards: &Shards) -> Result<Vec<Cycle>,
     }
     reads.confirm().await?;
     shards.context.pace_reads(keys.len() / 4).await;
-    Ok(WaitGraph::new(&keys).cycles())
+    Ok(WaitGraph::new(&keys).cycles(shards.context.clock.now()))
 }
 
 /// Returns the age of the oldest cycle that is no guess, or zero. Unlike [`deadlocks`], it never waits for the store.
@@ -137,7 +136,7 @@ pub(in crate::service) fn oldest_deadlock(shards: &Shards, now: Time) -> Duratio
     for shard in shards.iter() {
         keys.extend(shard.peek(|rules| blocked_keys(shards, rules, now)).unwrap_or_default());
     }
-    let cycles = WaitGraph::new(&keys).cycles();
+    let cycles = WaitGraph::new(&keys).cycles(now);
     let stated = cycles.iter().filter(|cycle| !cycle.is_guess);
     stated.map(|cycle| now.since(cycle.since)).max().unwrap_or_default()
 }

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ticketlock_core::Shard as Rules;
 use ticketlock_core::options::EnclosingLocks;
@@ -21,6 +22,8 @@ const DEPTH_MAX: usize = 100;
 const WAITS_MAX: usize = 100;
 /// Bound: waiters of a key that are searched for nested requests.
 const QUEUE_SEARCH_MAX: usize = 1_000;
+/// The independent tasks of two programs often wait for each other's keys for a moment.
+pub(super) const DEADLOCK_WAIT_MIN: Duration = Duration::from_secs(5);
 
 /// A key with some of its holders and waiters.
 pub(super) struct KeyTickets {
@@ -119,6 +122,13 @@ struct Wait<'a> {
     is_guess: bool,
 }
 
+impl Wait<'_> {
+    /// Returns since when the request has waited for the present holder.
+    fn since(&self) -> Time {
+        self.waiter.requested_at.max(self.key.held_since)
+    }
+}
+
 /// A key that a search has reached.
 pub(super) struct Visit {
     pub key: Arc<str>,
@@ -142,13 +152,10 @@ pub(crate) struct Cycle {
 impl Cycle {
     /// Returns the cycle in which each of these waits is for the next key.
     fn of(waits: &[Wait<'_>], evidence: Evidence) -> Self {
-        let starts = waits
-            .iter()
-            .map(|wait| wait.waiter.requested_at.max(wait.key.held_since));
         Self {
             keys: waits.iter().map(|wait| Arc::clone(&wait.key.key)).collect(),
-            is_guess: evidence == Evidence::Any,
-            since: starts.max().unwrap_or_default(),
+            is_guess: evidence != Evidence::Certain,
+            since: waits.iter().map(Wait::since).max().unwrap_or_default(),
         }
     }
 }
@@ -157,6 +164,8 @@ impl Cycle {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Evidence {
     Certain,
+    /// Those that have lasted for [`DEADLOCK_WAIT_MIN`] at this time, including guesses.
+    Lasting(Time),
     Any,
 }
 
@@ -206,25 +215,29 @@ impl<'a> WaitGraph<'a> {
         search.visits
     }
 
-    /// Returns all cycles, beginning with the certain ones. No key is in two of them.
-    pub(super) fn cycles(&self) -> Vec<Cycle> {
-        self.cycles_from(self.keys)
+    /// Returns all certain cycles, and then the guessed ones that have lasted. No key is in two of them.
+    pub(super) fn cycles(&self, now: Time) -> Vec<Cycle> {
+        self.cycles_from(self.keys, now)
     }
 
     /// As [`cycles`](Self::cycles), for those that can be reached from these keys.
-    pub(super) fn cycles_from(&self, first_keys: &'a [KeyTickets]) -> Vec<Cycle> {
+    pub(super) fn cycles_from(&self, first_keys: &'a [KeyTickets], now: Time) -> Vec<Cycle> {
         let mut possible = Search::default();
         for first in first_keys {
             self.search(first, Evidence::Any, &mut possible);
         }
-        // A cycle is certain even if only a guess leads to it.
+
+        // A cycle counts even if only a guess or a new wait leads to it.
         let mut certain = Search::default();
+        let mut lasting = Search::default();
         for first in possible.reached {
             self.search(first, Evidence::Certain, &mut certain);
+            self.search(first, Evidence::Lasting(now), &mut lasting);
         }
+
         let mut cycles = Vec::new();
         let mut in_cycles = BTreeSet::new();
-        for cycle in certain.cycles.into_iter().chain(possible.cycles) {
+        for cycle in certain.cycles.into_iter().chain(lasting.cycles) {
             if !cycle.keys.iter().any(|key| in_cycles.contains(key)) {
                 in_cycles.extend(cycle.keys.iter().cloned());
                 cycles.push(cycle);
@@ -270,8 +283,8 @@ impl<'a> WaitGraph<'a> {
     /// Returns the requests for which the holders of a key wait. The certain ones come last, so that the search follows
     /// them first.
     fn waits_of_holders(&self, key: &KeyTickets, evidence: Evidence) -> Vec<Wait<'a>> {
-        let mut waits = Vec::new();
-        if evidence == Evidence::Any {
+        let mut waits: Vec<Wait<'a>> = Vec::new();
+        if evidence != Evidence::Certain {
             for holder in &key.holders {
                 let of_owner = self.by_owner.get(&*holder.owner).into_iter().flatten();
                 let may_be_inner =
@@ -279,8 +292,11 @@ impl<'a> WaitGraph<'a> {
                 waits.extend(of_owner.filter(may_be_inner));
             }
         }
-        if !key.holders.is_empty() && (evidence == Evidence::Any || !key.has_other_room) {
+        if !key.holders.is_empty() && (evidence != Evidence::Certain || !key.has_other_room) {
             waits.extend(self.by_enclosing_key.get(&*key.key).into_iter().flatten());
+        }
+        if let Evidence::Lasting(now) = evidence {
+            waits.retain(|wait| now.since(wait.since()) >= DEADLOCK_WAIT_MIN);
         }
         waits
     }
@@ -299,6 +315,9 @@ fn add_wait<'a>(waits: &mut Vec<Wait<'a>>, wait: Wait<'a>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Long after the holds and waits of [`key`] have begun.
+    const NOW: Time = Time(u64::MAX / 2);
 
     /// Returns a key with one holder and one waiter. If `enclosing` is set, both are commands, and the waiter runs
     /// within these locks.
@@ -328,7 +347,7 @@ mod tests {
 
     fn cycles(keys: &[KeyTickets]) -> Vec<String> {
         let describe = |cycle: &Cycle| cycle.keys.join(" ") + if cycle.is_guess { "?" } else { "" };
-        WaitGraph::new(keys).cycles().iter().map(describe).collect()
+        WaitGraph::new(keys).cycles(NOW).iter().map(describe).collect()
     }
 
     /// Goal: each cycle is found once, without the keys that only lead to it. Chains, and owners with several tasks,
@@ -348,6 +367,35 @@ mod tests {
         ];
         let keys = keys.map(|(name, holder, waiter)| key(name, holder, waiter, None));
         assert_eq!(cycles(&keys), ["b a?", "x y z?"]);
+    }
+
+    /// Goal: a new wait is no reason for a guess, and neither is a long wait in a queue that moves.
+    #[test]
+    fn a_guess_needs_waits_and_holds_that_have_lasted() {
+        let crossed = || [key("a", "ann", "bob", None), key("b", "bob", "ann", None)];
+        assert_eq!(cycles(&crossed()), ["a b?"]);
+
+        let mut new_wait = crossed();
+        for waiter in &mut new_wait[0].waiters {
+            waiter.requested_at = NOW;
+        }
+        assert_eq!(cycles(&new_wait), [""; 0]);
+
+        let mut new_hold = crossed();
+        new_hold[0].held_since = NOW;
+        assert_eq!(cycles(&new_hold), [""; 0]);
+    }
+
+    /// Goal: the short holds of the same programs do not hide a cycle that lasts.
+    #[test]
+    fn a_new_cycle_hides_no_lasting_one() {
+        let mut keys = [
+            key("a", "ann", "bob", None),
+            key("b", "bob", "ann", None),
+            key("busy", "bob", "ann", None),
+        ];
+        keys[2].held_since = NOW;
+        assert_eq!(cycles(&keys), ["a b?"]);
     }
 
     /// Goal: a leader that waits for a key of its stand-in is in no deadlock, unless both have nested their locks.
@@ -381,7 +429,7 @@ mod tests {
             key
         });
         let starts =
-            |keys: &[KeyTickets]| Vec::from_iter(WaitGraph::new(keys).cycles().iter().map(|cycle| cycle.since));
+            |keys: &[KeyTickets]| Vec::from_iter(WaitGraph::new(keys).cycles(NOW).iter().map(|cycle| cycle.since));
         assert_eq!(starts(&keys), [Time(20)]);
 
         keys[1].held_since = Time(30);
