@@ -31,8 +31,7 @@ pub async fn way_out(mut command: Command, refusal: &Error) -> Option<String> {
     if server.credentials.has_token() {
         return None;
     }
-    let advice = leave_standby(server).await?;
-    Some(format!("{advice}, or get an access token with `ticketlock join`"))
+    leave_standby(server).await
 }
 
 async fn leave_standby(server: &ServerArgs) -> Option<String> {

@@ -40,6 +40,11 @@ fn a_freeze_names_its_keys_and_likely_mistakes() {
         &["warning: this also covers the leaders in leader/"],
     );
     assert!(!freeze(&server, "deploy/").contains("warning"));
+    let idle = freeze(&server, "accounts/");
+    assert!(
+        idle.contains("also applies to idle") && !idle.contains("warning"),
+        "{idle}"
+    );
     assert_has(&check(&server, "thaw deploy/", 0), &["deploy/web: still frozen by ann"]);
 }
 

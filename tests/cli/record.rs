@@ -220,7 +220,7 @@ fn a_success_can_be_forgotten() {
     let skipped = check(&server, "lock job --once=-it's --verbose false", 0);
     assert_has(
         &check(&server, "history job", 0),
-        &["\nskipped ", "done=2", "by=ann", "1 id of --once"],
+        &["\nskipped ", "done=2", "by=ann", "1 run with --once or --every"],
     );
     assert_has(
         &check(&server, "forget job --once other --reason r", 75),

@@ -53,10 +53,7 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
 fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
     let mut notes = Vec::new();
     if covered.keys_total == 0 && covered.is_total_exact && !prefix.is_empty() {
-        notes.push(format!(
-            "warning: this freeze covers no key that is in use, or has recorded runs or a pool. {}",
-            likely_mistake(prefix)
-        ));
+        notes.push(note_without_known_keys(prefix));
     }
     if !covered.longer_keys.is_empty() {
         notes.push(format!(
@@ -91,9 +88,9 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
     notes
 }
 
-/// Returns the likely cause why no known key has this prefix.
-fn likely_mistake(prefix: &str) -> &'static str {
-    if prefix.contains(['*', '?']) {
+/// The server forgets an idle key unless it has recorded runs or a pool, so only a suspicious prefix gets a warning.
+fn note_without_known_keys(prefix: &str) -> String {
+    let mistake = if prefix.contains(['*', '?']) {
         "There are no wildcards: name the start of the keys, such as deploy/"
     } else if prefix.contains(',') {
         "A comma does not separate prefixes: use one command for each"
@@ -102,8 +99,10 @@ fn likely_mistake(prefix: &str) -> &'static str {
     } else if prefix.contains(char::is_uppercase) {
         "Upper and lower case differ in keys: check the spelling"
     } else {
-        "It applies to later keys, but compare its spelling with `ticketlock history`"
-    }
+        return "no such key is in use at the moment. The freeze also applies to idle and new keys with this spelling"
+            .to_owned();
+    };
+    format!("warning: this freeze covers no key that is in use, or has recorded runs or a pool. {mistake}")
 }
 
 fn listed(keys: &[String]) -> String {

@@ -72,7 +72,7 @@ pub enum Command {
     ///
     /// The column AFTER says how long the lock was held, or how long a request has waited that was never granted.
     History(HistoryArgs),
-    /// Print the current locks, then an event for each change, until interrupted.
+    /// Print the current locks, then each change of their holders and waiters, until interrupted.
     Watch(WatchArgs),
     /// Take a lock away from its holder.
     ForceUnlock(ForceUnlockArgs),
@@ -391,7 +391,7 @@ pub struct HistoryArgs {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "A nested `ticketlock lock` tells the server within which locks it waits. For other clients, the server guesses \
-    that those with the same owner are one."
+    that those with the same owner are one. It only names a guessed cycle once that has lasted for 5 s."
 )]
 pub struct WhyArgs {
     /// Key of the lock, as in `ticketlock lock KEY`.

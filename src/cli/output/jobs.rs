@@ -73,8 +73,8 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
         lines.push(line);
     }
     if record.ids_total > 0 {
-        let ids = counted(record.ids_total.into(), "id");
-        lines.push(format!("remembered as done: {ids} of --once"));
+        let runs = counted(record.ids_total.into(), "run");
+        lines.push(format!("remembered as done: {runs} with --once or --every"));
     }
 
     if let Some(skip) = &record.latest_skip {

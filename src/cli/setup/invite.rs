@@ -100,7 +100,7 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     if destination.authorities.is_empty() {
         print_message("the client will trust the authorities of its system; to send it a private one, use --ca");
     }
-    print_message("a running server applies this within 10 s");
+    print_message("a running server applies this within 5 s");
     print_message("keep the line secret, and give it to `ticketlock join`, or put it into TICKETLOCK_INVITATION");
 
     protect_output();
@@ -286,7 +286,7 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
         print_message(&note);
     }
     Ok(print_line(&format!(
-        "removed {removed}; a running server applies this within 10 s"
+        "removed {removed}; a running server applies this within 5 s"
     ))?)
 }
 

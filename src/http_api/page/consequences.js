@@ -75,8 +75,8 @@ function coverageTotal({ keys_total, is_total_exact }) {
     return note(`It covers at least ${counted(keys_total, "known key")}.`);
   if (keys_total > 0)
     return note(`It covers ${counted(keys_total, "known key")}.`);
-  return warning(
-    "It covers no known key: none is held or awaited, or has runs or a pool. Check the spelling: upper and lower case differ, and a comma, a space or a * only stands for itself.",
+  return note(
+    "It covers no known key, but also applies to idle and new ones. Check the spelling: upper and lower case differ, and a comma, a space or a * only stands for itself.",
   );
 }
 

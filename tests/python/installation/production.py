@@ -306,6 +306,7 @@ class ProductionTest(HostsTest):
                 status, f"ticketlock {command}"
             )
             self.assertRegex(output, f"this machine is a standby.*{active}")
+            self.assertNotIn("ticketlock join", output)
             self.machines[active].run(f"ticketlock {command}")
 
     def invite_the_servers(self) -> None:
