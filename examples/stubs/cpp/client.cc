@@ -3,7 +3,9 @@
 #include <grpcpp/grpcpp.h>
 
 #include <algorithm>
+#include <atomic>
 #include <chrono>
+#include <csignal>
 #include <cstdlib>
 #include <fstream>
 #include <functional>
@@ -27,9 +29,21 @@ constexpr char kOwner[] = "ann";
 // Well above the longest step. After a crash, others wait for up to this time.
 constexpr int kTtlSeconds = 60;
 
+std::atomic<bool> is_stopping = false;
+
 void Work(int step, uint64_t token) {
   std::cout << "step " << step << " with token " << token << std::endl;
   std::this_thread::sleep_for(1s);  // Your work. It may block.
+}
+
+// Lets the present step end, because the lock must outlast the work.
+void RequestStop(int) {
+  is_stopping = true;
+  std::signal(SIGINT, SIG_DFL);  // A second Ctrl-C ends the program.
+}
+
+void CheckStop() {
+  if (is_stopping) throw std::runtime_error("stopped by a signal");
 }
 
 // Returns one of the variables that `ticketlock join` writes.
@@ -147,7 +161,10 @@ uint64_t Acquire(const std::string& request_id) {
   request.mutable_ttl()->set_seconds(kTtlSeconds);
 
   std::optional<uint64_t> token;
-  while (!token) token = AwaitGrant(request);
+  while (!token) {
+    CheckStop();
+    token = AwaitGrant(request);
+  }
   return *token;
 }
 
@@ -187,6 +204,7 @@ void WorkUnderLock() {
     const uint64_t token = Acquire(request_id);
     Renew(token);  // The grant can be old if this process has stalled.
     for (int step : {1, 2, 3}) {
+      CheckStop();
       Work(step, token);
       Renew(token);
     }
@@ -198,6 +216,8 @@ void WorkUnderLock() {
 }
 
 int main() {
+  std::signal(SIGTERM, RequestStop);
+  std::signal(SIGINT, RequestStop);
   try {
     WorkUnderLock();
   } catch (const std::exception& error) {

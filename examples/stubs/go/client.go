@@ -9,7 +9,10 @@ import (
 	"io"
 	"log"
 	"os"
+	"os/signal"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -33,6 +36,11 @@ const (
 // The first one is the server to ask next.
 var endpoints = readEndpoints()
 
+var (
+	isStopping atomic.Bool
+	errStopped = errors.New("stopped by a signal")
+)
+
 // A call uses the stubs once. Its context has the access token and the deadline.
 type call func(ctx context.Context, locks v1.LockServiceClient) error
 
@@ -40,6 +48,17 @@ func work(step int, token uint64) error {
 	fmt.Printf("step %d with token %d\n", step, token)
 	time.Sleep(time.Second) // Your work. It may block.
 	return nil
+}
+
+// handleSignals lets the present step end after a signal, because the lock must outlast the work.
+func handleSignals() {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGTERM, os.Interrupt)
+	go func() {
+		<-signals
+		isStopping.Store(true)
+		signal.Reset(os.Interrupt) // A second Ctrl-C ends the program.
+	}()
 }
 
 // variable returns one of the variables that `ticketlock join` writes.
@@ -179,6 +198,9 @@ func acquire(requestID []byte) (token uint64, err error) {
 		Ttl:          durationpb.New(ttl),
 	}
 	for token == 0 && err == nil {
+		if isStopping.Load() {
+			return 0, errStopped
+		}
 		err = withRetries(func(ctx context.Context, locks v1.LockServiceClient) (err error) {
 			token, err = awaitGrant(ctx, locks, request)
 			return err
@@ -232,6 +254,9 @@ func workUnderLock() (err error) {
 		return err
 	}
 	for step := 1; step <= 3; step++ {
+		if isStopping.Load() {
+			return errStopped
+		}
 		if err := work(step, token); err != nil {
 			return err
 		}
@@ -243,6 +268,7 @@ func workUnderLock() (err error) {
 }
 
 func main() {
+	handleSignals()
 	if err := workUnderLock(); err != nil {
 		log.Fatal(err)
 	}

@@ -18,9 +18,20 @@ const TEMPORARY_CODES = [
   grpc.status.RESOURCE_EXHAUSTED,
 ];
 
+let isStopping = false;
+
 async function work(step, token) {
   console.log(`step ${step} with token ${token}`);
   execFileSync("sleep", ["1"]); // Your work. It may block.
+}
+
+/** Lets the present step end, because the lock must outlast the work. */
+function requestStop() {
+  isStopping = true;
+}
+
+function checkStop() {
+  if (isStopping) throw new Error("stopped by a signal");
 }
 
 /** Returns one of the variables that `ticketlock join` writes. */
@@ -129,13 +140,17 @@ const request = {
   clientRenews: true, // The lock lasts until its lease ends.
   ttl: { seconds: TTL_SECONDS },
 };
+process.on("SIGTERM", requestStop);
+process.once("SIGINT", requestStop); // A second Ctrl-C ends the program.
 try {
   let token = null;
   while (token === null) {
+    checkStop();
     token = await withRetries((locks) => awaitGrant(locks, request));
   }
   await renew(token); // The grant can be old if this process has stalled.
   for (const step of [1, 2, 3]) {
+    checkStop();
     await work(step, token);
     await renew(token);
   }

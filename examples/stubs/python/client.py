@@ -1,6 +1,7 @@
 """Works under a lock, with generated gRPC stubs. docs/guides/stubs.md explains the recipe."""
 
 import os
+import signal
 import sys
 import time
 from pathlib import Path
@@ -16,10 +17,23 @@ OWNER = "ann"
 TTL_SECONDS = 60
 TEMPORARY_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED")
 
+is_stopping = False
+
 
 def work(step: int, token: int) -> None:
     print(f"step {step} with token {token}", flush=True)
     time.sleep(1)  # Your work. It may block.
+
+
+def request_stop(*_: object) -> None:
+    """Lets the present step end, because the lock must outlast the work."""
+    global is_stopping
+    is_stopping = True
+
+
+def check_stop() -> None:
+    if is_stopping:
+        sys.exit("stopped by a signal")
 
 
 def variable(name: str) -> str:
@@ -99,12 +113,15 @@ request = lock_pb2.LockRequest(
     client_renews=True,  # The lock lasts until its lease ends.
     ttl={"seconds": TTL_SECONDS},
 )
+signal.signal(signal.SIGTERM, request_stop)
 try:
     token = None
     while token is None:
+        check_stop()
         token = with_retries(lambda locks: await_grant(locks, request))
     renew(token)  # The grant can be old if this process has stalled.
     for step in (1, 2, 3):
+        check_stop()
         work(step, token)
         renew(token)
 finally:

@@ -16,6 +16,10 @@ def work(step, token)
   sleep 1 # Your work. It may block.
 end
 
+def check_stop
+  abort "stopped by a signal" if $is_stopping
+end
+
 # Returns one of the variables that `ticketlock join` writes.
 def variable(name)
   value = ENV.fetch(name, "").strip
@@ -93,11 +97,18 @@ request = V1::LockRequest.new(
   client_renews: true, # The lock lasts until its lease ends.
   ttl: { seconds: TTL_SECONDS }
 )
+# A signal lets the present step end, because the lock must outlast the work.
+$is_stopping = false
+trap("TERM") { $is_stopping = true }
 begin
   token = nil
-  token = with_retries { |locks| await_grant(locks, request) } while token.nil?
+  while token.nil?
+    check_stop
+    token = with_retries { |locks| await_grant(locks, request) }
+  end
   renew(token) # The grant can be old if this process has stalled.
   (1..3).each do |step|
+    check_stop
     work(step, token)
     renew(token)
   end

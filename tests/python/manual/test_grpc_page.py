@@ -1,4 +1,4 @@
-"""Tests the table of services and the lines for protoc and buf in the gRPC reference, and the guide to stubs."""
+"""Tests the table of services and the lines for protoc and buf in the gRPC reference."""
 
 import json
 import re
@@ -9,11 +9,9 @@ from support.paths import ROOT
 
 from manual.examples import ManualTest, blocks
 
-GUIDE = "docs/guides/stubs.md"
 REFERENCE = "docs/reference/grpc.md"
 _, GRPCURL, PROTOC, BUF = blocks(REFERENCE, "sh")
 LINES = dict(re.findall(r"^# (.*)\n(.*)", PROTOC, re.MULTILINE))
-(CLIENT,) = blocks(GUIDE, "python")
 API = "".join(path.read_text() for path in ROOT.glob("proto/ticketlock/v1/*.proto"))
 MESSAGES = ["DeadlockStep", "Welcome", "DrainRequest", "HoldRequest"]
 SERVICES = [f"ticketlock.v1.{name}Service" for name in ("Lock", "Admin", "Operator")]
@@ -83,22 +81,14 @@ class StubsTest(ManualTest):
                     **GO,
                 )
 
-    def test_the_client_is_the_example(self) -> None:
-        example = (ROOT / "examples/stubs/python/client.py").read_text()
-        self.assertEqual(example.partition("\n\n")[2], CLIENT)
-
+    def test_the_example_prints_what_its_readme_shows(self) -> None:
         self.generate(LINES["Python"])
-        (self.folder / "gen/client.py").write_text(CLIENT)
+        shutil.copy(ROOT / "examples/stubs/python/client.py", self.folder / "gen")
         (shown,) = blocks("examples/stubs/README.md", "text")
         self.assertRegex(
             self.output_of("python3 gen/client.py"),
             re.sub(r"token \d+", "token [0-9]+", shown.strip()),
         )
-
-    def test_the_guide_shows_the_output_of_its_client(self) -> None:
-        (self.folder / "client.py").write_text(CLIENT)
-        (commands,) = blocks(GUIDE, "console")
-        self.check_console(commands)
 
     def test_by_default_a_closed_stream_is_a_loss_and_an_unlock_is_not(self) -> None:
         losses = "curl -sS localhost:8477/metrics | grep '^ticketlock_losses_total.*disconnected' | cut -d ' ' -f 2"

@@ -92,6 +92,23 @@ def failed_work(scene: Scene) -> None:
     scene.check_released()
 
 
+def terminated(scene: Scene) -> None:
+    """After SIGTERM, a waiter leaves the queue. A holder keeps its lock until the end of its step, and no longer."""
+    holder = scene.start()
+    token = holder.await_step(1)
+    waiter = scene.start_waiter()
+
+    holder.process.terminate()
+    waiter.process.terminate()
+    waiter.check_end(status=1, steps=0, text="stopped by a signal")
+    assert not scene.waiters()
+    assert scene.tokens() == [token]
+
+    holder.end_steps(1)
+    holder.check_end(status=1, steps=1, text="stopped by a signal")
+    scene.check_released()
+
+
 def killed_waiter(scene: Scene) -> None:
     """The next waiter does not have to wait for a lease."""
     other = scene.take()

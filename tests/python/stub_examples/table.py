@@ -26,6 +26,7 @@ QUICK: Table = {
     situations.refusal: TeamSite,
     situations.loss: TeamSite,
     situations.failed_work: TeamSite,
+    situations.terminated: TeamSite,
     situations.killed_waiter: TeamSite,
     outages.late_grant: LocalSite,
     outages.grant_lost_with_its_connection: LocalSite,
