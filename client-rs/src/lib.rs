@@ -35,6 +35,9 @@
 //! says whether the work never began, was interrupted, or has finished. [`SplitErrors`] keeps the work's own error
 //! whole, also for anyhow and thiserror. Without an async runtime, use [`blocking::Client::run`].
 //!
+//! [`Client::follow`] tells the other replicas who leads, [`permits`](LockBuilder::permits) makes a key a semaphore, and
+//! [`Stop::manual`] lets a unit test run your work.
+//!
 //! If a lock has to outlive one block, await [`client.lock(key)`](Client::lock) instead. That returns a [`Guard`], and
 //! your code has to watch it for a loss.
 //!
@@ -70,9 +73,11 @@ mod session;
 mod types;
 mod work;
 
+pub use calls::Backup;
+pub use calls::follower::{Follower, KnownHolders};
 pub use calls::history::{History, HistoryGaps, HistoryQuery};
 pub use calls::operator::{ExtendedHold, ForeignHold, ManualHold, PendingRevoke, ReleasedHold};
-pub use calls::{Backup, Watch};
+pub use calls::watch::Watch;
 pub use client::Client;
 pub use client::builder::ClientBuilder;
 pub use error::{ConnectFailure, Error, Failure, FailureKind};

@@ -3,6 +3,7 @@
 mod access;
 mod contract;
 mod etcd;
+mod followers;
 mod partitions;
 mod postgres;
 mod standby;

@@ -2,13 +2,15 @@
 //! the client's own runtime, even if the caller stops waiting. If the connection fails, most calls are sent once more,
 //! because they are safe to repeat.
 //!
-//! The actions of operators are in [`operator`] and [`control`].
+//! The actions of operators are in [`operator`] and [`control`]. A [`watch`] and a [`follower`] report changes.
 
 mod admin_socket;
 mod control;
+pub(crate) mod follower;
 pub(crate) mod history;
 pub(crate) mod operator;
 mod reads;
+pub(crate) mod watch;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -23,11 +25,9 @@ use crate::client::Client;
 use crate::client::runtime::Background;
 use crate::client::state::ClientState;
 use crate::net::channel::Channel;
-use crate::net::connections::CountedChannel;
 use crate::net::probe;
 use crate::types::control::LockDetails;
 use crate::types::explanation::Explanation;
-use crate::types::watch_events::{EventDetails, WatchEvent};
 use crate::types::{
     Drained, Holder, LockInfo, Outcome, PartitionScope, RenewResult, ServerInfo, ServerWarning, TokenCheck,
     UnlockResult,
@@ -343,34 +343,6 @@ impl Client {
         }
     }
 
-    /// Returns a snapshot of the keys under `prefix`, followed by their changes.
-    ///
-    /// # Errors
-    /// An error if the prefix is malformed, a limit is reached, or the server does not respond.
-    pub async fn watch(&self, prefix: &str) -> Result<Watch, Error> {
-        let request = v1::WatchLocksRequest {
-            prefix: prefix.to_owned(),
-            keepalive: true,
-        };
-        let opening = self.run_for(prefix, request, |inner, request| async move {
-            let call = |channel| {
-                let request = request.clone();
-                async move { LockServiceClient::new(channel).watch_locks(request).await }
-            };
-            if let Some((events, socket)) = inner.read_through_socket(&request.prefix, call).await? {
-                return Ok((events, CountedChannel::new(socket)));
-            }
-            inner.open_stream(inner.call_timeout, call).await
-        });
-        let (events, _channel) = opening.await?;
-        Ok(Watch {
-            events,
-            scope: None,
-            _channel,
-            _background: Arc::clone(&self.inner.background),
-        })
-    }
-
     /// Returns the URL of the server that this client uses at the moment.
     #[must_use]
     pub fn server_url(&self) -> String {
@@ -507,56 +479,6 @@ impl Backup {
     /// backup.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.parts.message().await?.map(|part| part.data))
-    }
-}
-
-/// A watch of the keys under a prefix. Dropping it ends the watch.
-#[derive(Debug)]
-pub struct Watch {
-    events: Streaming<v1::WatchLocksResponse>,
-    scope: Option<PartitionScope>,
-    _channel: CountedChannel,
-    /// Keeps the stream running after the client was dropped.
-    _background: Arc<Background>,
-}
-
-impl Watch {
-    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first
-    /// event, and updates it after a part of the keys was moved.
-    #[must_use]
-    pub fn scope(&self) -> Option<&PartitionScope> {
-        self.scope.as_ref()
-    }
-
-    /// Returns the next event, or `None` after the server has ended the watch normally.
-    ///
-    /// # Errors
-    /// An error if the connection is lost or the server ends the watch with an error. The watch is then over.
-    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
-        let next = self.next_with_details().await?;
-        Some(next.map(|(event, _)| event))
-    }
-
-    /// As [`next`](Self::next), with further facts about the end of a lock or a wait.
-    ///
-    /// # Errors
-    /// The same errors as `next`.
-    pub async fn next_with_details(&mut self) -> Option<Result<(WatchEvent, EventDetails), Error>> {
-        loop {
-            match self.events.message().await {
-                Ok(Some(mut message)) => {
-                    if let Some(scope) = message.scope.take() {
-                        self.scope = Some(convert::scope(scope));
-                    }
-                    // Skip events that this version of the client does not know.
-                    if let Some(event) = convert::events::watch_event(message) {
-                        return Some(Ok(event));
-                    }
-                }
-                Ok(None) => return None,
-                Err(status) => return Some(Err(Error::from(status))),
-            }
-        }
     }
 }
 

@@ -28,6 +28,8 @@ impl LockBuilder {
     /// It refuses the options `timeout`, `wait` and `request_id`. Work that takes further locks has to handle their errors
     /// if [`is_unavailable`](Error::is_unavailable) is true, or an outage ends the leader.
     ///
+    /// Other replicas find the leader and its [`metadata`](Self::metadata) with [`follow`](crate::Client::follow).
+    ///
     /// ```no_run
     /// use ticketlock_client::{RunError, SplitErrors as _};
     ///

@@ -66,7 +66,7 @@ impl Signal {
     }
 
     /// Waits until the signal is raised. Cancel-safe.
-    pub(super) async fn raised(&self) {
+    pub(crate) async fn raised(&self) {
         self.wait_until(|| self.is_raised()).await;
     }
 

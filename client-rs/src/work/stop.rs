@@ -23,6 +23,30 @@ tokio::task_local! {
 pub struct Stop(pub(super) Arc<Signal>);
 
 impl Stop {
+    /// Returns a signal that belongs to no run, and a function that requests it, so that a test can call your work.
+    /// Work that takes the fencing token instead of the [`Guard`](crate::Guard) then needs no server. The signal does
+    /// not reach the runs within the work.
+    ///
+    /// ```
+    /// use ticketlock_client::Stop;
+    ///
+    /// async fn work(token: u64, stop: Stop) -> u64 {
+    ///     stop.requested().await;
+    ///     token
+    /// }
+    ///
+    /// # #[tokio::main] async fn main() {
+    /// let (stop, request_stop) = Stop::manual();
+    /// let task = tokio::spawn(work(7, stop));
+    /// request_stop();
+    /// assert_eq!(task.await.unwrap(), 7);
+    /// # }
+    /// ```
+    pub fn manual() -> (Self, impl Fn() + Clone + Send + Sync + 'static) {
+        let stop = Self(Arc::default());
+        (stop.clone(), move || stop.request())
+    }
+
     /// Returns true if the work should stop. Check this between steps.
     #[must_use]
     pub fn is_requested(&self) -> bool {

@@ -1,0 +1,322 @@
+//! Keeps the holders of one key up to date, through outages.
+//!
+//! A watch tells when the key has changed, and a read then returns its holders. The events alone would not be enough:
+//! they have no slots, and a hand-over is two events, between which the key would appear to have no holder.
+//!
+//! The read is repeated while nothing changes. That reveals a silent server, an unavailable shard, and a key that has
+//! moved without the rest of its prefix, none of which ends a watch.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tokio::sync::watch::{Receiver, Sender, channel};
+use tokio::time::{sleep, timeout};
+
+use crate::calls::watch::Watch;
+use crate::client::Client;
+use crate::client::state::{ClientState, answer_within};
+use crate::net::channel::Channel;
+use crate::platform::random_fraction;
+use crate::types::Holder;
+use crate::types::watch_events::{LockEventKind, WatchChange};
+use crate::{Error, convert};
+
+/// The pause between two reads of a key that changes all the time, and of one that does not change.
+const READ_PAUSE_MIN: Duration = Duration::from_millis(10);
+const READ_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// If a read takes longer, the holders are unconfirmed until it ends.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The pause before the next watch doubles from the first of these to the second.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Follows the holders of exactly this key, for example to forward requests to [a leader](crate::LockBuilder::lead).
+    /// The server pushes changes. This needs the permission `inspect`, which each invitation has for its keys.
+    ///
+    /// The call returns at once, also while no server responds. The follower reconnects through restarts and
+    /// take-overs, and with [`follow_partitions`](crate::ClientBuilder::follow_partitions) also after a move of the
+    /// key. Meanwhile, it keeps the last holders, and marks them as unconfirmed. It notices a silent server within 5 s.
+    ///
+    /// Even a confirmed holder may have just lost its lock. Only a [fencing token](crate::Guard::fencing_token) makes a
+    /// write safe.
+    ///
+    /// ```no_run
+    /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
+    /// // The candidates call `client.lock("leader/mailer").metadata("url", own_url).lead(work)`.
+    /// let mut follower = client.follow("leader/mailer");
+    ///
+    /// // In a request handler:
+    /// if let Some(leader) = follower.latest()?.holders.first() {
+    ///     println!("forward to {:?}", leader.metadata.get("url"));
+    /// }
+    ///
+    /// // In a task:
+    /// loop {
+    ///     let known = follower.changed().await?;
+    ///     println!("{} holders, confirmed: {}", known.holders.len(), known.is_confirmed);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn follow(&self, key: impl Into<String>) -> Follower {
+        let (sender, known) = channel(Ok(KnownHolders::default()));
+        let task = FollowerTask {
+            client: Arc::clone(&self.inner),
+            key: key.into(),
+            known: sender,
+            was_answered: AtomicBool::new(false),
+        };
+        self.inner.background.spawn(task.run());
+        Follower { known }
+    }
+}
+
+/// Knows the holders of one key: see [`Client::follow`]. Its clones share one stream, which ends with the last of them.
+#[derive(Clone, Debug)]
+pub struct Follower {
+    known: Receiver<Result<KnownHolders, Error>>,
+}
+
+/// What a [`Follower`] knows about its key.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct KnownHolders {
+    /// The holders in the last answer of a server, in the order of their tokens. Empty before the first answer.
+    pub holders: Vec<Holder>,
+    /// False before the first answer, and while changes may be missing, as during an outage. A leader keeps working
+    /// through a restart of the server, so an unconfirmed one is still worth a try.
+    pub is_confirmed: bool,
+}
+
+impl Follower {
+    /// Returns the latest known holders, without a call to the server.
+    ///
+    /// # Errors
+    /// An error that no retry can cure, such as an invalid key, a missing permission or a closed client. The follower
+    /// has then ended. An outage is no error.
+    pub fn latest(&self) -> Result<KnownHolders, Error> {
+        // Order: a task that has ended with an error has stored that before.
+        let has_ended = self.known.has_changed().is_err();
+        let known = self.known.borrow().clone()?;
+        if has_ended { Err(Error::Closed) } else { Ok(known) }
+    }
+
+    /// Waits until a holder has come or gone, or `is_confirmed` has changed, since the previous call of this method. So
+    /// the first call waits for the first answer. Several changes can arrive as one. A clone starts from the position
+    /// of its original. Cancel-safe.
+    ///
+    /// # Errors
+    /// The same errors as [`latest`](Self::latest).
+    pub async fn changed(&mut self) -> Result<KnownHolders, Error> {
+        match self.known.changed().await {
+            Ok(()) => self.known.borrow_and_update().clone(),
+            Err(_) => self.latest(),
+        }
+    }
+}
+
+/// Updates a follower and its clones, in the client's own runtime.
+struct FollowerTask {
+    client: Arc<ClientState>,
+    key: String,
+    known: Sender<Result<KnownHolders, Error>>,
+    /// A read has succeeded since the last retry.
+    was_answered: AtomicBool,
+}
+
+impl FollowerTask {
+    async fn run(self) {
+        let error = tokio::select! {
+            biased;
+            () = self.known.closed() => return,
+            () = self.client.closing.raised() => Error::Closed,
+            error = self.follow_with_retries() => error,
+        };
+        self.known.send_modify(|known| *known = Err(error));
+    }
+
+    /// Returns the first error that no retry can cure.
+    async fn follow_with_retries(&self) -> Error {
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            let attempt = self.client.in_partition(&self.key, |client| self.follow_once(client));
+            let Err(error) = attempt.await;
+
+            // During a move, the servers of the new partition may not be known yet.
+            let is_moving = self.client.routes.is_some() && error.reason() == "WRONG_PARTITION";
+            if self.was_answered.swap(false, Ordering::Relaxed) {
+                // Even a refusal gets one retry, because the stream may have had an earlier access token.
+                pause = RETRY_PAUSE_MIN;
+            } else if !error.is_retryable() && !is_moving {
+                return error;
+            }
+            if pause == RETRY_PAUSE_MIN {
+                tracing::warn!(key = self.key, %error, "follower reconnects");
+            }
+
+            // Followers must not all come back at the same moment.
+            let delay = pause.mul_f64(1.0 - random_fraction(&*self.client.random) / 4.0);
+            sleep(delay.max(error.retry_after().unwrap_or_default())).await;
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    /// Follows the key with one watch, on the client of its partition.
+    async fn follow_once(&self, client: Arc<ClientState>) -> Result<Infallible, Error> {
+        let watch = Watch::open(client, self.key.clone()).await?;
+        // An answer on another connection would not show that the watch is alive.
+        let connection = watch.connection.channel.clone();
+        let (sender, progress) = channel(WatchProgress::default());
+
+        let ended = tokio::select! {
+            biased;
+            ended = self.receive_events(watch, &sender) => ended,
+            ended = self.read_after_changes(connection, progress) => ended,
+        };
+        self.mark_unconfirmed();
+        ended
+    }
+
+    async fn receive_events(&self, mut watch: Watch, progress: &Sender<WatchProgress>) -> Result<Infallible, Error> {
+        loop {
+            let event = watch.next().await.ok_or_else(Error::stream_ended)??;
+            progress.send_if_modified(|progress| progress.apply(&self.key, event.shard, &event.change));
+            if progress.borrow().is_resyncing() {
+                self.mark_unconfirmed();
+            }
+        }
+    }
+
+    async fn read_after_changes(
+        &self,
+        connection: Channel,
+        mut progress: Receiver<WatchProgress>,
+    ) -> Result<Infallible, Error> {
+        loop {
+            let holders = self.read(connection.clone()).await?;
+            self.was_answered.store(true, Ordering::Relaxed);
+            if !progress.borrow().is_resyncing() {
+                self.confirm(holders);
+            }
+
+            sleep(READ_PAUSE_MIN).await;
+            let _ = timeout(READ_PAUSE_MAX, progress.changed()).await;
+        }
+    }
+
+    async fn read(&self, connection: Channel) -> Result<Vec<Holder>, Error> {
+        let request = v1::GetLockRequest {
+            key: self.key.clone(),
+            waiters_limit: 1,
+            ..Default::default()
+        };
+        let mut service = LockServiceClient::new(connection);
+        let mut call = pin!(answer_within(self.client.call_timeout, service.get_lock(request)));
+
+        let answer = match timeout(SILENCE_MAX, &mut call).await {
+            Ok(answer) => answer?,
+            Err(_) => {
+                self.mark_unconfirmed();
+                call.await?
+            }
+        };
+        Ok(convert::lock_info(answer.lock.unwrap_or_default()).holders)
+    }
+
+    fn confirm(&self, holders: Vec<Holder>) {
+        let token = |holder: &Holder| holder.fencing_token;
+        self.known.send_if_modified(|known| {
+            let Ok(known) = known else { return false };
+            let has_same_holders = known.holders.iter().map(token).eq(holders.iter().map(token));
+            let has_changed = !has_same_holders || !known.is_confirmed;
+            known.holders = holders;
+            known.is_confirmed = true;
+            has_changed
+        });
+    }
+
+    fn mark_unconfirmed(&self) {
+        self.known.send_if_modified(|known| {
+            let Ok(known) = known else { return false };
+            std::mem::replace(&mut known.is_confirmed, false)
+        });
+    }
+}
+
+/// What a watch has told about the shard of the key. It also has events of longer keys, and of all other shards.
+#[derive(Default)]
+struct WatchProgress {
+    /// Until an event has named the key, it can be in any shard.
+    own_shard: Option<u32>,
+    /// The shards between their `Resync` and their `SnapshotEnd`.
+    resyncing: BTreeSet<u32>,
+}
+
+impl WatchProgress {
+    /// Returns true if the key has to be read again.
+    fn apply(&mut self, key: &str, shard: u32, change: &WatchChange) -> bool {
+        match change {
+            WatchChange::Changed(event) if event.key == key => {
+                self.own_shard = Some(shard);
+                !matches!(event.kind, LockEventKind::Queued | LockEventKind::Left)
+            }
+            WatchChange::Snapshot(info) if info.key == key => {
+                self.own_shard = Some(shard);
+                false
+            }
+            WatchChange::Changed(_) | WatchChange::Snapshot(_) => false,
+            WatchChange::Resync => {
+                self.resyncing.insert(shard);
+                false
+            }
+            WatchChange::SnapshotEnd => {
+                self.resyncing.remove(&shard);
+                self.may_have_key(shard)
+            }
+        }
+    }
+
+    fn is_resyncing(&self) -> bool {
+        self.resyncing.iter().any(|shard| self.may_have_key(*shard))
+    }
+
+    fn may_have_key(&self, shard: u32) -> bool {
+        self.own_shard.is_none_or(|own| own == shard)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(key: &str) -> WatchChange {
+        WatchChange::Snapshot(convert::lock_info(v1::LockInfo {
+            key: key.to_owned(),
+            ..Default::default()
+        }))
+    }
+
+    /// Goal: only the end of the same shard's snapshot ends a resync, and the shards of other keys do not count.
+    #[test]
+    fn a_resync_lasts_until_the_end_of_its_snapshot() {
+        let mut progress = WatchProgress::default();
+        for (shard, change, is_resyncing) in [
+            (1, WatchChange::Resync, true),
+            (2, snapshot("mailer2"), true),
+            (2, WatchChange::SnapshotEnd, true),
+            (1, snapshot("mailer"), true),
+            (1, WatchChange::SnapshotEnd, false),
+            (2, WatchChange::Resync, false),
+        ] {
+            progress.apply("mailer", shard, &change);
+            assert_eq!(progress.is_resyncing(), is_resyncing, "shard {shard}: {change:?}");
+        }
+    }
+}

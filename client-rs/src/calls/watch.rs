@@ -1,0 +1,107 @@
+//! The stream of the changes of all keys under a prefix.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use ticketlock_proto::v1;
+use ticketlock_proto::v1::lock_service_client::LockServiceClient;
+use tokio_stream::Stream;
+use tonic::Streaming;
+
+use crate::client::Client;
+use crate::client::runtime::Background;
+use crate::client::state::ClientState;
+use crate::net::connections::CountedChannel;
+use crate::types::PartitionScope;
+use crate::types::watch_events::{EventDetails, WatchEvent};
+use crate::{Error, convert};
+
+impl Client {
+    /// Returns a snapshot of the keys under `prefix`, followed by their changes. The watch ends with its connection. To
+    /// know the holders of one key through outages, use [`follow`](Self::follow).
+    ///
+    /// # Errors
+    /// An error if the prefix is malformed, a limit is reached, or the server does not respond.
+    pub async fn watch(&self, prefix: &str) -> Result<Watch, Error> {
+        self.run_for(prefix, prefix.to_owned(), Watch::open).await
+    }
+}
+
+/// A watch of the keys under a prefix. It is also a [`Stream`]. Dropping it ends the watch.
+#[derive(Debug)]
+pub struct Watch {
+    events: Streaming<v1::WatchLocksResponse>,
+    scope: Option<PartitionScope>,
+    pub(super) connection: CountedChannel,
+    /// Keeps the stream running after the client was dropped.
+    _background: Arc<Background>,
+}
+
+impl Watch {
+    pub(super) async fn open(client: Arc<ClientState>, prefix: String) -> Result<Self, Error> {
+        let call = |channel| {
+            let request = v1::WatchLocksRequest {
+                prefix: prefix.clone(),
+                keepalive: true,
+            };
+            async move { LockServiceClient::new(channel).watch_locks(request).await }
+        };
+        let (events, connection) = match client.read_through_socket(&prefix, call).await? {
+            Some((events, socket)) => (events, CountedChannel::new(socket)),
+            None => client.open_stream(client.call_timeout, call).await?,
+        };
+        Ok(Self {
+            events,
+            scope: None,
+            connection,
+            _background: Arc::clone(&client.background),
+        })
+    }
+
+    /// Returns which keys the watch covers if the store has partitions. [`next`](Self::next) sets it with the first
+    /// event, and updates it after a part of the keys was moved.
+    #[must_use]
+    pub fn scope(&self) -> Option<&PartitionScope> {
+        self.scope.as_ref()
+    }
+
+    /// Returns the next event, or `None` after the server has ended the watch normally.
+    ///
+    /// # Errors
+    /// An error if the connection is lost or the server ends the watch with an error. The watch is then over.
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// As [`next`](Self::next), with further facts about the end of a lock or a wait.
+    ///
+    /// # Errors
+    /// The same errors as `next`.
+    pub async fn next_with_details(&mut self) -> Option<Result<(WatchEvent, EventDetails), Error>> {
+        poll_fn(|context| self.poll_event(context)).await
+    }
+
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<(WatchEvent, EventDetails), Error>>> {
+        while let Some(message) = ready!(Pin::new(&mut self.events).poll_next(context)) {
+            let mut message = message?;
+            if let Some(scope) = message.scope.take() {
+                self.scope = Some(convert::scope(scope));
+            }
+            // Skip events that this version of the client does not know.
+            if let Some(event) = convert::events::watch_event(message) {
+                return Poll::Ready(Some(Ok(event)));
+            }
+        }
+        Poll::Ready(None)
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<WatchEvent, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_event(context).map_ok(|(event, _)| event)
+    }
+}
