@@ -63,6 +63,7 @@ const lockRequest = message({
   enclosing: [24, message({ keys: [1, repeated(text)] })],
   reportsDetach: [25, flag],
   queuesAgain: [26, flag],
+  ifGranted: [27, integer],
 });
 const freeze = message({
   prefix: [1, text],
@@ -240,6 +241,7 @@ const sessionResponse = message({
       locksMax: [5, integer],
       waitersMax: [6, integer],
       callsMax: [7, integer],
+      supportsIfGranted: [9, flag],
     }),
   ],
   heartbeat: [

@@ -173,6 +173,9 @@ export class Client {
   /**
    * Like `run`, for several keys. It locks them in the order of their bytes in UTF-8, which is also that of the map. The options apply to
    * each key, but `waitTimeoutMs` is one limit for all. If a lock is lost during the wait for a later one, this throws `LockLost`.
+   *
+   * Free keys share a round trip, as far as they fit into one message. Jobs, and keys with `newest`, `minHoldMs` or `lockDelayMs`, need one
+   * each.
    */
   runMany<T>(keys: Keys, work: StoppableWork<LocksByKey, T>): Promise<T>;
   runMany<T>(

@@ -1,6 +1,7 @@
 // The private part of a client. It gives each request to a session of the right partition, and ends all calls when the client closes.
 
 import type { Method } from "./api.js";
+import type { Member } from "./chain.js";
 import { clock, sleep } from "./clock.js";
 import { closed, LockLost, TicketlockError, Unavailable } from "./errors.js";
 import { beginWork, endsWithin, endWork, keepAlive } from "./liveness.js";
@@ -13,8 +14,8 @@ import {
 } from "./options.js";
 import type { Partition, Partitions } from "./partitions.js";
 import { RETRY_MS } from "./servers.js";
-import { currentScope, enclosingKeys, findHold } from "./tasks.js";
-import { dependsOnArrival, type Request } from "./ticket.js";
+import { currentScope, enclosingKeys, findHold, toEnclosing } from "./tasks.js";
+import { dependsOnArrival, offerToQueueAgain, type Request } from "./ticket.js";
 import { attempt } from "./work/attempt.js";
 import { Cancellation } from "./work/cancellation.js";
 import { conclude } from "./work/ending.js";
@@ -76,18 +77,20 @@ export class Dispatcher {
     }
   }
 
-  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
+  /**
+   * Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. With
+   * `member`, a chain has already made the first request.
+   */
   async acquire(
     request: Request,
     options: LockOptions,
     wait?: Wait,
+    member?: Member,
   ): Promise<Lock> {
     const { key } = request;
     const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request);
-    if (request.message.mode === "PERMITS" && !dependsOnArrival(request)) {
-      request.message.queuesAgain = true;
-    }
+    offerToQueueAgain(request);
     let hops = 0;
     for (;;) {
       if (this.closing) {
@@ -95,22 +98,23 @@ export class Dispatcher {
       }
       options.signal?.throwIfAborted();
       wait?.throwIfTold();
-      if (scope && request.waitEnd > -Infinity) {
-        const keys = enclosingKeys(this, scope);
-        // An empty list would promise that the task holds nothing, but the locks of `lock` and `tryLock` are in no scope.
-        request.message.enclosing = keys.length > 0 ? { keys } : undefined;
+      if (scope && !member && request.waitEnd > -Infinity) {
+        request.message.enclosing = toEnclosing(enclosingKeys(this, scope));
       }
       const partition = this.partitions.find(key);
       try {
         const requested = new Lock(
           this.owner,
-          partition.connection(),
+          member?.connection ?? partition.connection(),
           request,
           options,
+          member?.ticket,
         );
         if (wait) {
           wait.requested = requested;
         }
+        member?.passTo(requested);
+        member = undefined;
         const lock = await requested.granted;
         if (lock) {
           return lock;

@@ -107,17 +107,18 @@ export class Lock {
   /** Ends the time for which a release in the background keeps the process alive. */
   private onLeft: (() => void) | undefined;
 
-  /** @internal Sends the request. */
+  /** @internal Sends the request, unless a chain has done so with the ticket `sent`. */
   constructor(
     owner: Owner,
     connection: Connection,
     request: Request,
     options: LockOptions,
+    sent?: Ticket,
   ) {
     this.owner = owner;
     this.connection = connection;
     this.options = keptOptions(options);
-    this.ticket = new Ticket(request, newRequestId(), this);
+    this.ticket = sent ?? new Ticket(request, newRequestId(), this);
     const { signal } = options;
     if (signal !== undefined && signal !== null) {
       this.cancel = () => this.giveUp(signal.reason);
@@ -125,8 +126,10 @@ export class Lock {
     }
     owner.locks.add(this);
     beginWork();
-    connection.session.lock(this.ticket);
-    connection.wake();
+    if (!sent) {
+      connection.session.lock(this.ticket);
+      connection.wake();
+    }
   }
 
   /** @internal Has no value if the session had no room for the request. */

@@ -187,6 +187,7 @@ export function toRequest(
     recordRun,
     enclosing: undefined,
     queuesAgain: undefined,
+    ifGranted: undefined,
   };
   let bytes = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {

@@ -9,6 +9,7 @@ import type {
   Ticket,
   Probe,
   Renewal,
+  Request,
   Unlock,
 } from "./ticket.js";
 import { dependsOnArrival } from "./ticket.js";
@@ -63,7 +64,10 @@ export class Outbox {
 
   constructor(
     public limits: Limits,
-    private readonly onFull: (ticket: Ticket) => void,
+    private readonly onDropped: (
+      ticket: Ticket,
+      kind: "full" | "leftOut",
+    ) => void,
   ) {}
 
   get inFlight(): number {
@@ -76,6 +80,11 @@ export class Outbox {
       this.attached.size + others < this.limits.locksMax &&
       this.counts.queued < this.limits.waitersMax
     );
+  }
+
+  /** True if one message can carry so many calls with this size in total. */
+  fitsMessage(calls: number, bytes: number): boolean {
+    return calls <= this.limits.callsMax && bytes <= this.messageBytes;
   }
 
   /** Schedules the `lock` call of a ticket. */
@@ -210,8 +219,7 @@ export class Outbox {
     const { length } = this.batch;
     if (
       this.inFlight >= inFlightMax ||
-      length >= this.limits.callsMax ||
-      (length > 0 && this.batchBytes + bytes > this.messageBytes)
+      (length > 0 && !this.fitsMessage(length + 1, this.batchBytes + bytes))
     ) {
       return false;
     }
@@ -289,17 +297,23 @@ export class Outbox {
   ): boolean {
     const { counts } = this;
     for (const ticket of tickets) {
+      const { condition } = ticket;
+      if (condition && condition.callId !== this.batch.at(-1)?.id) {
+        this.onDropped(ticket, "leftOut");
+        continue;
+      }
       if (ticket.attempts === 0 && !this.hasRoom()) {
-        this.onFull(ticket);
+        this.onDropped(ticket, "full");
         continue;
       }
       const { message, waitEnd } = ticket.request;
       if (enclosingBytes(message) > this.enclosingBytesMax) {
         message.enclosing = undefined;
       }
-      const bytes = ticket.request.bytes + enclosingBytes(message);
-      // The server counts a request as a waiter until it has answered it.
+      const bytes = lockCallBytes(ticket.request);
+      // The server counts a request as a waiter until it has answered it, but a whole chain only as one.
       const mustWait =
+        !condition &&
         counts.unanswered > 0 &&
         counts.unanswered + counts.queued >= this.limits.waitersMax;
       if (mustWait || !this.reserve(bytes, inFlightMax)) {
@@ -313,6 +327,8 @@ export class Outbox {
         (ticket.wasInQueue && dependsOnArrival(ticket.request));
       message.attach = mustExist ? ATTACH_ONLY : undefined;
       message.waitTimeout = waitTimeoutMs(waitEnd, now);
+      message.ifGranted = condition?.callId;
+      ticket.condition = undefined;
       this.lastId += 1;
       ticket.callId = this.lastId;
       ticket.sentAt = now;
@@ -324,6 +340,11 @@ export class Outbox {
     }
     return true;
   }
+}
+
+/** Returns at least the size of the `lock` call for a request. */
+export function lockCallBytes({ bytes, message }: Request): number {
+  return bytes + enclosingBytes(message);
 }
 
 function enclosingBytes({ enclosing }: LockRequest): number {

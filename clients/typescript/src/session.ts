@@ -11,7 +11,13 @@ import type {
   SessionResponse,
 } from "./api.js";
 import { STEP_MS } from "./clock.js";
-import type { Delivery, Notification, Renewal, Ticket } from "./ticket.js";
+import type {
+  Delivery,
+  Notification,
+  Renewal,
+  Ticket,
+  Unlock,
+} from "./ticket.js";
 import {
   fromStatus,
   invalidTtl,
@@ -59,6 +65,8 @@ export class Session {
   runMs = 0;
   /** The server has answered the first message of the current stream. */
   isWelcomed = false;
+  /** The server of the current stream understands `ifGranted`. Others would ignore it. */
+  supportsChains = false;
   /** All tickets that have not ended. */
   private readonly tickets = new Set<Ticket>();
   private readonly outbox: Outbox;
@@ -99,8 +107,8 @@ export class Session {
     private readonly timeoutMs: number,
     limits: Limits = DEFAULT_LIMITS,
   ) {
-    this.outbox = new Outbox(limits, (ticket) =>
-      this.end(ticket, { kind: "full" }),
+    this.outbox = new Outbox(limits, (ticket, kind) =>
+      this.end(ticket, { kind }),
     );
     this.leases = new Leases(this.outbox);
     this.unlocks = new Unlocks(this.outbox, (ticket, error) =>
@@ -136,6 +144,13 @@ export class Session {
     );
   }
 
+  /** Returns true if the session and one message have room for so many requests with this size in total. */
+  fitsChain(length: number, bytes: number): boolean {
+    const { outbox } = this;
+    const others = outbox.requests.size + outbox.resumes.size + length - 1;
+    return outbox.hasRoom(others) && outbox.fitsMessage(length, bytes);
+  }
+
   /** Returns true if this is the id of a `lock` call that was granted on the current stream. */
   isGranted(id: number): boolean {
     return this.outbox.attached.get(id)?.attachment === "granted";
@@ -160,6 +175,7 @@ export class Session {
     }
     // Without a token, the server finds the ticket by its request id, which also covers a later grant.
     ticket.token = 0;
+    ticket.owedSince = undefined;
     this.unlocks.start(ticket, { wasHeld: false });
   }
 
@@ -256,6 +272,7 @@ export class Session {
     this.lastError = error;
     this.isOpen = false;
     this.isWelcomed = false;
+    this.supportsChains = false;
     this.quietEnd = Infinity;
     this.leases.heartbeat = undefined;
     for (const ticket of this.tickets) {
@@ -264,10 +281,13 @@ export class Session {
         ticket.phase = "waiting";
       }
       if (
-        ticket.phase === "waiting" &&
+        keepsCallerWaiting(ticket) &&
         (isRefused || this.hasFailedTooLong(ticket, now))
       ) {
-        this.giveUp(ticket, error);
+        this.onUnanswered(ticket, error);
+      }
+      if (ticket.isChained && ticket.phase === "waiting") {
+        this.interrupt(ticket);
       }
     }
     this.outbox.onStreamLost();
@@ -374,17 +394,16 @@ export class Session {
     }
 
     for (const ticket of this.tickets) {
-      const isWaiting =
-        ticket.phase === "waiting" || ticket.phase === "granted";
-      if (!isWaiting || now < ticket.request.waitEnd) {
+      if (!keepsCallerWaiting(ticket) || now < ticket.request.waitEnd) {
         continue;
       }
       this.hasLateRequest = true;
-      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
+      const isBehindOthers =
+        this.hasProgress && ticket.attachment === "none" && !ticket.unlock;
       if (ticket.owedSince === undefined || isBehindOthers) {
         ticket.owedSince = this.runMs;
       } else if (this.runMs - ticket.owedSince >= OWED_MS) {
-        this.giveUp(ticket, noResponse());
+        this.onUnanswered(ticket, noResponse());
       }
     }
     this.hasProgress = false;
@@ -431,6 +450,7 @@ export class Session {
       locksMax = 1,
       waitersMax = 1,
       callsMax = 1,
+      supportsIfGranted = false,
     }: NonNullable<SessionResponse["welcome"]>,
     now: number,
   ): void {
@@ -441,6 +461,7 @@ export class Session {
     this.storeId = store;
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
+    this.supportsChains = supportsIfGranted;
     this.lastError = undefined;
     this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
@@ -486,6 +507,11 @@ export class Session {
     const { key } = ticket.request;
     const isImmediate =
       ticket.attachment === "unanswered" && ticket.attempts === 1;
+    if (error?.reason === "LEFT_OUT" && ticket.phase === "waiting") {
+      this.outbox.setAttachment(ticket, "none");
+      this.end(ticket, { kind: "leftOut" });
+      return;
+    }
     if (error) {
       this.onLockError(ticket, fromStatus(error), now);
       return;
@@ -634,8 +660,7 @@ export class Session {
     if (ticket.attachment === "granted") {
       ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
     }
-    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
-    if (ticket.phase === "granted" && now < usableUntil) {
+    if (ticket.phase === "granted" && now < ticket.usableUntil) {
       ticket.phase = "held";
       this.notify(ticket, { kind: "granted" });
     } else if (ticket.phase === "granted") {
@@ -659,8 +684,9 @@ export class Session {
       );
     }
     const isRefusal = !(error instanceof Unavailable);
-    // A refused call has changed nothing.
-    if (isRefusal && ticket.attachment === "unanswered") {
+    // A refused call has changed nothing. A chain does not rely on that during an overload, because it goes on with a new request id.
+    const needsCancel = ticket.isChained && error.reason === "SHARD_BUSY";
+    if (isRefusal && ticket.attachment === "unanswered" && !needsCancel) {
       ticket.attempts -= 1;
     }
     this.outbox.setAttachment(ticket, "none");
@@ -684,6 +710,10 @@ export class Session {
     if (isRefusal) {
       ticket.hasReachedServer = true;
       ticket.failingSince = undefined;
+    }
+    if (ticket.isChained && ticket.phase === "waiting") {
+      this.interrupt(ticket);
+      return;
     }
     ticket.isPaused = true;
     this.outbox.retry(retryAt, () => {
@@ -710,7 +740,7 @@ export class Session {
       }
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
       if (error) {
-        this.unlocks.onError(call, error, now);
+        this.onUnlockError(call, error, now);
       } else if (call.isDetach) {
         this.unlocks.onDetached(call, renew ?? {});
       } else {
@@ -719,6 +749,22 @@ export class Session {
     } else if (call?.kind === "renew") {
       this.onRenewed(call, renew ?? {}, error, now);
     }
+  }
+
+  private onUnlockError(
+    call: Unlock,
+    error: TicketlockError,
+    now: number,
+  ): void {
+    const { ticket } = call;
+    if (
+      ticket.isChained &&
+      error instanceof Unavailable &&
+      this.hasFailedTooLong(ticket, now)
+    ) {
+      this.onUnanswered(ticket, error);
+    }
+    this.unlocks.onError(call, error, now);
   }
 
   /** Handles the response to a `renew` call, which confirms a lease or reveals that the lock has ended. */
@@ -781,7 +827,12 @@ export class Session {
       `the lock ${ticket.request.key} ${problem}`,
     );
     this.notify(ticket, { kind: "lost", error });
-    this.unlocks.abandon(ticket, now);
+    if (ticket.isChained) {
+      // No caller has had this lock.
+      this.cancel(ticket);
+    } else {
+      this.unlocks.abandon(ticket, now);
+    }
     return error;
   }
 
@@ -812,6 +863,21 @@ export class Session {
     return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
   }
 
+  /** Fails a request for which no server can be expected in time. A chain gives up all its members together. */
+  private onUnanswered(ticket: Ticket, error: TicketlockError): void {
+    if (ticket.isChained) {
+      this.notify(ticket, { kind: "overdue", error });
+    } else {
+      this.giveUp(ticket, error);
+    }
+  }
+
+  /** The member of a chain is never repeated, because it could then wait while a later member is held. */
+  private interrupt(ticket: Ticket): void {
+    this.notify(ticket, { kind: "interrupted" });
+    this.cancel(ticket);
+  }
+
   private giveUp(ticket: Ticket, error: TicketlockError): void {
     this.notify(ticket, { kind: "failed", error });
     this.cancel(ticket);
@@ -839,4 +905,13 @@ export class Session {
   private notify(ticket: Ticket, notification: Notification): void {
     this.notifications.push({ ticket, notification });
   }
+}
+
+/** Returns true if the time limits of a request apply to the ticket. They include the cancellations that a chain has to await. */
+function keepsCallerWaiting({ phase, isChained }: Ticket): boolean {
+  return (
+    phase === "waiting" ||
+    phase === "granted" ||
+    (phase === "unlocking" && isChained)
+  );
 }

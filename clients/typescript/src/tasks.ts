@@ -3,6 +3,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { LockRequest } from "./api.js";
 import type { Hold } from "./holds.js";
 
 /** Bound: the number of enclosing locks that the server accepts, and the bytes of their keys. */
@@ -66,9 +67,24 @@ export function enclosingKeys(client: object, scope: Scope): string[] {
   if (scope.holds.length === 0 && !scope.outer) {
     return [];
   }
+  return innermostKeys(heldKeysOutwards(client, scope));
+}
+
+/** Returns what `enclosingKeys` will return instead of `keys` once the task also holds `key`. */
+export function withInnerKey(keys: string[], key: string): string[] {
+  return innermostKeys([...keys, key].reverse());
+}
+
+/** An empty list would promise that the task holds nothing, but the locks of `lock` and `tryLock` are in no scope. */
+export function toEnclosing(keys: string[]): LockRequest["enclosing"] {
+  return keys.length > 0 ? { keys } : undefined;
+}
+
+/** Returns as many of the keys as a request may name, the innermost last. */
+function innermostKeys(keysOutwards: Iterable<string>): string[] {
   const keys: string[] = [];
   let bytes = 0;
-  for (const key of heldKeysOutwards(client, scope)) {
+  for (const key of keysOutwards) {
     bytes += Buffer.byteLength(key);
     if (keys.length === ENCLOSING_KEYS_MAX || bytes > ENCLOSING_BYTES_MAX) {
       break;

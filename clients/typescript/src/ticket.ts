@@ -7,7 +7,7 @@ import { Margin } from "./margin.js";
 /** A request with checked options. It stays the same if it is made again in another session. */
 export interface Request {
   key: string;
-  /** The session sets `requestId`, `attach` and `waitTimeout` whenever it sends this. */
+  /** The session sets `requestId`, `attach`, `waitTimeout` and `ifGranted` whenever it sends this. */
   message: LockRequest;
   /** At least the size of a call for this lock, without a note and `enclosing`. */
   bytes: number;
@@ -33,14 +33,23 @@ export type Notification =
   | { kind: "failed"; error: TicketlockError }
   /** The session has no room for the request, and has not sent it. */
   | { kind: "full" }
+  /** Only in a chain: the request has ended without any effect, because its condition was not met. */
+  | { kind: "leftOut" }
+  /** Only in a chain: a single request would be repeated now. The session cancels this one instead. */
+  | { kind: "interrupted" }
   | { kind: "contended"; waiters: number }
   | { kind: "releaseRequested"; request: ReleaseRequest }
   | { kind: "extended"; renewal: Renewal; error?: TicketlockError }
   | { kind: "lost"; error: LockLost }
   /** The unlock, detach or cancellation has finished. With a `LockLost`, the lock had ended before. */
   | { kind: "unlocked"; error?: TicketlockError }
-  /** No server has confirmed the unlock in time. It continues. */
+  /** No server has confirmed the unlock, or answered the member of a chain, in time. The call continues. */
   | { kind: "overdue"; error: TicketlockError };
+
+/** The owner of a ticket. */
+export interface Observer {
+  onNotification(notification: Notification): void;
+}
 
 /** A notification that has not reached the owner of its ticket yet. */
 export interface Delivery {
@@ -59,6 +68,13 @@ export type Attachment = "none" | "unanswered" | "queued" | "granted";
  */
 export function dependsOnArrival({ message }: Request): boolean {
   return Boolean(message.newest) && message.sequence === undefined;
+}
+
+/** Lets the server drop a request for permits while this program is silent, if the client can make that request again. */
+export function offerToQueueAgain(request: Request): void {
+  if (request.message.mode === "PERMITS" && !dependsOnArrival(request)) {
+    request.message.queuesAgain = true;
+  }
 }
 
 /** Returns true if this loss only means that the lease has run out before the caller got the lock. */
@@ -93,6 +109,10 @@ export class Ticket {
   wasFree = false;
   /** The `lock` call waits for a retry. */
   isPaused = false;
+  /** A chain awaits the answer to the request, or to its cancellation. The session does not repeat the request meanwhile. */
+  isChained = false;
+  /** Until the request is sent: the previous member of its chain, which has to be granted in the same message. */
+  condition: Ticket | undefined;
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
   createdAt = 0;
   failingSince: number | undefined;
@@ -123,12 +143,17 @@ export class Ticket {
   constructor(
     readonly request: Request,
     readonly requestId: Buffer,
-    readonly observer: { onNotification(notification: Notification): void },
+    public observer: Observer,
   ) {
     this.ttlMs = request.message.ttl ?? 0;
     if (request.isForWork && request.autoRenew) {
       this.margin = new Margin(this);
     }
+  }
+
+  /** From this time on, too little of the lease is left to give the lock to a caller. */
+  get usableUntil(): number {
+    return this.margin?.doubtFrom ?? this.heldUntil;
   }
 }
 

@@ -23,7 +23,9 @@ const WELCOME = {
   locksMax: 10_000,
   waitersMax: 10_000,
   callsMax: 1_000,
+  supportsIfGranted: true,
 };
+export type Welcome = Partial<typeof WELCOME>;
 export const GRANT = { granted: { fencingToken: 7, ttl: 9_000 } };
 export const RENEWED = { renew: { status: "RENEWED", ttl: 9_000 } } as const;
 
@@ -31,17 +33,17 @@ export class Driver {
   readonly session = new Session("ann", 30_000);
   now = 1_000;
 
-  constructor(welcome: Partial<typeof WELCOME> = {}) {
+  constructor(welcome: Welcome = {}) {
     this.open(welcome);
   }
 
-  open(welcome: Partial<typeof WELCOME> = {}): void {
+  open(welcome: Welcome = {}): void {
     this.session.onStreamOpened();
     assert(this.session.nextMessage(this.now)?.hello);
     this.receive({ welcome: { ...WELCOME, ...welcome } });
   }
 
-  reconnect(welcome: Partial<typeof WELCOME> = {}): void {
+  reconnect(welcome: Welcome = {}): void {
     this.session.onStreamLost(noResponse(), this.now);
     this.open(welcome);
   }

@@ -280,7 +280,8 @@ var lockRequest = message({
   recordRun: [23, flag],
   enclosing: [24, message({ keys: [1, repeated(text)] })],
   reportsDetach: [25, flag],
-  queuesAgain: [26, flag]
+  queuesAgain: [26, flag],
+  ifGranted: [27, integer]
 });
 var freeze = message({
   prefix: [1, text],
@@ -453,7 +454,8 @@ var sessionResponse = message({
       heartbeat: [3, duration],
       locksMax: [5, integer],
       waitersMax: [6, integer],
-      callsMax: [7, integer]
+      callsMax: [7, integer],
+      supportsIfGranted: [9, flag]
     })
   ],
   heartbeat: [
@@ -2497,6 +2499,11 @@ var Margin = class {
 function dependsOnArrival({ message: message2 }) {
   return Boolean(message2.newest) && message2.sequence === void 0;
 }
+function offerToQueueAgain(request2) {
+  if (request2.message.mode === "PERMITS" && !dependsOnArrival(request2)) {
+    request2.message.queuesAgain = true;
+  }
+}
 function hasMissedGrant(ticket, reason, now) {
   if (ticket.phase === "held") {
     return false;
@@ -2534,6 +2541,10 @@ var Ticket = class {
   wasFree = false;
   /** The `lock` call waits for a retry. */
   isPaused = false;
+  /** A chain awaits the answer to the request, or to its cancellation. The session does not repeat the request meanwhile. */
+  isChained = false;
+  /** Until the request is sent: the previous member of its chain, which has to be granted in the same message. */
+  condition;
   /** On the session's `runMs`: the time of the request, and since when no server has answered it. */
   createdAt = 0;
   failingSince;
@@ -2560,6 +2571,10 @@ var Ticket = class {
   unlock;
   /** Only set for a lock of work that is renewed automatically. */
   margin;
+  /** From this time on, too little of the lease is left to give the lock to a caller. */
+  get usableUntil() {
+    return this.margin?.doubtFrom ?? this.heldUntil;
+  }
 };
 function comesAfterLease(reason) {
   return reason === "EXPIRED" || reason === "MAX_HOLD" || reason === "DISCONNECTED";
@@ -2572,12 +2587,12 @@ var ENCLOSING_ITEM_BYTES = 8;
 var PAUSE_MS = 200;
 var ATTACH_ONLY = { mode: "ONLY" };
 var Outbox = class {
-  constructor(limits, onFull) {
+  constructor(limits, onDropped) {
     this.limits = limits;
-    this.onFull = onFull;
+    this.onDropped = onDropped;
   }
   limits;
-  onFull;
+  onDropped;
   /** The calls to send, in the order of their priority. `resumes` has held locks that the current stream does not know yet. */
   unlocks = /* @__PURE__ */ new Set();
   resumes = /* @__PURE__ */ new Set();
@@ -2613,6 +2628,10 @@ var Outbox = class {
   /** True if the server would accept another `lock` call after `others`. */
   hasRoom(others = 0) {
     return this.attached.size + others < this.limits.locksMax && this.counts.queued < this.limits.waitersMax;
+  }
+  /** True if one message can carry so many calls with this size in total. */
+  fitsMessage(calls, bytes2) {
+    return calls <= this.limits.callsMax && bytes2 <= this.messageBytes;
   }
   /** Schedules the `lock` call of a ticket. */
   add(ticket) {
@@ -2731,7 +2750,7 @@ var Outbox = class {
   /** Returns true if the message has room for a call of this size, and counts it. A call that is too large goes alone. */
   reserve(bytes2, inFlightMax = IN_FLIGHT_MAX) {
     const { length } = this.batch;
-    if (this.inFlight >= inFlightMax || length >= this.limits.callsMax || length > 0 && this.batchBytes + bytes2 > this.messageBytes) {
+    if (this.inFlight >= inFlightMax || length > 0 && !this.fitsMessage(length + 1, this.batchBytes + bytes2)) {
       return false;
     }
     this.batchBytes += bytes2;
@@ -2798,16 +2817,21 @@ var Outbox = class {
   takeLocks(tickets, inFlightMax, now) {
     const { counts } = this;
     for (const ticket of tickets) {
+      const { condition } = ticket;
+      if (condition && condition.callId !== this.batch.at(-1)?.id) {
+        this.onDropped(ticket, "leftOut");
+        continue;
+      }
       if (ticket.attempts === 0 && !this.hasRoom()) {
-        this.onFull(ticket);
+        this.onDropped(ticket, "full");
         continue;
       }
       const { message: message2, waitEnd } = ticket.request;
       if (enclosingBytes(message2) > this.enclosingBytesMax) {
         message2.enclosing = void 0;
       }
-      const bytes2 = ticket.request.bytes + enclosingBytes(message2);
-      const mustWait = counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
+      const bytes2 = lockCallBytes(ticket.request);
+      const mustWait = !condition && counts.unanswered > 0 && counts.unanswered + counts.queued >= this.limits.waitersMax;
       if (mustWait || !this.reserve(bytes2, inFlightMax)) {
         return false;
       }
@@ -2816,6 +2840,8 @@ var Outbox = class {
       const mustExist = ticket.phase === "held" || ticket.wasInQueue && dependsOnArrival(ticket.request);
       message2.attach = mustExist ? ATTACH_ONLY : void 0;
       message2.waitTimeout = waitTimeoutMs(waitEnd, now);
+      message2.ifGranted = condition?.callId;
+      ticket.condition = void 0;
       this.lastId += 1;
       ticket.callId = this.lastId;
       ticket.sentAt = now;
@@ -2828,6 +2854,9 @@ var Outbox = class {
     return true;
   }
 };
+function lockCallBytes({ bytes: bytes2, message: message2 }) {
+  return bytes2 + enclosingBytes(message2);
+}
 function enclosingBytes({ enclosing }) {
   if (!enclosing?.keys) {
     return 0;
@@ -3027,7 +3056,7 @@ var Session = class {
     this.timeoutMs = timeoutMs;
     this.outbox = new Outbox(
       limits,
-      (ticket) => this.end(ticket, { kind: "full" })
+      (ticket, kind) => this.end(ticket, { kind })
     );
     this.leases = new Leases(this.outbox);
     this.unlocks = new Unlocks(
@@ -3042,6 +3071,8 @@ var Session = class {
   runMs = 0;
   /** The server has answered the first message of the current stream. */
   isWelcomed = false;
+  /** The server of the current stream understands `ifGranted`. Others would ignore it. */
+  supportsChains = false;
   /** All tickets that have not ended. */
   tickets = /* @__PURE__ */ new Set();
   outbox;
@@ -3095,6 +3126,12 @@ var Session = class {
   get isAwaiting() {
     return !this.isWelcomed || this.outbox.inFlight > 0 || this.leases.heartbeat !== void 0;
   }
+  /** Returns true if the session and one message have room for so many requests with this size in total. */
+  fitsChain(length, bytes2) {
+    const { outbox } = this;
+    const others = outbox.requests.size + outbox.resumes.size + length - 1;
+    return outbox.hasRoom(others) && outbox.fitsMessage(length, bytes2);
+  }
   /** Returns true if this is the id of a `lock` call that was granted on the current stream. */
   isGranted(id) {
     return this.outbox.attached.get(id)?.attachment === "granted";
@@ -3115,6 +3152,7 @@ var Session = class {
       return;
     }
     ticket.token = 0;
+    ticket.owedSince = void 0;
     this.unlocks.start(ticket, { wasHeld: false });
   }
   /** Releases a held lock. If that has begun already, its timeout starts again. */
@@ -3197,14 +3235,18 @@ var Session = class {
     this.lastError = error;
     this.isOpen = false;
     this.isWelcomed = false;
+    this.supportsChains = false;
     this.quietEnd = Infinity;
     this.leases.heartbeat = void 0;
     for (const ticket of this.tickets) {
       if (ticket.phase === "granted") {
         ticket.phase = "waiting";
       }
-      if (ticket.phase === "waiting" && (isRefused || this.hasFailedTooLong(ticket, now))) {
-        this.giveUp(ticket, error);
+      if (keepsCallerWaiting(ticket) && (isRefused || this.hasFailedTooLong(ticket, now))) {
+        this.onUnanswered(ticket, error);
+      }
+      if (ticket.isChained && ticket.phase === "waiting") {
+        this.interrupt(ticket);
       }
     }
     this.outbox.onStreamLost();
@@ -3303,16 +3345,15 @@ var Session = class {
       return;
     }
     for (const ticket of this.tickets) {
-      const isWaiting = ticket.phase === "waiting" || ticket.phase === "granted";
-      if (!isWaiting || now < ticket.request.waitEnd) {
+      if (!keepsCallerWaiting(ticket) || now < ticket.request.waitEnd) {
         continue;
       }
       this.hasLateRequest = true;
-      const isBehindOthers = this.hasProgress && ticket.attachment === "none";
+      const isBehindOthers = this.hasProgress && ticket.attachment === "none" && !ticket.unlock;
       if (ticket.owedSince === void 0 || isBehindOthers) {
         ticket.owedSince = this.runMs;
       } else if (this.runMs - ticket.owedSince >= OWED_MS) {
-        this.giveUp(ticket, noResponse());
+        this.onUnanswered(ticket, noResponse());
       }
     }
     this.hasProgress = false;
@@ -3349,7 +3390,8 @@ var Session = class {
     heartbeat = 1e4,
     locksMax = 1,
     waitersMax = 1,
-    callsMax = 1
+    callsMax = 1,
+    supportsIfGranted = false
   }, now) {
     const store = storeId?.toString("hex") ?? "";
     if (store !== this.storeId) {
@@ -3358,6 +3400,7 @@ var Session = class {
     this.storeId = store;
     this.outbox.limits = { locksMax, waitersMax, callsMax };
     this.isWelcomed = true;
+    this.supportsChains = supportsIfGranted;
     this.lastError = void 0;
     this.leases.quietMs = heartbeat;
     this.quietEnd = now + heartbeat;
@@ -3393,6 +3436,11 @@ var Session = class {
   }, now) {
     const { key } = ticket.request;
     const isImmediate = ticket.attachment === "unanswered" && ticket.attempts === 1;
+    if (error?.reason === "LEFT_OUT" && ticket.phase === "waiting") {
+      this.outbox.setAttachment(ticket, "none");
+      this.end(ticket, { kind: "leftOut" });
+      return;
+    }
     if (error) {
       this.onLockError(ticket, fromStatus(error), now);
       return;
@@ -3518,8 +3566,7 @@ var Session = class {
     if (ticket.attachment === "granted") {
       ticket.confirmedAfter = Math.min(ticket.confirmedAfter, this.lastSent);
     }
-    const usableUntil = ticket.margin?.doubtFrom ?? ticket.heldUntil;
-    if (ticket.phase === "granted" && now < usableUntil) {
+    if (ticket.phase === "granted" && now < ticket.usableUntil) {
       ticket.phase = "held";
       this.notify(ticket, { kind: "granted" });
     } else if (ticket.phase === "granted") {
@@ -3535,7 +3582,8 @@ var Session = class {
       );
     }
     const isRefusal = !(error instanceof Unavailable);
-    if (isRefusal && ticket.attachment === "unanswered") {
+    const needsCancel = ticket.isChained && error.reason === "SHARD_BUSY";
+    if (isRefusal && ticket.attachment === "unanswered" && !needsCancel) {
       ticket.attempts -= 1;
     }
     this.outbox.setAttachment(ticket, "none");
@@ -3557,6 +3605,10 @@ var Session = class {
       ticket.hasReachedServer = true;
       ticket.failingSince = void 0;
     }
+    if (ticket.isChained && ticket.phase === "waiting") {
+      this.interrupt(ticket);
+      return;
+    }
     ticket.isPaused = true;
     this.outbox.retry(retryAt, () => {
       ticket.isPaused = false;
@@ -3575,7 +3627,7 @@ var Session = class {
       }
     } else if (call?.kind === "unlock" && call.ticket.phase === "unlocking") {
       if (error) {
-        this.unlocks.onError(call, error, now);
+        this.onUnlockError(call, error, now);
       } else if (call.isDetach) {
         this.unlocks.onDetached(call, renew ?? {});
       } else {
@@ -3584,6 +3636,13 @@ var Session = class {
     } else if (call?.kind === "renew") {
       this.onRenewed(call, renew ?? {}, error, now);
     }
+  }
+  onUnlockError(call, error, now) {
+    const { ticket } = call;
+    if (ticket.isChained && error instanceof Unavailable && this.hasFailedTooLong(ticket, now)) {
+      this.onUnanswered(ticket, error);
+    }
+    this.unlocks.onError(call, error, now);
   }
   /** Handles the response to a `renew` call, which confirms a lease or reveals that the lock has ended. */
   onRenewed(call, { status, ttl = 0 }, error, now) {
@@ -3636,7 +3695,11 @@ var Session = class {
       `the lock ${ticket.request.key} ${problem}`
     );
     this.notify(ticket, { kind: "lost", error });
-    this.unlocks.abandon(ticket, now);
+    if (ticket.isChained) {
+      this.cancel(ticket);
+    } else {
+      this.unlocks.abandon(ticket, now);
+    }
     return error;
   }
   /**
@@ -3661,6 +3724,19 @@ var Session = class {
       limitMs = Math.min(limitMs + this.slowLookupAt - since, LOOKUPS_MS);
     }
     return this.runMs - since >= Math.min(limitMs, this.timeoutMs);
+  }
+  /** Fails a request for which no server can be expected in time. A chain gives up all its members together. */
+  onUnanswered(ticket, error) {
+    if (ticket.isChained) {
+      this.notify(ticket, { kind: "overdue", error });
+    } else {
+      this.giveUp(ticket, error);
+    }
+  }
+  /** The member of a chain is never repeated, because it could then wait while a later member is held. */
+  interrupt(ticket) {
+    this.notify(ticket, { kind: "interrupted" });
+    this.cancel(ticket);
   }
   giveUp(ticket, error) {
     this.notify(ticket, { kind: "failed", error });
@@ -3687,6 +3763,9 @@ var Session = class {
     this.notifications.push({ ticket, notification });
   }
 };
+function keepsCallerWaiting({ phase, isChained }) {
+  return phase === "waiting" || phase === "granted" || phase === "unlocking" && isChained;
+}
 
 // ../../clients/typescript/src/tokens.ts
 var PREVIOUS_MS = 1e3;
@@ -4100,7 +4179,8 @@ function toRequest(key, options, now, waitMode) {
     sequence,
     recordRun,
     enclosing: void 0,
-    queuesAgain: void 0
+    queuesAgain: void 0,
+    ifGranted: void 0
   };
   let bytes2 = CALL_BYTES + Buffer.byteLength(key);
   if (condition || recordRun) {
@@ -4375,9 +4455,18 @@ function enclosingKeys(client, scope) {
   if (scope.holds.length === 0 && !scope.outer) {
     return [];
   }
+  return innermostKeys(heldKeysOutwards(client, scope));
+}
+function withInnerKey(keys, key) {
+  return innermostKeys([...keys, key].reverse());
+}
+function toEnclosing(keys) {
+  return keys.length > 0 ? { keys } : void 0;
+}
+function innermostKeys(keysOutwards) {
   const keys = [];
   let bytes2 = 0;
-  for (const key of heldKeysOutwards(client, scope)) {
+  for (const key of keysOutwards) {
     bytes2 += Buffer.byteLength(key);
     if (keys.length === ENCLOSING_KEYS_MAX || bytes2 > ENCLOSING_BYTES_MAX) {
       break;
@@ -4476,12 +4565,12 @@ var Lock = class {
   extensions;
   /** Ends the time for which a release in the background keeps the process alive. */
   onLeft;
-  /** @internal Sends the request. */
-  constructor(owner, connection, request2, options) {
+  /** @internal Sends the request, unless a chain has done so with the ticket `sent`. */
+  constructor(owner, connection, request2, options, sent) {
     this.owner = owner;
     this.connection = connection;
     this.options = keptOptions(options);
-    this.ticket = new Ticket(request2, newRequestId(), this);
+    this.ticket = sent ?? new Ticket(request2, newRequestId(), this);
     const { signal: signal2 } = options;
     if (signal2 !== void 0 && signal2 !== null) {
       this.cancel = () => this.giveUp(signal2.reason);
@@ -4489,8 +4578,10 @@ var Lock = class {
     }
     owner.locks.add(this);
     beginWork();
-    connection.session.lock(this.ticket);
-    connection.wake();
+    if (!sent) {
+      connection.session.lock(this.ticket);
+      connection.wake();
+    }
   }
   /** @internal Has no value if the session had no room for the request. */
   get granted() {
@@ -5112,6 +5203,252 @@ function firstLoss(releases) {
   return releases.find((it) => it.kind === "lost")?.loss;
 }
 
+// ../../clients/typescript/src/chain.ts
+var CONFIRMING_REASONS = [
+  "WRONG_PARTITION",
+  "PERMISSION_DENIED",
+  "INVALID_KEY",
+  "MESSAGE_TOO_LARGE"
+];
+var Member = class {
+  constructor(connection, request2, chain) {
+    this.connection = connection;
+    this.chain = chain;
+    this.ticket = new Ticket(request2, newRequestId(), this);
+  }
+  connection;
+  chain;
+  ticket;
+  notifications = [];
+  get isAnswered() {
+    return this.notifications.length > 0;
+  }
+  get isLeftOut() {
+    return this.has("leftOut") || this.has("full");
+  }
+  /** True if the request still waits, or has failed in the same way as a single one. */
+  get canContinueAlone() {
+    const { phase } = this.ticket;
+    return phase === "waiting" || phase === "granted" || this.has("failed");
+  }
+  get isCancelling() {
+    const { observer, unlock } = this.ticket;
+    return observer === this && unlock !== void 0 && !this.has("unlocked");
+  }
+  isUsable(now) {
+    return this.ticket.phase === "held" && now < this.ticket.usableUntil;
+  }
+  /** Gives the ticket to its lock, with all that has happened so far. */
+  passTo(lock) {
+    this.ticket.observer = lock;
+    for (const notification of this.notifications) {
+      lock.onNotification(notification);
+    }
+  }
+  /** Does nothing if a lock has the ticket, or if that is ending anyway. */
+  cancel() {
+    const { observer, phase } = this.ticket;
+    if (observer === this && phase !== "unlocking" && phase !== "ended") {
+      this.connection.session.cancel(this.ticket);
+      this.connection.wake();
+    }
+  }
+  onNotification(notification) {
+    this.notifications.push(notification);
+    this.chain.onNotification(notification);
+  }
+  has(kind) {
+    return this.notifications.some((it) => it.kind === kind);
+  }
+};
+var Chain = class {
+  /** After `settle`: all members that the chain has not kept were left out, so there was nothing to give back. */
+  isRegular = true;
+  members = [];
+  /** After `settle`: the members that `takeMember` has yet to return. */
+  kept = [];
+  failure;
+  /** Ends the present `nextChange`. */
+  onChange;
+  /** Sends the requests. The session must support chains. */
+  constructor(connection, requests) {
+    for (const request2 of requests) {
+      const member = new Member(connection, request2, this);
+      member.ticket.isChained = true;
+      member.ticket.condition = this.members.at(-1)?.ticket;
+      this.members.push(member);
+      connection.session.lock(member.ticket);
+    }
+    connection.wake();
+  }
+  get hasKeptMembers() {
+    return this.kept.length > 0;
+  }
+  /** Waits for all answers, decides which members to keep, and starts to cancel the others. */
+  async settle() {
+    const { members } = this;
+    while (!this.failure && !members.every(({ isAnswered }) => isAnswered)) {
+      await this.nextChange();
+    }
+    this.throwIfFailed();
+    this.kept = members.slice(0, countToKeep(members, clock()));
+    for (const { ticket } of this.kept) {
+      ticket.isChained = false;
+    }
+    const rest = members.slice(this.kept.length);
+    this.isRegular = rest.every(({ isLeftOut }) => isLeftOut);
+    const hasReachedServer = members.some(
+      ({ ticket }) => ticket.hasReachedServer
+    );
+    for (const member of rest) {
+      member.ticket.hasReachedServer = hasReachedServer;
+      member.cancel();
+    }
+  }
+  /** Returns the kept members one by one. All but the last one are granted. */
+  takeMember() {
+    this.throwIfFailed();
+    return this.kept.shift();
+  }
+  /** Waits until no server can grant the members that were not kept. */
+  async confirmCancellations() {
+    while (!this.failure && this.isCancelling) {
+      await this.nextChange();
+    }
+    this.throwIfFailed();
+  }
+  /** Ends the present and all later waits with this error. */
+  giveUp(error) {
+    this.failure ??= { error };
+    this.cancelAll();
+    this.onChange?.();
+  }
+  /** Cancels all members that no lock has taken over. Returns a promise for the end of that, unless no server has to confirm anything. */
+  leave() {
+    this.cancelAll();
+    return this.isCancelling ? endsWithin(this.left(), LEAVE_MS) : void 0;
+  }
+  onNotification(notification) {
+    if (notification.kind === "overdue") {
+      this.giveUp(notification.error);
+    } else if (notification.kind === "unlocked") {
+      const { error } = notification;
+      if (error && !CONFIRMING_REASONS.includes(error.reason)) {
+        this.giveUp(error);
+      }
+    }
+    this.onChange?.();
+  }
+  get isCancelling() {
+    return this.members.some(({ isCancelling }) => isCancelling);
+  }
+  async left() {
+    while (this.isCancelling) {
+      await this.nextChange();
+    }
+  }
+  cancelAll() {
+    for (const member of this.members) {
+      member.ticket.isChained = false;
+      member.cancel();
+    }
+  }
+  nextChange() {
+    return new Promise((resolve2) => {
+      this.onChange = resolve2;
+    });
+  }
+  throwIfFailed() {
+    if (this.failure) {
+      throw this.failure.error;
+    }
+  }
+};
+function countToKeep(members, now) {
+  for (const [index, member] of members.entries()) {
+    if (!member.isUsable(now)) {
+      const isLast = members.slice(index + 1).every(({ isLeftOut }) => isLeftOut);
+      return isLast && member.canContinueAlone ? index + 1 : index;
+    }
+  }
+  return members.length;
+}
+
+// ../../clients/typescript/src/work/several.ts
+var MEMBERS_MAX = 100;
+var SeveralKeys = class {
+  constructor(plan, wait) {
+    this.plan = plan;
+    this.wait = wait;
+    this.mayChain = plan.requests.every(isPlain);
+  }
+  plan;
+  wait;
+  chain;
+  mayChain;
+  /** Waits for the lock of the plan's request with this index. The run must hold all earlier ones. */
+  async acquire(index) {
+    const { plan, wait } = this;
+    wait.throwIfTold();
+    if (this.mayChain && !this.chain?.hasKeptMembers) {
+      this.chain = this.sendChain(index);
+      if (this.chain) {
+        wait.requested = this.chain;
+        await this.chain.settle();
+        this.mayChain = this.chain.isRegular;
+      }
+    }
+    const member = this.chain?.takeMember();
+    if (this.chain && !member) {
+      wait.requested = this.chain;
+      await this.chain.confirmCancellations();
+      this.chain = void 0;
+    }
+    return plan.client.acquire(
+      plan.requests[index],
+      plan.callbacks,
+      wait,
+      member
+    );
+  }
+  /** See `Chain.leave`. */
+  leaveChain() {
+    return this.chain?.leave();
+  }
+  /** Sends the requests from this index on, as far as they can share a message. Sends nothing if these are fewer than two. */
+  sendChain(index) {
+    const { client, requests } = this.plan;
+    const partition = client.partitions.find(requests[index].key);
+    const connection = partition.connection();
+    if (!connection.session.supportsChains) {
+      return void 0;
+    }
+    const chosen = [];
+    let bytes2 = 0;
+    let earlierKeys = enclosingKeys(client, this.wait.scope);
+    for (const request2 of requests.slice(index, index + MEMBERS_MAX)) {
+      const { key } = request2;
+      if (client.partitions.find(key) !== partition || findHold(client, key)) {
+        break;
+      }
+      offerToQueueAgain(request2);
+      if (request2.waitEnd > -Infinity) {
+        request2.message.enclosing = toEnclosing(earlierKeys);
+        earlierKeys = withInnerKey(earlierKeys, key);
+      }
+      bytes2 += lockCallBytes(request2);
+      if (!connection.session.fitsChain(chosen.length + 1, bytes2)) {
+        break;
+      }
+      chosen.push(request2);
+    }
+    return chosen.length >= 2 ? new Chain(connection, chosen) : void 0;
+  }
+};
+function isPlain({ message: message2 }) {
+  return !isJob(message2) && !message2.newest && !message2.minHold && !message2.lockDelay;
+}
+
 // ../../clients/typescript/src/work/group.ts
 var UNLOCK_WAIT_MS = 250;
 var LockGroup = class {
@@ -5127,6 +5464,7 @@ var LockGroup = class {
   isJob;
   /** Unlike the scope, this includes the re-entries. */
   holds = [];
+  severalKeys;
   waitLimit;
   get locks() {
     return this.holds.map(({ lock }) => lock);
@@ -5146,13 +5484,14 @@ var LockGroup = class {
     }
     return hold !== void 0;
   }
-  /** Waits for a lock, which the caller must pass to `add`. */
+  /** Waits for the next lock of the plan, which the caller must pass to `add`. */
   request(request2) {
     const { client, callbacks, requests } = this.plan;
-    const granted = client.acquire(request2, callbacks, this.stop);
     if (requests.length === 1) {
-      return granted;
+      return client.acquire(request2, callbacks, this.stop);
     }
+    this.severalKeys ??= new SeveralKeys(this.plan, this.stop);
+    const granted = this.severalKeys.acquire(this.holds.length);
     return granted.catch((error) => {
       throw this.withKey(error, request2.key);
     });
@@ -5167,6 +5506,11 @@ var LockGroup = class {
     for (const { lock } of this.holds) {
       lock.checkLease();
     }
+  }
+  /** Cancels what a chain has requested beyond the locks of the group. Only returns a promise if there is something to wait for. */
+  leaveChain() {
+    const left = this.severalKeys?.leaveChain();
+    return left && endsWithin(left, UNLOCK_WAIT_MS);
   }
   /** Starts all unlocks at once. The promises are never rejected. */
   release(result) {
@@ -5329,9 +5673,13 @@ async function attempt(plan, cancellation) {
   };
   cancellation.onCause = limitWaitIfUrgent;
   limitWaitIfUrgent();
+  const leavingChain = group.leaveChain();
   const releases = [];
   for (const release2 of group.release(result)) {
     releases.push(await release2);
+  }
+  if (leavingChain) {
+    await leavingChain;
   }
   cancellation.onCause = void 0;
   group.clearWaitLimit();
@@ -5544,14 +5892,15 @@ var Dispatcher = class {
       cancellation.dispose();
     }
   }
-  /** Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. */
-  async acquire(request2, options, wait) {
+  /**
+   * Waits for a lock. It repeats the request if a session is full, if a grant was withdrawn, or if the key is in another partition. With
+   * `member`, a chain has already made the first request.
+   */
+  async acquire(request2, options, wait, member) {
     const { key } = request2;
     const scope = wait?.scope ?? currentScope();
     findHold(this, key)?.warnOfWait(request2);
-    if (request2.message.mode === "PERMITS" && !dependsOnArrival(request2)) {
-      request2.message.queuesAgain = true;
-    }
+    offerToQueueAgain(request2);
     let hops = 0;
     for (; ; ) {
       if (this.closing) {
@@ -5559,21 +5908,23 @@ var Dispatcher = class {
       }
       options.signal?.throwIfAborted();
       wait?.throwIfTold();
-      if (scope && request2.waitEnd > -Infinity) {
-        const keys = enclosingKeys(this, scope);
-        request2.message.enclosing = keys.length > 0 ? { keys } : void 0;
+      if (scope && !member && request2.waitEnd > -Infinity) {
+        request2.message.enclosing = toEnclosing(enclosingKeys(this, scope));
       }
       const partition = this.partitions.find(key);
       try {
         const requested = new Lock(
           this.owner,
-          partition.connection(),
+          member?.connection ?? partition.connection(),
           request2,
-          options
+          options,
+          member?.ticket
         );
         if (wait) {
           wait.requested = requested;
         }
+        member?.passTo(requested);
+        member = void 0;
         const lock = await requested.granted;
         if (lock) {
           return lock;

@@ -63,9 +63,13 @@ export async function attempt<T>(
   };
   cancellation.onCause = limitWaitIfUrgent;
   limitWaitIfUrgent();
+  const leavingChain = group.leaveChain();
   const releases: Release[] = [];
   for (const release of group.release(result)) {
     releases.push(await release);
+  }
+  if (leavingChain) {
+    await leavingChain;
   }
   cancellation.onCause = undefined;
   group.clearWaitLimit();

@@ -5,11 +5,13 @@ import { clearTimeout, setTimeout } from "node:timers";
 import { isJob } from "../api.js";
 import { messageWithKey, TicketlockError } from "../errors.js";
 import { Hold } from "../holds.js";
+import { endsWithin } from "../liveness.js";
 import { UNLOCK_REPORT, type Lock } from "../lock.js";
 import { findHold } from "../tasks.js";
 import type { Request } from "../ticket.js";
 import { judgeRelease, type Release, type Result } from "./ending.js";
 import type { Plan } from "./plan.js";
+import { SeveralKeys } from "./several.js";
 import type { Stop } from "./stop.js";
 
 /** The longest wait for the unlocks if the caller has cancelled, or the work has not begun. They then continue in the background. */
@@ -21,6 +23,7 @@ export class LockGroup {
   readonly isJob: boolean;
   /** Unlike the scope, this includes the re-entries. */
   private readonly holds: Hold[] = [];
+  private severalKeys: SeveralKeys | undefined;
   private waitLimit: NodeJS.Timeout | undefined;
 
   constructor(
@@ -51,13 +54,14 @@ export class LockGroup {
     return hold !== undefined;
   }
 
-  /** Waits for a lock, which the caller must pass to `add`. */
+  /** Waits for the next lock of the plan, which the caller must pass to `add`. */
   request(request: Request): Promise<Lock> {
     const { client, callbacks, requests } = this.plan;
-    const granted = client.acquire(request, callbacks, this.stop);
     if (requests.length === 1) {
-      return granted;
+      return client.acquire(request, callbacks, this.stop);
     }
+    this.severalKeys ??= new SeveralKeys(this.plan, this.stop);
+    const granted = this.severalKeys.acquire(this.holds.length);
     return granted.catch((error: unknown) => {
       throw this.withKey(error, request.key);
     });
@@ -74,6 +78,12 @@ export class LockGroup {
     for (const { lock } of this.holds) {
       lock.checkLease();
     }
+  }
+
+  /** Cancels what a chain has requested beyond the locks of the group. Only returns a promise if there is something to wait for. */
+  leaveChain(): Promise<unknown> | undefined {
+    const left = this.severalKeys?.leaveChain();
+    return left && endsWithin(left, UNLOCK_WAIT_MS);
   }
 
   /** Starts all unlocks at once. The promises are never rejected. */

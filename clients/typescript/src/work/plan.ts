@@ -1,13 +1,21 @@
 // The checked arguments of a call of `run`, `runMany` or `lead`, and what that call needs of its client.
 
+import type { Chain, Member } from "../chain.js";
 import type { Lock } from "../lock.js";
 import type { LockOptions } from "../options.js";
+import type { Partitions } from "../partitions.js";
 import type { Scope } from "../tasks.js";
 import type { Request } from "../ticket.js";
 
 export interface Plan<T> {
   client: {
-    acquire(request: Request, options: LockOptions, wait: Wait): Promise<Lock>;
+    readonly partitions: Partitions;
+    acquire(
+      request: Request,
+      options: LockOptions,
+      wait: Wait,
+      member?: Member,
+    ): Promise<Lock>;
   };
   /** In the order in which they are made. They only differ in their keys. */
   requests: Request[];
@@ -24,7 +32,7 @@ export interface Plan<T> {
 export interface Wait {
   readonly scope: Scope;
   readonly signal: AbortSignal;
-  /** The latest request. The client sets this, and the run gives it up when it aborts `signal`. */
-  requested: Lock | undefined;
+  /** The latest request or chain. The client sets this, and the run gives it up when it aborts `signal`. */
+  requested: Lock | Chain | undefined;
   throwIfTold(): void;
 }

@@ -5,7 +5,7 @@
 import { clearTimeout, setTimeout } from "node:timers";
 
 import { LockLost, messageWithKey, TicketlockError } from "../errors.js";
-import type { Guard, Lock } from "../lock.js";
+import type { Guard } from "../lock.js";
 import { inScope, outsideOfScopes, Scope } from "../tasks.js";
 import type { ReleaseRequest } from "../ticket.js";
 import type { Plan, Wait } from "./plan.js";
@@ -17,7 +17,7 @@ export class Stop implements Guard, Wait {
   /** The first loss of one of the locks. */
   loss: LockLost | undefined;
   revocation: TicketlockError | undefined;
-  requested: Lock | undefined;
+  requested: Wait["requested"];
   /** Has the signal while the work runs, so that nested runs find it. */
   readonly scope: Scope;
   private readonly controller = new AbortController();
