@@ -78,7 +78,7 @@ final class Call {
     }
 
     for (Ticket outer : ticket.enclosing) {
-      if (outer.phase == Phase.HELD) {
+      if (outer.isWanted()) {
         request.getEnclosingBuilder().addKeys(outer.key);
       }
     }

@@ -25,7 +25,12 @@ final class Claim {
 
   final Sessions sessions;
   final LockOptions options;
+
+  /** The result is null if the claim was left out of a {@link Chain}. */
   final CompletableFuture<Lock> answer = new CompletableFuture<>();
+
+  /** Set before such an answer if the caller has to go on key by key. */
+  boolean isFallback;
 
   /**
    * Set before the request if closing has to wait for the work under this claim. Otherwise null.
@@ -157,6 +162,42 @@ final class Claim {
     } else {
       send();
     }
+  }
+
+  /** Also requests as many of the later keys as fit into a chain, and leaves out the others. */
+  void acquireWith(List<Claim> later) {
+    acquire();
+    if (later.isEmpty()) {
+      return;
+    }
+
+    Chain chain = isRefusedLocally() ? null : hold.connection.session.beginChain(hold.ticket);
+    boolean isOpen = chain != null;
+    Claim previous = this;
+    for (Claim claim : later) {
+      if (isOpen) {
+        isOpen = claim.sendAfter(previous, chain);
+      } else {
+        claim.leaveOut(false);
+      }
+      previous = claim;
+    }
+  }
+
+  /** Returns false if the claim is left out. */
+  private boolean sendAfter(Claim previous, Chain chain) {
+    hold = new Hold(sessions, place, this);
+    boolean hasJoined = hold.sendAfter(previous.hold, chain);
+    if (!hasJoined) {
+      hold.onLeftOut(false);
+    }
+    return hasJoined;
+  }
+
+  void leaveOut(boolean isFallback) {
+    this.isFallback = isFallback;
+    end(null, null);
+    answer.complete(null);
   }
 
   private void send() {

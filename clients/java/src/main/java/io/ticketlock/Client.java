@@ -157,6 +157,10 @@ public final class Client implements AutoCloseable {
    * each other. The options apply to each key, but {@link LockOptions#waitTimeout} is one limit for
    * all.
    *
+   * <p>Free keys share a round trip, as far as they fit into one message. Each key takes its own
+   * for a job, and with {@link LockOptions#newest}, {@link LockOptions#minHold}, {@link
+   * LockOptions#lockDelay} or {@link LockOptions#reentrant}.
+   *
    * <p>A failure releases all keys. If a key is lost during the wait for a later one, this throws
    * {@link LockLostException}, and the work never begins.
    */

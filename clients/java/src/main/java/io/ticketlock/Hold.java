@@ -58,14 +58,33 @@ final class Hold implements Ticket.Observer {
 
   void send() {
     if (!claims.isEmpty()) {
-      ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
-      ticket.margin.isForWork = isForWork;
+      createTicket();
       if (Messages.canWait(options.terms)) {
         ticket.enclosing = sessions.nesting.enclosing(place.thread());
       }
       connection = sessions.connection(place.key(), true);
       connection.session.lock(ticket);
     }
+  }
+
+  /** Like {@link #send}, as the next member of a chain. Returns false if the key cannot join it. */
+  boolean sendAfter(Hold previous, Chain chain) {
+    Partitions partitions = sessions.partitions;
+    if (!partitions.endpoints(place.key()).equals(partitions.endpoints(previous.place.key()))) {
+      return false;
+    }
+
+    createTicket();
+    if (Messages.canWait(options.terms)) {
+      ticket.enclosing = Nesting.enclosingAfter(previous.ticket);
+    }
+    connection = previous.connection;
+    return chain.add(ticket);
+  }
+
+  private void createTicket() {
+    ticket = new Ticket(this, place.key(), options.terms, options.autoRenew, waitEnd);
+    ticket.margin.isForWork = isForWork;
   }
 
   boolean isJob() {
@@ -207,6 +226,13 @@ final class Hold implements Ticket.Observer {
   @Override
   public void onOverflow() {
     sessions.loop.post(this::send);
+  }
+
+  @Override
+  public void onLeftOut(boolean isFallback) {
+    forget();
+    claims.forEach(claim -> claim.leaveOut(isFallback));
+    claims.clear();
   }
 
   @Override

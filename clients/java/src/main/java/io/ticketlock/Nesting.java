@@ -64,7 +64,7 @@ final class Nesting {
     List<Ticket> tickets = new ArrayList<>();
     int bytes = 0;
     while (entry != null && tickets.size() < KEYS_MAX) {
-      bytes += entry.ticket.key.getBytes(StandardCharsets.UTF_8).length;
+      bytes += keyBytes(entry.ticket);
       if (bytes > BYTES_MAX) {
         break;
       }
@@ -73,5 +73,21 @@ final class Nesting {
     }
     Collections.reverse(tickets);
     return tickets;
+  }
+
+  /** Returns what {@link #enclosing} will return after the grant of this request. */
+  static List<Ticket> enclosingAfter(Ticket request) {
+    List<Ticket> tickets = new ArrayList<>(request.enclosing);
+    tickets.add(request);
+    int bytes = tickets.stream().mapToInt(Nesting::keyBytes).sum();
+    while (tickets.size() > KEYS_MAX || bytes > BYTES_MAX) {
+      Ticket outermost = tickets.remove(0);
+      bytes -= keyBytes(outermost);
+    }
+    return tickets;
+  }
+
+  private static int keyBytes(Ticket ticket) {
+    return ticket.key.getBytes(StandardCharsets.UTF_8).length;
   }
 }

@@ -73,6 +73,14 @@ final class Outbox {
 
   private Call largestCall;
 
+  static int bytesOf(Call call) {
+    return call.body.getSerializedSize() + CALL_BYTES;
+  }
+
+  boolean fitsIntoMessage(int bytes) {
+    return bytes <= batchBytes;
+  }
+
   boolean isEmpty() {
     return inFlight.isEmpty()
         && unaryInFlight.isEmpty()
@@ -169,8 +177,8 @@ final class Outbox {
     Call last = null;
     while (message.getCallsCount() < room && !(urgent.isEmpty() && requests.isEmpty())) {
       Queue<Call> queue = urgent.isEmpty() ? requests : urgent;
-      int callBytes = queue.peek().body.getSerializedSize() + CALL_BYTES;
-      if (last != null && bytes + callBytes > batchBytes) {
+      int callBytes = bytesOf(queue.peek());
+      if (last != null && !fitsIntoMessage(bytes + callBytes)) {
         break;
       }
       Call call = queue.remove();

@@ -98,16 +98,29 @@ final class Requests {
     }
   }
 
+  boolean hasRoom() {
+    return tickets.size() < ticketsMax;
+  }
+
+  boolean isStreamFull() {
+    return attached.size() >= ticketsMax;
+  }
+
   /** Starts a request that no server knows. */
   void lock(Ticket ticket) {
+    register(ticket);
+    if (isWelcomed) {
+      outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
+    }
+  }
+
+  /** Like {@link #lock}, but the caller adds the call to the outbox. */
+  void register(Ticket ticket) {
     tickets.add(ticket);
     ticket.requestId = ids.next();
     ticket.mayExist = false;
     ticket.unservedSince = isWelcomed ? Clock.NEVER : runTime;
     ticket.lookupTimeBefore = lookupTime;
-    if (isWelcomed) {
-      outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
-    }
   }
 
   /**
@@ -181,7 +194,10 @@ final class Requests {
       return true;
     }
     Ticket ticket = call.ticket;
-    if (!ticket.mayExist && attached.size() >= ticketsMax) {
+    if (ticket.coordinator != null && !ticket.coordinator.admit(call, now)) {
+      return false;
+    }
+    if (!ticket.mayExist && isStreamFull()) {
       remove(ticket);
       notifications.add(ticket.observer::onOverflow);
       return false;
@@ -328,15 +344,39 @@ final class Requests {
     }
   }
 
-  /** Replaces a request that has missed its turn. Its wait ends at the same time as before. */
+  /** Replaces a request that has missed its turn. */
   void queueAgain(Ticket ticket) {
+    ticket.hasQueuedAgain = true;
+    startAgain(ticket);
+  }
+
+  /** Makes the request with a new id. Its wait ends at the same time as before. */
+  void startAgain(Ticket ticket) {
     leaveStream(ticket);
     ticket.forgetGrant();
-    ticket.hasQueuedAgain = true;
     ticket.wasFree = false;
     ticket.expiryReason = "EXPIRED";
     ticket.deadline = 0;
     lock(ticket);
+  }
+
+  /**
+   * Moves what a server may know of a request to a new ticket, which can be cancelled without the
+   * caller noticing. The old ticket then waits as if it had not been sent.
+   */
+  Ticket splitOff(Ticket ticket, Ticket.Observer observer) {
+    Ticket sent = new Ticket(observer, ticket.key, ticket.terms, ticket.autoRenew, ticket.waitEnd);
+    sent.requestId = ticket.requestId;
+    sent.mayExist = true;
+    sent.callId = ticket.callId;
+    tickets.add(sent);
+    attached.replace(sent.callId, sent);
+
+    ticket.leaveStream();
+    ticket.forgetGrant();
+    ticket.mayExist = false;
+    ticket.unanswered.reset();
+    return sent;
   }
 
   /** Handles the end of a lease in the client, which a {@link Margin} makes earlier. */
@@ -374,6 +414,11 @@ final class Requests {
   void endRequest(Ticket ticket, TicketlockException error) {
     remove(ticket);
     notifications.add(() -> ticket.observer.onAnswer(error));
+  }
+
+  void leaveOut(Ticket ticket, boolean isFallback) {
+    remove(ticket);
+    notifications.add(() -> ticket.observer.onLeftOut(isFallback));
   }
 
   void endUnlock(Ticket ticket, TicketlockException error) {

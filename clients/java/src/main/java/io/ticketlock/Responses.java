@@ -52,7 +52,9 @@ final class Responses {
       watchdog.onAnswered(call.kind);
     }
     Ticket ticket = requests.attached.get(event.getId());
-    if (ticket != null) {
+    if (ticket != null && ticket.coordinator != null && ticket.isWanted()) {
+      ticket.coordinator.onEvent(ticket, call, event, now);
+    } else if (ticket != null) {
       onLockEvent(ticket, call, event, now);
     } else if (call != null && call.kind != Kind.PROBE) {
       onResponse(call, event, now);
@@ -73,7 +75,7 @@ final class Responses {
   }
 
   /** {@code call} is only set for the first event on a stream. */
-  private void onLockEvent(Ticket ticket, Call call, SessionEvent event, long now) {
+  void onLockEvent(Ticket ticket, Call call, SessionEvent event, long now) {
     switch (event.getEventCase()) {
       case UNLOCKED, LOST, REFUSED, ERROR -> {
         requests.leaveStream(ticket);
@@ -198,24 +200,29 @@ final class Responses {
       ticket.mayExist = false;
     }
     long pause = Requests.RETRY_NANOS;
-    boolean isFinal = false;
     if (ticket.phase == Phase.HELD) {
       // The lease continues, whatever the error.
       requests.problem = error.getMessage();
       leases.planRetry(ticket, now);
-    } else if (isUnavailable) {
-      isFinal = requests.isOutOfPatience(ticket, now);
     } else {
-      pause = requestedPause(error);
-      isFinal = Clock.after(now, pause) >= ticket.waitEnd;
-      markServed(ticket);
+      pause = pauseBeforeRetry(ticket, error, now);
     }
-    if (isFinal) {
+    if (pause == Clock.NEVER) {
       requests.failRequest(ticket, error, now);
     } else {
       ticket.isDelayed = true;
       outbox.addLater(Call.lock(ticket, outbox.nestedBytesMax), now + pause);
     }
+  }
+
+  /** Counts an error against a request. Returns {@link Clock#NEVER} if the request has to fail. */
+  long pauseBeforeRetry(Ticket ticket, TicketlockException error, long now) {
+    if (error instanceof UnavailableException) {
+      return requests.isOutOfPatience(ticket, now) ? Clock.NEVER : Requests.RETRY_NANOS;
+    }
+    markServed(ticket);
+    long pause = requestedPause(error);
+    return Clock.after(now, pause) >= ticket.waitEnd ? Clock.NEVER : pause;
   }
 
   private void onResponse(Call call, SessionEvent event, long now) {
@@ -261,6 +268,10 @@ final class Responses {
   }
 
   private void onCallError(Call call, TicketlockException error, long now) {
+    if (call.kind == Kind.UNLOCK && call.ticket.coordinator != null) {
+      call.ticket.coordinator.onCancelError(error, now);
+    }
+
     boolean isUnavailable = error instanceof UnavailableException;
     if (call.kind == Kind.RENEW && call.done == null) {
       requests.problem = error.getMessage();

@@ -26,7 +26,7 @@ final class Run {
   private final LockOptions options;
   private final Stop stop;
 
-  /** The requests so far. All but the last one were granted. */
+  /** The requests so far, in the order of their keys. The granted ones come first. */
   private final List<Claim> claims = new ArrayList<>(1);
 
   private Run(Sessions sessions, LockOptions options, long deadline, boolean isLeader) {
@@ -80,9 +80,26 @@ final class Run {
   private List<Lock> acquireAll(List<String> keys) throws InterruptedException {
     List<Lock> locks = new ArrayList<>(keys.size());
     long started = Clock.now();
-    for (String key : keys) {
-      checkWanted(key);
-      locks.add(acquire(key, options.afterWaitingSince(started), keys.size() > 1));
+    int keysAtOnce = keys.size() > 1 && Chain.allows(options) ? Chain.MEMBERS_MAX : 1;
+    while (locks.size() < keys.size()) {
+      int next = locks.size();
+      if (next == claims.size()) {
+        checkWanted(keys.get(next));
+        int end = Math.min(next + keysAtOnce, keys.size());
+        request(keys.subList(next, end), options.afterWaitingSince(started));
+      }
+
+      Claim claim = claims.get(next);
+      Lock lock = await(claim, keys.size() > 1);
+      if (lock == null) {
+        // The later keys were left out, too.
+        claims.subList(next, claims.size()).clear();
+      } else {
+        locks.add(lock);
+      }
+      if (claim.isFallback) {
+        keysAtOnce = 1;
+      }
     }
 
     LockLostException loss = firstOf(findLosses());
@@ -100,15 +117,24 @@ final class Run {
     }
   }
 
-  private Lock acquire(String key, LockOptions request, boolean isOneOfSeveral)
-      throws InterruptedException {
-    Claim claim = new Claim(sessions, key, request);
-    claim.listener = stop;
-    claim.isInBlock = true;
-    claims.add(claim);
-    stop.failOnStop(claim.answer);
-    sessions.loop.post(claim::acquire);
+  private void request(List<String> keys, LockOptions request) {
+    List<Claim> added = new ArrayList<>(keys.size());
+    for (String key : keys) {
+      Claim claim = new Claim(sessions, key, request);
+      claim.listener = stop;
+      claim.isInBlock = true;
+      added.add(claim);
+    }
+    claims.addAll(added);
 
+    Claim first = added.remove(0);
+    sessions.loop.post(() -> first.acquireWith(added));
+  }
+
+  /** Returns null if the claim was left out of its chain. */
+  private Lock await(Claim claim, boolean isOneOfSeveral) throws InterruptedException {
+    String key = claim.key();
+    stop.failOnStop(claim.answer);
     try {
       return Waits.get(claim.answer, stop.deadline);
     } catch (ExecutionException error) {
@@ -201,22 +227,22 @@ final class Run {
   /** The unlocks continue in the background if the caller leaves before their answers. */
   private void unlockAll(Outcome outcome, boolean isLeaving) {
     CompletableFuture<?>[] unlocks = new CompletableFuture<?>[claims.size()];
+    List<Runnable> tasks = new ArrayList<>(claims.size());
     for (int index = 0; index < unlocks.length; index++) {
-      unlocks[index] = unlock(claims.get(index), outcome);
+      Claim claim = claims.get(index);
+      claim.isInBlock = false;
+      claim.noteUnlock();
+      CompletableFuture<Boolean> result = new CompletableFuture<>();
+      unlocks[index] = result;
+      tasks.add(() -> claim.unlock(outcome, result));
     }
+    // In one task of the loop, the unlocks share a message and a commit.
+    sessions.loop.post(() -> tasks.forEach(Runnable::run));
     CompletableFuture<?> all = unlocks.length == 1 ? unlocks[0] : CompletableFuture.allOf(unlocks);
 
     if (isLeaving || !awaitUnlocks(all, stop.deadline)) {
       awaitUnlocks(all, Clock.now() + LEAVE_NANOS);
     }
-  }
-
-  private CompletableFuture<Boolean> unlock(Claim claim, Outcome outcome) {
-    CompletableFuture<Boolean> result = new CompletableFuture<>();
-    claim.isInBlock = false;
-    claim.noteUnlock();
-    sessions.loop.post(() -> claim.unlock(outcome, result));
-    return result;
   }
 
   /** Returns false at the deadline, or after an interrupt. */

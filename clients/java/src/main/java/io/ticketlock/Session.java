@@ -30,7 +30,7 @@ import java.util.concurrent.TimeUnit;
  * <p>This class handles the stream and the timers, and has five parts. {@link Responses} interprets
  * the events of the server, and {@link Requests} starts and ends tickets and calls. Both use the
  * {@link Outbox} and the {@link Leases}. The {@link Watchdog} finds overdue calls. No part calls
- * the session.
+ * the session. A {@link Chain} uses these parts to request several keys at once.
  *
  * <p>Leases count in real time. The patience with a server counts in {@link #runTime}, which stands
  * still while the client cannot run.
@@ -79,6 +79,9 @@ final class Session {
   private boolean needsHello;
   private boolean needsHeartbeat;
 
+  /** From the welcome of the present stream. Other servers would ignore the conditions. */
+  private boolean supportsChains;
+
   /** The time of the heartbeat that has no response yet. */
   private long heartbeatSent = Clock.NEVER;
 
@@ -101,6 +104,11 @@ final class Session {
   /** See {@link Requests#lock}. */
   void lock(Ticket ticket) {
     requests.lock(ticket);
+  }
+
+  /** Lets further requests follow the one that was just made. Returns null if none can. */
+  Chain beginChain(Ticket head) {
+    return supportsChains ? new Chain(requests, responses, outbox, head) : null;
   }
 
   /** See {@link Requests#unlock}. */
@@ -178,7 +186,7 @@ final class Session {
 
   /** True if the limits of the server allow another ticket. */
   boolean hasRoom() {
-    return requests.tickets.size() < requests.ticketsMax;
+    return requests.hasRoom();
   }
 
   /** True if the server has accepted the present stream. */
@@ -322,6 +330,13 @@ final class Session {
    * {@link Watchdog}, or after an error of their own.
    */
   void onStreamLost(TicketlockException cause, long now) {
+    // Order: the grants, requests and cancels that a chain leaves are handled like all others.
+    for (Ticket ticket : List.copyOf(requests.tickets)) {
+      if (ticket.coordinator != null) {
+        ticket.coordinator.onStreamLost(now);
+      }
+    }
+
     // A stream that has worked is opened again in any case, because there may be a new token.
     boolean isFinal = !requests.isWelcomed && !(cause instanceof UnavailableException);
     Call tooLarge = null;
@@ -385,6 +400,7 @@ final class Session {
 
   private void resetStream() {
     requests.isWelcomed = false;
+    supportsChains = false;
     needsHello = false;
     needsHeartbeat = false;
     responses.failure = null;
@@ -435,6 +451,7 @@ final class Session {
   private void onWelcome(Welcome welcome) {
     boolean isNewStore = knowsStore() && !isKnownStore(welcome.getStoreId());
     requests.isWelcomed = true;
+    supportsChains = welcome.getSupportsIfGranted();
     outage = null;
     storeId = welcome.getStoreId();
     requests.problem = Requests.NO_RESPONSE;
@@ -445,7 +462,7 @@ final class Session {
       ticket.isRenewing = false;
       if (isNewStore && ticket.token != 0) {
         requests.lose(ticket, ticket.loss("STORE_CHANGED", "is not in the store of the server"));
-      } else if (ticket.isWanted() && !ticket.isDelayed) {
+      } else if (ticket.isWanted() && !ticket.isDelayed && ticket.coordinator == null) {
         outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
       }
     }

@@ -28,7 +28,7 @@ final class Stop implements Claim.Listener {
   /** The first cause, as the error of a call whose work has not begun. */
   private volatile RuntimeException refusal;
 
-  /** The answer to the latest request. */
+  /** The answer for which the caller has waited last, or null. */
   private volatile CompletableFuture<Lock> awaited;
 
   /** Only the loop uses these two. */
@@ -116,7 +116,9 @@ final class Stop implements Claim.Listener {
       refusal = cause;
     }
     interrupter.fire();
-    awaited.completeExceptionally(cause);
+    if (awaited != null) {
+      awaited.completeExceptionally(cause);
+    }
   }
 
   private void startTimer() {

@@ -10,6 +10,7 @@ import io.ticketlock.v1.Outcome;
 import io.ticketlock.v1.Refused;
 import io.ticketlock.v1.RefusedReason;
 import io.ticketlock.v1.ReleasedBy;
+import io.ticketlock.v1.SessionEvent;
 import io.ticketlock.v1.UnlockRequest;
 import io.ticketlock.v1.UnlockResponse;
 import io.ticketlock.v1.UnlockResult;
@@ -25,24 +26,45 @@ import java.util.concurrent.TimeUnit;
 final class Ticket {
   /** Receives the notifications about one ticket. An error is null after a success. */
   interface Observer {
-    void onQueued(WaitStatus status);
+    default void onQueued(WaitStatus status) {}
 
     /** The lock is held, or the request has failed. */
-    void onAnswer(TicketlockException error);
+    default void onAnswer(TicketlockException error) {}
 
     /** The session is full, and has dropped the request before it was sent. */
-    void onOverflow();
+    default void onOverflow() {}
 
-    void onContended(long waiters);
+    /**
+     * A chain has dropped the request. The caller makes a new one when it holds the earlier keys.
+     * After a fallback, it goes on key by key.
+     */
+    default void onLeftOut(boolean isFallback) {}
 
-    void onReleaseRequested(ReleaseRequest request);
+    default void onContended(long waiters) {}
 
-    void onLost(LockLostException error);
+    default void onReleaseRequested(ReleaseRequest request) {}
+
+    default void onLost(LockLostException error) {}
 
     /** No server has confirmed the unlock within the timeout. The session continues to try. */
-    void onUnlockOverdue();
+    default void onUnlockOverdue() {}
 
     void onUnlocked(TicketlockException error);
+  }
+
+  /** Decides for requests that must neither react to events, nor be repeated on a new stream. */
+  interface Coordinator {
+    boolean isSent();
+
+    /** Gets a lock call just before it is sent, and can change it. Returns false to drop it. */
+    boolean admit(Call call, long now);
+
+    /** {@code call} is only set for the first event. */
+    void onEvent(Ticket ticket, Call call, SessionEvent event, long now);
+
+    void onStreamLost(long now);
+
+    void onCancelError(TicketlockException error, long now);
   }
 
   enum Phase {
@@ -74,9 +96,12 @@ final class Ticket {
   Phase phase = Phase.WAITING;
   ByteString requestId;
 
+  /** Null unless the request belongs to a chain. */
+  Coordinator coordinator;
+
   /**
-   * The locks that the thread held when it made the request, the innermost last. Empty after the
-   * grant.
+   * The locks that the thread held when it made the request, and the earlier members of its chain,
+   * the innermost last. Empty after the grant.
    */
   List<Ticket> enclosing = List.of();
 

@@ -75,7 +75,8 @@ final class Watchdog {
         continue;
       }
       hasLateRequest = true;
-      boolean isSent = ticket.callId != 0;
+      boolean isSent =
+          ticket.callId != 0 || ticket.coordinator != null && ticket.coordinator.isSent();
       if (!isSent && isDiskWorking) {
         ticket.unanswered.reset();
       }

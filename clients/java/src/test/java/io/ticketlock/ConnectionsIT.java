@@ -217,6 +217,12 @@ class ConnectionsIT extends WithServers {
         client.<Integer, RuntimeException>withLock(
             "orders/1", lock -> orders.get("orders/1").getHoldersCount()));
     assertTrue(connect(start, following).unlockToken("orders/2", orders.lock("orders/2").detach()));
+    // The first call finds the partition in the middle of a chain, and the second one knows it.
+    Client several = connect(start, following);
+    List<String> keys = List.of("a", "b", "orders/3", "orders/4", "orders/5", "y", "z");
+    for (int call = 0; call < 2; call++) {
+      assertEquals(keys, several.runMany(keys, locks -> List.copyOf(locks.keySet())));
+    }
     run(PROGRAM, "move", "orders/", "default", "--store", store);
     assertEquals(
         1,

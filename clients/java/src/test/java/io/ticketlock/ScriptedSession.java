@@ -38,12 +38,16 @@ abstract class ScriptedSession {
   }
 
   final void open(String store, int limit) {
+    open(store, limit, true);
+  }
+
+  final void open(String store, int limit, boolean supportsChains) {
     session.onStreamOpened();
     assertEquals(15, sent().get(0).getHello().getAckPatience().getSeconds());
     receive(
         "welcome { store_id: '%s' heartbeat { seconds: 10 } locks_max: %d waiters_max: %d"
-            + " calls_max: 300 }",
-        store, limit, limit);
+            + " calls_max: 300 supports_if_granted: %b }",
+        store, limit, limit, supportsChains);
   }
 
   final void receive(String format, Object... values) {
@@ -101,6 +105,12 @@ abstract class ScriptedSession {
   }
 
   final Ticket request(String key, LockOptions options) {
+    Ticket ticket = newTicket(key, options);
+    session.lock(ticket);
+    return ticket;
+  }
+
+  final Ticket newTicket(String key, LockOptions options) {
     Class<?>[] types = {Ticket.Observer.class};
     Object observer =
         Proxy.newProxyInstance(
@@ -123,10 +133,7 @@ abstract class ScriptedSession {
         options.terms.hasWaitTimeout()
             ? Clock.after(now, Messages.nanos(options.terms.getWaitTimeout()))
             : Clock.NEVER;
-    Ticket ticket =
-        new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);
-    session.lock(ticket);
-    return ticket;
+    return new Ticket((Ticket.Observer) observer, key, options.terms, options.autoRenew, waitEnd);
   }
 
   /** Gets a lock with a lease of 30 s. */

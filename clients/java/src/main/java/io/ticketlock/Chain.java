@@ -1,0 +1,238 @@
+package io.ticketlock;
+
+import io.ticketlock.Ticket.Phase;
+import io.ticketlock.v1.LockRequest;
+import io.ticketlock.v1.SessionEvent;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Queue;
+import java.util.Set;
+
+/**
+ * Requests several sorted keys in one message of a {@link Session}. The server only executes a
+ * member if it has granted the previous one at once, and otherwise leaves it out.
+ *
+ * <p>Invariant: a call never waits for a key while it holds a later one, or has a request for one
+ * that the server may still grant. So the chain keeps the events of its members until all have an
+ * answer, or the stream ends. Continue with {@link #settle}.
+ *
+ * <p>If the first member fails or is cancelled before that, the caller has to cancel the others.
+ */
+final class Chain implements Ticket.Coordinator {
+  static final int MEMBERS_MAX = 100;
+
+  /** A server that refuses a cancel for these reasons would also refuse its request. */
+  private static final Set<String> CONFIRMING_ERRORS =
+      Set.of("WRONG_PARTITION", "PERMISSION_DENIED", "INVALID_KEY");
+
+  /** {@code call} is only set for the first event of a member. */
+  private record KeptEvent(Call call, SessionEvent event) {}
+
+  private final Requests requests;
+  private final Responses responses;
+  private final Outbox outbox;
+  private final Ticket head;
+  private final List<Ticket> members = new ArrayList<>();
+  private final Map<Ticket, Queue<KeptEvent>> events = new HashMap<>();
+  private int bytes;
+
+  /** The number of the message with the first member. */
+  private long message;
+
+  private int sentCount;
+  private int answeredCount;
+  private boolean isSettled;
+
+  /** The member that is requested again when the cancels are confirmed, or null. */
+  private Ticket postponed;
+
+  private int unconfirmedCancels;
+
+  /** The head must be the session's latest request, and not sent yet. */
+  Chain(Requests requests, Responses responses, Outbox outbox, Ticket head) {
+    this.requests = requests;
+    this.responses = responses;
+    this.outbox = outbox;
+    this.head = head;
+    bytes = Outbox.bytesOf(Call.lock(head, outbox.nestedBytesMax));
+    join(head);
+  }
+
+  /** True if a lock with these options can be given back without an effect on others. */
+  static boolean allows(LockOptions options) {
+    LockRequest terms = options.terms;
+    return !options.isReentrant
+        && !Messages.isJob(terms)
+        && !terms.getNewest()
+        && Messages.nanos(terms.getMinHold()) == 0
+        && Messages.nanos(terms.getLockDelay()) == 0;
+  }
+
+  /** Starts the request for the next key. Returns false if the session or the message is full. */
+  boolean add(Ticket ticket) {
+    if (!requests.hasRoom() || members.size() >= outbox.callsMax) {
+      return false;
+    }
+    requests.register(ticket);
+    Call call = Call.lock(ticket, outbox.nestedBytesMax);
+    bytes += Outbox.bytesOf(call);
+    if (!outbox.fitsIntoMessage(bytes)) {
+      requests.remove(ticket);
+      return false;
+    }
+
+    join(ticket);
+    outbox.add(call);
+    return true;
+  }
+
+  @Override
+  public boolean isSent() {
+    return sentCount > 0;
+  }
+
+  @Override
+  public boolean admit(Call call, long now) {
+    if (call.ticket != head) {
+      return admitWithCondition(call);
+    }
+    if (requests.isStreamFull()) {
+      // The head moves to another session by itself.
+      settle(now);
+    } else {
+      message = outbox.lastSent;
+      sentCount++;
+    }
+    return true;
+  }
+
+  @Override
+  public void onEvent(Ticket member, Call call, SessionEvent event, long now) {
+    events.get(member).add(new KeptEvent(call, event));
+    switch (event.getEventCase()) {
+      case QUEUED -> member.wasServed = true;
+      case UNLOCKED, LOST, REFUSED, ERROR -> requests.leaveStream(member);
+      default -> {}
+    }
+    if (event.getError().getReason().equals("LEFT_OUT")) {
+      member.mayExist = false;
+    }
+
+    if (call != null) {
+      answeredCount++;
+    }
+    if (answeredCount == sentCount) {
+      settle(now);
+    }
+  }
+
+  @Override
+  public void onStreamLost(long now) {
+    settle(now);
+  }
+
+  @Override
+  public void onCancelError(TicketlockException error, long now) {
+    if (isPostponing()
+        && !CONFIRMING_ERRORS.contains(error.reason())
+        && responses.pauseBeforeRetry(postponed, error, now) == Clock.NEVER) {
+      requests.failRequest(postponed, error, now);
+    }
+  }
+
+  private void join(Ticket ticket) {
+    ticket.coordinator = this;
+    members.add(ticket);
+    events.put(ticket, new ArrayDeque<>(1));
+  }
+
+  /** Other calls can fill the message first. The rest of the chain is then left out. */
+  private boolean admitWithCondition(Call call) {
+    boolean isNext = message == outbox.lastSent && call.ticket == members.get(sentCount);
+    if (!isNext || requests.isStreamFull()) {
+      return false;
+    }
+    Ticket previous = members.get(sentCount - 1);
+    call.body = ((LockRequest) call.body).toBuilder().setIfGranted(previous.callId).build();
+    sentCount++;
+    return true;
+  }
+
+  /**
+   * Hands over the usable grants at the start of the chain. The next member goes on as a single
+   * request, but only when no later one can exist.
+   */
+  private void settle(long now) {
+    if (isSettled || !head.isWanted()) {
+      return;
+    }
+    isSettled = true;
+
+    Queue<Ticket> rest = new ArrayDeque<>(members);
+    while (!rest.isEmpty() && takeGrant(rest.peek(), now)) {
+      continueAlone(rest.remove(), now);
+    }
+    if (rest.isEmpty()) {
+      return;
+    }
+
+    Ticket next = rest.remove();
+    boolean isFallback = rest.stream().anyMatch(member -> member.mayExist);
+    if (isFallback) {
+      // It stays a waiting request, so that it has the usual patience with the server.
+      postponed = next;
+      cancel(next, now);
+    } else if (next == head || next.mayExist) {
+      continueAlone(next, now);
+    } else {
+      requests.leaveOut(next, false);
+    }
+    for (Ticket member : rest) {
+      cancel(member, now);
+      requests.leaveOut(member, isFallback);
+    }
+  }
+
+  /** Returns true if the member was granted at once, and has enough of its lease left. */
+  private boolean takeGrant(Ticket member, long now) {
+    Queue<KeptEvent> kept = events.get(member);
+    boolean isOnStream = member.callId != 0;
+    if (isOnStream && !kept.isEmpty() && kept.peek().event().hasGranted()) {
+      KeptEvent grant = kept.remove();
+      responses.onLockEvent(member, grant.call(), grant.event(), now);
+    }
+    return member.phase == Phase.HELD;
+  }
+
+  private void continueAlone(Ticket member, long now) {
+    member.coordinator = null;
+    for (KeptEvent kept : events.remove(member)) {
+      responses.onLockEvent(member, kept.call(), kept.event(), now);
+    }
+  }
+
+  private void cancel(Ticket member, long now) {
+    if (member.mayExist) {
+      Ticket cancelled = requests.splitOff(member, error -> onCancelEnded());
+      cancelled.coordinator = this;
+      unconfirmedCancels++;
+      requests.unlock(cancelled, null, now);
+    }
+  }
+
+  /** An error that is no confirmation has already failed the postponed request. */
+  private void onCancelEnded() {
+    unconfirmedCancels--;
+    if (unconfirmedCancels == 0 && isPostponing()) {
+      postponed.coordinator = null;
+      requests.startAgain(postponed);
+    }
+  }
+
+  private boolean isPostponing() {
+    return postponed != null && postponed.isWanted();
+  }
+}
