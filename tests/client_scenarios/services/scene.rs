@@ -1,91 +1,16 @@
 //! A server, a work agent whose connection can break, and an operator who watches them.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use test_support::PATIENCE;
-use test_support::agent_programs::{clients, java, node, on_eight_cores, prepared, python};
-use test_support::built::example_path;
 use test_support::cli_server::ServerProcess;
 use test_support::proxy::{Link, Proxy};
 use test_support::wait::wait_until;
+pub use test_support::work_agent::{Form, Grant, grants};
 use ticketlock_client::{Client, Guard, LockInfo};
 use tokio::runtime::Runtime;
 
-use crate::agent::{Agent, Language};
-
-/// A client, or one of the two APIs of Python's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    Rust,
-    Python,
-    Asyncio,
-    TypeScript,
-    Java,
-    Go,
-}
-
-impl Form {
-    pub const ALL: [Self; 6] = [
-        Self::Rust,
-        Self::Python,
-        Self::Asyncio,
-        Self::TypeScript,
-        Self::Java,
-        Self::Go,
-    ];
-
-    pub fn start(self, endpoint: &str, variables: &[(&str, &str)]) -> Agent {
-        let python_with = |api| {
-            let mut command = python(&clients().join("python/tests/work_agent.py"));
-            command.arg(api);
-            (Language::Python, command)
-        };
-        let (language, mut command) = match self {
-            Self::Rust => (Language::Rust, on_eight_cores(example_path("rust_work_agent"))),
-            Self::Python => python_with("blocking"),
-            Self::Asyncio => python_with("asyncio"),
-            Self::TypeScript => (
-                Language::TypeScript,
-                node(&clients().join("typescript/test/work-agent.js")),
-            ),
-            Self::Java => (Language::Java, java(Path::new("WorkAgent"))),
-            Self::Go => (Language::Go, on_eight_cores(prepared("clients/go/work-agent"))),
-        };
-        command
-            .env("TICKETLOCK_ENDPOINT", endpoint)
-            .envs(variables.iter().copied())
-            .stderr(Stdio::piped());
-        Agent::spawn(language, &mut command)
-    }
-}
-
-/// What the work has learnt about one of its locks.
-#[derive(Debug)]
-pub struct Grant {
-    pub token: u64,
-    pub lowest_valid: u64,
-    pub previous: String,
-}
-
-/// Reads the value of the event `began`.
-pub fn grants(event: &str) -> BTreeMap<String, Grant> {
-    let mut grants = BTreeMap::new();
-    for word in event.split(' ') {
-        let (key, facts) = word.split_once('=').expect("KEY=FACTS");
-        let mut facts = facts.split('/');
-        let mut next = || facts.next().expect("three facts").to_owned();
-        let grant = Grant {
-            token: next().parse().expect("a token"),
-            lowest_valid: next().parse().expect("a token"),
-            previous: next(),
-        };
-        grants.insert(key.to_owned(), grant);
-    }
-    grants
-}
+use crate::agent::Agent;
 
 pub struct Scene {
     pub agent: Agent,

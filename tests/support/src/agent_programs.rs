@@ -94,9 +94,14 @@ pub fn node(program: &Path) -> Command {
 
 /// Returns a command that runs a class or a source file with the Java client.
 pub fn java(program: &Path) -> Command {
+    java_with(Path::new("clients/java/options"), program)
+}
+
+/// As [`java`], with the file of options that another build of the client has written.
+pub(crate) fn java_with(options: &Path, program: &Path) -> Command {
     let mut command = isolated("java");
     command.arg("-XX:ActiveProcessorCount=8");
-    command.arg(format!("@{}", prepared("clients/java/options").display()));
+    command.arg(format!("@{}", prepared(options).display()));
     command.arg(program);
     command
 }

@@ -10,9 +10,11 @@
 //! - [`cli_server`] runs the program `ticketlock`, and [`lock_job`] sends signals to the processes of `ticketlock lock`.
 //! - [`proxy`], [`faulty_store`] and [`small_disk`] cause faults. [`store_contract`] has the tests that each store must pass.
 //! - [`databases`] runs the servers that `scripts/prepare.sh` installs, and [`agent_programs`] the clients that it builds.
+//!   [`agent`] and [`work_agent`] control these clients.
 //!
 //! Tests that use [`databases`] or [`small_disk`] need more than Rust, so their targets have `test = false`.
 
+pub mod agent;
 pub mod agent_programs;
 pub mod blocked_runtime;
 pub mod built;
@@ -44,6 +46,7 @@ pub mod store_fixture;
 #[cfg(feature = "server")]
 pub mod test_session;
 pub mod wait;
+pub mod work_agent;
 
 use std::time::Duration;
 
