@@ -116,6 +116,11 @@ pub struct LockRequest {
     /// `newest`. A repeated request replaces it. Default false.
     #[prost(bool, tag = "26")]
     pub queues_again: bool,
+    /// Only on a session with `Welcome.supports_if_granted`: the id of an earlier `lock` call of the same message. This request is only
+    /// executed if that call has created a ticket that was granted at once. Otherwise, it gets the error LEFT_OUT, and has no effect.
+    /// The earlier grant is not stored yet, so it can still fail: cancel this request then. Default 0: no condition.
+    #[prost(uint64, tag = "27")]
+    pub if_granted: u64,
 }
 /// An event of a waiting ticket or a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -904,7 +909,7 @@ pub struct ExplainWaitResponse {
     #[prost(string, repeated, tag = "2")]
     pub cycle: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// True if `cycle` need not be a deadlock, because only the name of an owner links one of its waits to a holder, or because another
-    /// holder of permits can make room.
+    /// holder of permits can make room. Such a cycle is only reported once all its holds and waits have lasted for 5 s.
     #[prost(bool, tag = "3")]
     pub is_cycle_guessed: bool,
 }
@@ -2057,6 +2062,9 @@ pub struct Welcome {
     /// The `ack_patience` of `Hello`, at most the longest lease. Absent if `Hello` had none, or if the server does not support it.
     #[prost(message, optional, tag = "8")]
     pub ack_patience: ::core::option::Option<::prost_types::Duration>,
+    /// The server understands `LockRequest.if_granted`. Other servers execute such a request without its condition.
+    #[prost(bool, tag = "9")]
+    pub supports_if_granted: bool,
 }
 /// The response to a heartbeat. It renews each lock whose grant the server had sent before it received the heartbeat, that is,
 /// whose `SessionEvent.as_of` is smaller than `as_of`. Except for the locks that are listed here, the new lease is as long as in
@@ -2520,8 +2528,8 @@ pub mod lock_service_client {
                 .insert(GrpcMethod::new("ticketlock.v1.LockService", "ListLocks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sends the current state of all keys with a prefix, and then all changes. If changes are dropped, the server reports it
-        /// with `Resync`.
+        /// Sends the current state of all keys with a prefix, and then each change of their holders and waiters. Freezes cause no
+        /// events, and neither do requests that are refused at once. If changes are dropped, the server reports it with `Resync`.
         pub async fn watch_locks(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchLocksRequest>,
@@ -2683,8 +2691,8 @@ pub mod lock_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends the current state of all keys with a prefix, and then all changes. If changes are dropped, the server reports it
-        /// with `Resync`.
+        /// Sends the current state of all keys with a prefix, and then each change of their holders and waiters. Freezes cause no
+        /// events, and neither do requests that are refused at once. If changes are dropped, the server reports it with `Resync`.
         async fn watch_locks(
             &self,
             request: tonic::Request<super::WatchLocksRequest>,

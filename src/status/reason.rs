@@ -127,6 +127,7 @@ reasons! {
         TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, Overloaded;
         AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, LockBySelf;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;
+        LeftOut, "LEFT_OUT", Aborted, Superseded;
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod access;
 mod admin_socket;
+mod chains;
 mod control;
 mod cycles;
 mod deadlock;

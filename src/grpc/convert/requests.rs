@@ -35,6 +35,10 @@ pub(in crate::grpc) fn lock_with_options(
     mut request: v1::LockRequest,
     limits: &Limits,
 ) -> Result<WithOptions<command::LockRequest>, ApiError> {
+    if request.if_granted != 0 {
+        let problem = "only possible on a session; leave it out";
+        return Err(Failure::field(ErrorReason::Unimplemented, "if_granted", problem).into());
+    }
     let owner = owner(&request.owner, limits)?;
     take_lock(owner, &mut request, limits)
 }

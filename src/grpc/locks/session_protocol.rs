@@ -143,6 +143,14 @@ impl Protocol {
             let problem = format!("{}, must be new and not 0", call.id);
             return Err(Failure::field(ErrorReason::InvalidSession, "calls.id", problem));
         }
+        if let Some(Call::Lock(request)) = &call.call
+            && request.if_granted != 0
+            && !self.session.rely_on_grant(request.if_granted)
+        {
+            // Nothing has failed, so this is neither counted nor logged.
+            self.send_event(call.id, 0, CallEvent::Error(session_responses::left_out()));
+            return Ok(());
+        }
         if self.measured.is_none()
             && let Some(kind) = call.call.as_ref().map(metric_call)
         {

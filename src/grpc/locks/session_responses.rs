@@ -13,7 +13,7 @@ use crate::config::limits::Limits;
 use crate::grpc::convert::requests;
 use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::service::{HeartbeatResult, Service};
-use crate::status::ApiError;
+use crate::status::{ApiError, Reason};
 
 pub use super::released::{lock_event, session_error};
 
@@ -205,7 +205,14 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
         waiters_max: limits.waiters_per_connection_max,
         calls_max: u32::try_from(limits.page_max).unwrap_or(u32::MAX),
         ack_patience: None,
+        supports_if_granted: true,
     }
+}
+
+/// Returns the response to a `lock` call whose condition is not met.
+pub(super) fn left_out() -> v1::SessionError {
+    let message = "if_granted: that call was not granted at once, or is not in this message";
+    call_error(ApiError::new(Reason::LeftOut, message))
 }
 
 /// Converts the error of a call, which does not end the session.

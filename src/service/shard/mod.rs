@@ -206,21 +206,31 @@ impl Shard {
 
     /// Requests a lock, or attaches to an earlier request with the same id. All events are added to `queue` as items of
     /// `call`. The shard keeps the stream as a subscriber until its last event, or until [`detach`](Self::detach).
+    ///
+    /// Returns true if this step has created a ticket and granted it. Its commit can still fail.
     pub(super) fn request_lock(
         self: &Arc<Self>,
         request: &WithOptions<LockRequest>,
         queue: &Arc<EventQueue>,
         call: u64,
-    ) {
-        let Some(stream) = request.stream else { return };
+    ) -> bool {
+        let Some(stream) = request.stream else { return false };
         let mut subscriber = Box::new(Subscriber::new(stream, request, queue, call));
         let mut state = self.state.lock();
         let then = AfterCommit::ReportRefusal(Arc::clone(queue), call);
         if let Err(error) = self.admit_lock(&mut state, request, request.options.job.as_deref()) {
-            return then.fail(error);
+            then.fail(error);
+            return false;
         }
 
-        let lock = |rules: &mut Rules, now, steps: &mut Step| rules.lock_with_options(request, now, steps);
+        let mut is_new_grant = false;
+        let lock = |rules: &mut Rules, now, steps: &mut Step| {
+            let last_number = rules.last_number();
+            let reply = rules.lock_with_options(request, now, steps);
+            let is_new = matches!(&reply, Reply::Lock(Ok(Some(ticket))) if ticket.0 > last_number);
+            is_new_grant = is_new && steps.granted_streams().any(|granted| granted == stream.id);
+            reply
+        };
         if let Some(&Reply::Lock(Ok(ticket))) = self.add_step(&mut state, lock, then) {
             subscriber.ticket = ticket;
             if request.detect_deadlock
@@ -232,6 +242,7 @@ impl Shard {
             self.record_grants(&mut state, |granted| *granted == stream.id);
         }
         self.advance(state);
+        is_new_grant
     }
 
     /// Call this when a lock stream has ended. Does nothing if its last event was sent already.

@@ -4,6 +4,7 @@
 //! happens to them.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -28,7 +29,7 @@ pub struct Session {
     queue: Arc<EventQueue>,
     /// The locks by the numbers of their calls.
     locks: HashMap<u64, SessionLock, foldhash::fast::FixedState>,
-    /// The number of locks that are held, according to the events that the client has read.
+    /// See [`holding`](Self::holding).
     holding: usize,
     /// The number of calls without a reply or event yet, except for reads.
     unanswered: usize,
@@ -57,6 +58,8 @@ struct SessionLock {
     is_holding: bool,
     /// An event was sent to the client.
     is_answered: bool,
+    /// The number of the call's message, if the call has created a ticket that was granted in the same step.
+    granted_in: Option<NonZeroU64>,
 }
 
 impl Session {
@@ -100,7 +103,8 @@ impl Session {
         self.queue.received(number);
     }
 
-    /// The number of locks that are held, according to the events that the client has read.
+    /// The number of locks that are held, according to the events that the client has read. A grant on which another
+    /// call has relied counts at once.
     #[must_use]
     pub fn holding(&self) -> usize {
         self.holding
@@ -150,13 +154,32 @@ impl Session {
             },
             is_holding: false,
             is_answered: false,
+            granted_in: None,
         };
         self.unanswered += 1;
-        self.locks.insert(call, lock);
-        shard.request_lock(&request, &self.queue, call);
+        let lock = self.locks.entry(call).insert_entry(lock).into_mut();
+        if shard.request_lock(&request, &self.queue, call) {
+            lock.granted_in = NonZeroU64::new(self.queue.as_of());
+        }
         if request.detect_deadlock {
             shards.refuse_deadlock(&request.spec.owner);
         }
+    }
+
+    /// Returns true if a call of the present message has created a ticket that was granted at once. That lock then
+    /// counts as held before its commit, so that a chain of calls meets the same limits as calls that come one by one.
+    pub(crate) fn rely_on_grant(&mut self, call: u64) -> bool {
+        let Some(lock) = self.locks.get_mut(&call) else {
+            return false;
+        };
+        if lock.granted_in.map(NonZeroU64::get) != Some(self.queue.as_of()) {
+            return false;
+        }
+        if !lock.is_holding {
+            lock.is_holding = true;
+            self.holding += 1;
+        }
+        true
     }
 
     /// Unlocks a key or cancels a waiting request.
