@@ -155,7 +155,7 @@ def rust_programs(suite: Suite, only: list[str]) -> list[Program]:
     programs = []
     for program in build_further(suite.rust):
         for part in parts_of(program, suite, only):
-            if part.name == "long/ten_thousand":
+            if part.name in ("long/partitions", "long/ten_thousand"):
                 part.command.append("--test-threads=1")
             if part.name == "client_scenarios":
                 # Most scenarios wait for leases and timeouts.

@@ -48,18 +48,23 @@ impl Partitions {
         command
     }
 
+    /// Runs a command, and repeats it as long as it only finds standbys.
+    fn output(&self, line: &str) -> Output {
+        wait_until(&format!("{line:?} finds an active server"), || {
+            let output = self.command(line).output().expect("the process runs");
+            (output.status.success() || !has_found_no_active_server(&text_of(&output))).then_some(output)
+        })
+    }
+
     /// Checks the exit status of a command, and returns its output and its messages.
     fn run(&self, line: &str, status: i32) -> String {
-        let output = self.command(line).output().expect("the process runs");
+        let output = self.output(line);
         assert_eq!(exit_code(&output), status, "{line}: {output:?}");
         text_of(&output)
     }
 
     fn json(&self, line: &str) -> Value {
-        let output = self
-            .command(&format!("{line} -o json"))
-            .output()
-            .expect("the process runs");
+        let output = self.output(&format!("{line} -o json"));
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
     }
 
@@ -73,10 +78,19 @@ impl Partitions {
         grant["fencing_token"].as_u64().expect("a token")
     }
 
+    /// Waits until one of the servers of a partition is active, and returns its health.
+    fn wait_for_active(&self, partition: usize) -> Value {
+        let health = format!("health -o json --endpoint {}", self.endpoints(partition).join(","));
+        let printed = wait_until("the partition is served", || {
+            let output = self.command(&health).output().expect("the process runs");
+            output.status.success().then_some(output.stdout)
+        });
+        serde_json::from_slice(&printed).expect("JSON")
+    }
+
     /// Kills the active server of a partition, starts it again, and waits until one of the two is active.
     fn kill_active(&mut self, partition: usize) {
-        let health = format!("health --endpoint {}", self.endpoints(partition).join(","));
-        let active = self.json(&health);
+        let active = self.wait_for_active(partition);
         let mut servers = self.servers[partition].iter_mut();
         let server = servers
             .find(|it| active["server"] == it.endpoint)
@@ -88,10 +102,7 @@ impl Partitions {
             .expect("the process ends");
         let store = format!("{}partition={}", self.store, NAMES[partition]);
         *server = ServerProcess::start_with(&store, server.endpoint.trim_start_matches("http://"));
-        wait_until("the partition is served", || {
-            let output = self.command(&health).output().expect("the process runs");
-            output.status.success()
-        });
+        self.wait_for_active(partition);
     }
 
     /// Starts to move a prefix, and waits until its owner refuses new locks.
@@ -120,20 +131,24 @@ impl Partitions {
 
     /// Waits until the load was granted further locks, in the partition that owns the prefix now.
     fn wait_for_grants(&self, prefix: &str) {
-        let mut watch = Load(
-            self.command(&format!("watch {prefix}one/ -o json"))
-                .spawn()
-                .expect("it starts"),
-        );
-        let lines = BufReader::new(watch.0.stdout.take().expect("piped")).lines();
-        let grants = lines.map_while(Result::ok).filter(|line| line.contains("granted"));
-        assert_eq!(
-            grants.take(50).count(),
-            50,
-            "the watch has ended: {:?}",
-            watch.0.stderr.take().map(std::io::read_to_string)
-        );
+        wait_until("a watch finds an active server", || {
+            let watch = self.command(&format!("watch {prefix}one/ -o json")).spawn();
+            let mut watch = Load(watch.expect("it starts"));
+            let lines = BufReader::new(watch.0.stdout.take().expect("piped")).lines();
+            let grants = lines.map_while(Result::ok).filter(|line| line.contains("granted"));
+            if grants.take(50).count() == 50 {
+                return true;
+            }
+            let messages = std::io::read_to_string(watch.0.stderr.take().expect("piped")).expect("text");
+            assert!(has_found_no_active_server(&messages), "the watch has ended: {messages}");
+            false
+        });
     }
+}
+
+/// A busy machine can stall the database for two seconds at any time. All servers are standbys for a moment then (J3).
+fn has_found_no_active_server(messages: &str) -> bool {
+    messages.contains("no server can be used") && messages.contains("this is a standby server")
 }
 
 /// A process that is killed if the test fails.
@@ -425,4 +440,9 @@ fn the_configuration_cannot_take_keys() {
             "{restored_as:?}: {status} {message}"
         );
     }
+
+    // An assignment that cannot be read may have partitions, too.
+    database.psql("drop table journal; alter table journal_partitions rename column data to unreadable");
+    let (status, message) = run("serve --listen 127.0.0.1:0 --http off", "");
+    assert!(status != 0 && message.contains("column"), "{status} {message}");
 }

@@ -17,9 +17,10 @@ use super::counters::{after_take_over, number_at};
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{EntryHeader, EntryId, check_entry};
 use super::live::LiveRecords;
-use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, Partition, VersionId};
+use super::partition::{ASSIGNMENT_LOST, ASSIGNMENT_MARK, AssignmentVersion, OtherJournals, Partition, VersionId};
 use super::take_over::load_records;
 use super::writer::SILENCE_MAX;
+use crate::store::types::BoxFuture;
 use crate::system::clock::{Clock, unix_time};
 use crate::system::random::IdSource;
 
@@ -49,6 +50,21 @@ pub trait Journals: Clone + Send + Sync + 'static {
 #[doc(hidden)]
 pub struct Database<J>(pub J);
 
+impl<J: Journals> OtherJournals for Database<J> {
+    fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, DriverError>> {
+        Box::pin(async move { Ok(self.0.names().await?.iter().any(|existing| existing == name)) })
+    }
+
+    fn extras_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Extra>, DriverError>> {
+        Box::pin(async move {
+            if !self.exists(name).await? {
+                return Ok(Vec::new());
+            }
+            Ok(self.load(name).await?.records_of_extras().cloned().collect())
+        })
+    }
+}
+
 impl<J: Journals> Database<J> {
     /// Prepares the use of the assignment.
     pub fn partition(&self) -> Result<Partition, DriverError> {
@@ -61,18 +77,8 @@ impl<J: Journals> Database<J> {
         let mut partition = self.partition()?;
         let has_assignment = self.ensure_assignment(ids).await?;
         partition.was_lost = !has_assignment;
-        let journals = self.0.clone();
-        partition.read_extras = Some(Box::new(move |name| Box::pin(Self(journals.clone()).extras_of(name))));
+        partition.others = Some(Box::new(Self(self.0.clone())));
         Ok(partition)
-    }
-
-    /// Returns the runs, freezes and pools in the journal of a partition. It has none if it was not restored with the
-    /// others.
-    async fn extras_of(self, name: String) -> Result<Vec<Extra>, DriverError> {
-        if !self.0.names().await?.contains(&name) {
-            return Ok(Vec::new());
-        }
-        Ok(self.load(&name).await?.records_of_extras().cloned().collect())
     }
 
     /// Creates the assignment in which `default` owns all keys, unless one exists or the URL names no partition.

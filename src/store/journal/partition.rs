@@ -43,13 +43,20 @@ pub struct Partition {
     /// True if the database had no assignment at the start of the server.
     pub(super) was_lost: bool,
     /// Only a server needs this.
-    pub(super) read_extras: Option<ReadExtras>,
+    pub(super) others: Option<Box<dyn OtherJournals>>,
     clock: Clock,
     ids: IdSource,
 }
 
-/// Reads the runs, freezes and pools in the journal of the partition with this name.
-type ReadExtras = Box<dyn Fn(String) -> BoxFuture<'static, Result<Vec<Extra>, DriverError>> + Send + Sync>;
+/// What a server reads in its database besides its own journal and the assignment.
+pub(super) trait OtherJournals: Send + Sync {
+    /// True if the database has a journal with this name.
+    fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, DriverError>>;
+
+    /// Reads the runs, freezes and pools in the journal of a partition. It has none if it was not restored with the
+    /// others.
+    fn extras_of<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<Extra>, DriverError>>;
+}
 
 /// The content of one entry.
 #[derive(Clone, Debug)]
@@ -79,7 +86,7 @@ impl Partition {
             journal: Box::new(journal),
             known: ArcSwap::from_pointee(AssignmentVersion::first(Assignment::default(), &ids)),
             was_lost: false,
-            read_extras: None,
+            others: None,
             clock: Clock::new(),
             ids,
         }
@@ -154,10 +161,12 @@ impl Partition {
 
     /// Returns the runs, freezes and pools that another partition has stored.
     pub(crate) async fn extras_of(&self, other: &str) -> Result<Vec<Extra>, DriverError> {
-        let Some(read_extras) = &self.read_extras else {
-            return Err(DriverError::Failed("only a server reads other journals".to_owned()));
-        };
-        read_extras(other.to_owned()).await
+        self.others()?.extras_of(other).await
+    }
+
+    fn others(&self) -> Result<&dyn OtherJournals, DriverError> {
+        let no_server = || DriverError::Failed("only a server reads other journals".to_owned());
+        self.others.as_deref().ok_or_else(no_server)
     }
 
     /// Records the address of a server that has started, or has taken over.
@@ -185,6 +194,8 @@ impl Partition {
             Ok(read) if read.assignment.addresses.contains_key(DEFAULT_PARTITION) => Err(DriverError::Failed(
                 "the database has partitions: add partition=default to the URL, or use another prefix=".to_owned(),
             )),
+            // A read fails if there is no assignment, but also if the database is slow.
+            Err(error) if self.others()?.exists(ASSIGNMENT_MARK).await? => Err(error),
             _ => Ok(()),
         }
     }
