@@ -407,7 +407,7 @@ DEFECTS = [
      "task.add_done_callback(lambda _: release(done))", "task.add_done_callback(lambda _: release(done)); stop.on_give_up = lambda _: release(done)",
      [*SCENARIOS, "services::asyncio::cancellation_during"]),
     ("python-no-margin", "a leader in Python that is cut off has time to stop", "clients/python/src/ticketlock/_lock.py",
-     "self.ticket.needs_margin = terms.auto_renew", "pass", [*SCENARIOS, "services::python::a_cut_off_leader_has_time_to_stop"]),
+     "ticket.needs_margin = terms.auto_renew", "pass", [*SCENARIOS, "services::python::a_cut_off_leader_has_time_to_stop"]),
 ]
 
 

@@ -2,7 +2,8 @@
 record how that has ended.
 
 Begin here to read `run`, `run_many` and `lead`. `_plan` has their arguments, `_steps` the
-three steps, `_stop` the signal for the work, and `_ending` the result.
+three steps, `_chain` the request for several keys, `_stop` the signal for the work, and
+`_ending` the result.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ticketlock._lock import Claim, Hold
 
 # The number of enclosing locks that the server accepts in a request.
-_ENCLOSING_KEYS_MAX = 100
+ENCLOSING_KEYS_MAX = 100
 # The number of losses that are remembered although the program has dropped their locks.
 _RECENT_LOSSES_MAX = 1000
 # True in the application's callbacks, and in the tasks that they start.
@@ -92,7 +92,7 @@ class Callers:
         holds = self._held.get(caller)
         if not holds:
             return ()
-        latest = itertools.islice(reversed(holds.values()), _ENCLOSING_KEYS_MAX)
+        latest = itertools.islice(reversed(holds.values()), ENCLOSING_KEYS_MAX)
         return [hold.ticket for hold in latest]
 
     def add(self, hold: Hold) -> None:

@@ -22,7 +22,7 @@ from ticketlock._client import Sessions, closed
 from ticketlock._connection import Connection
 from ticketlock._options import Options
 from ticketlock._process import clock
-from ticketlock._ticket import ENDED, HELD, Done, Ticket
+from ticketlock._ticket import ENDED, HELD, Done, Observer, Ticket
 from ticketlock.errors import Error, LockLost, Unavailable
 from ticketlock.info import ReleaseRequest, WaitDetails
 
@@ -257,6 +257,34 @@ class Claim:
             hold.send()
             self.hold = hold
 
+    def new_ticket(self, observer: Observer, enclosing: Sequence[Ticket]) -> Ticket:
+        options = self.options
+        terms = options.terms
+        ticket = Ticket(
+            observer=observer,
+            key=options.key,
+            request=options.to_request(),
+            ttl=terms.ttl,
+            auto_renew=terms.auto_renew,
+            wait_timeout=terms.wait_timeout,
+            wait_end=options.wait_end or clock() + terms.wait_timeout,
+        )
+        if options.is_for_work:
+            ticket.needs_margin = terms.auto_renew
+        if terms.wait_timeout:
+            ticket.enclosing = enclosing
+        return ticket
+
+    def adopt(
+        self, caller: object, ticket: Ticket, connection: Connection, done: Done[Ticket]
+    ) -> Hold:
+        """Like `acquire`, for a ticket that a chain has already requested."""
+        self._answer = done
+        hold = Hold(self, caller, ticket)
+        hold.connection = connection
+        self.hold = hold
+        return hold
+
     def unlock(self, outcome: _messages.Outcome | None, done: Done[bool]) -> None:
         """The result is false if the claim had stopped before."""
         is_first = not self.is_stopped
@@ -433,26 +461,17 @@ class Hold:
     )
     connection: Connection
 
-    def __init__(self, claim: Claim, caller: object) -> None:
-        options = claim.options
-        terms = options.terms
+    def __init__(
+        self, claim: Claim, caller: object, ticket: Ticket | None = None
+    ) -> None:
         self.claims = [claim]
-        self.terms = terms
+        self.terms = claim.options.terms
         self._sessions = claim.sessions
-        wait_end = options.wait_end or clock() + terms.wait_timeout
-        self.ticket = Ticket(
-            observer=self,
-            key=options.key,
-            request=options.to_request(),
-            ttl=terms.ttl,
-            auto_renew=terms.auto_renew,
-            wait_timeout=terms.wait_timeout,
-            wait_end=wait_end,
-        )
-        if options.is_for_work:
-            self.ticket.needs_margin = terms.auto_renew
-        if terms.wait_timeout:
-            self.ticket.enclosing = self._sessions.callers.innermost(caller)
+        if ticket:
+            ticket.observer = self
+        else:
+            ticket = claim.new_ticket(self, self._sessions.callers.innermost(caller))
+        self.ticket: Ticket = ticket
         self.caller = caller
         # When the caller has last read that the lock is not held. A late response can
         # still extend the lease beyond that. Infinite if the end was final.

@@ -92,6 +92,7 @@ class LockRequest(Message, Protocol):
     record_run: bool
     enclosing: EnclosingLocks
     queues_again: bool
+    if_granted: int
 
 
 class EnclosingLocks(Message, Protocol):
@@ -138,6 +139,7 @@ class Welcome(Message, Protocol):
     locks_max: int
     waiters_max: int
     calls_max: int
+    supports_if_granted: bool
 
 
 class HeartbeatDone(Message, Protocol):

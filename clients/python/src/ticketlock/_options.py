@@ -201,6 +201,10 @@ class Terms:
             condition = "sequence"
         # The server records the outcome of this lock.
         self.is_job = bool(condition or record_run)
+        # Giving such a lock back unused has no consequences, so it can be in a chain.
+        self.is_plain = not (
+            self.is_job or newest or min_hold_seconds or lock_delay_seconds
+        )
         if condition and (shared or self.has_permits):
             raise ValueError(
                 f"{condition}: only allowed for an exclusive lock; "

@@ -8,7 +8,7 @@ import heapq
 import itertools
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast
 
 from ticketlock._ticket import Call
@@ -25,6 +25,8 @@ _UNARY_MAX = 64
 _BATCH_BYTES = 32 * 1024
 # The id of a call, and the tags and lengths around it.
 _CALL_BYTES = 16
+# What `admit` can add to a member of a chain: its condition, and a more exact timeout.
+_MEMBER_BYTES = 16
 
 
 class Outbox:
@@ -101,6 +103,18 @@ class Outbox:
             self._requests.append(call)
         else:
             self._urgent.append(call)
+
+    def add_chain(self, calls: Iterable[Call]) -> list[Call]:
+        """Adds the first calls that fit into one message, and returns them."""
+        added: list[Call] = []
+        size = 0
+        for call in itertools.islice(calls, self.calls_max):
+            size += call.body.ByteSize() + _CALL_BYTES + _MEMBER_BYTES
+            if added and size > self._batch_bytes:
+                break
+            self.add(call)
+            added.append(call)
+        return added
 
     def add_later(self, call: Call, at: float) -> None:
         heapq.heappush(self._delayed, (at, next(self._ids), call))

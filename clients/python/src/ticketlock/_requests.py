@@ -7,7 +7,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from ticketlock import _api, _margins
@@ -22,6 +22,7 @@ from ticketlock._ticket import (
     UNLOCKING,
     WAITING,
     Call,
+    ChainMember,
     Done,
     Notify,
     Ticket,
@@ -85,6 +86,7 @@ class Requests:
         self.has_late_request = False
         # From `Welcome`.
         self.tickets_max = math.inf
+        self._supports_chains = False
         # In the order of their requests.
         self.tickets: dict[Ticket, None] = {}
         self._enclosing_bytes_max = _ENCLOSING_BYTES_MAX
@@ -102,6 +104,30 @@ class Requests:
         ticket.unserved_since = None if self.is_welcomed else self.run_time
         if self.is_welcomed:
             self._outbox.add(self._lock_call(ticket))
+
+    def room_for_chain(self) -> int:
+        """Returns the number of tickets that `lock_chain` may get now."""
+        if not self.is_welcomed or not self._supports_chains:
+            return 0
+        return int(self.tickets_max) - len(self.tickets)
+
+    def lock_chain(self, tickets: Iterable[Ticket]) -> list[Ticket]:
+        """Requests the first tickets that fit into one message, and returns them."""
+        calls = self._outbox.add_chain(map(self._lock_call, tickets))
+        requested = [call.ticket for call in calls if call.ticket]
+        for ticket in requested:
+            self.tickets[ticket] = None
+        return requested
+
+    def cancel_member(self, ticket: Ticket, now: float) -> None:
+        """Cancels a member of a chain by its request id.
+
+        The caller has not seen its grant, so the result is never a loss.
+        """
+        ticket.token = 0
+        ticket.deadline = 0.0
+        ticket.owed_since = math.inf
+        self.unlock(ticket, None, now)
 
     def unlock(
         self, ticket: Ticket, outcome: _messages.Outcome | None, now: float
@@ -177,6 +203,11 @@ class Requests:
         if not ticket.may_exist and len(self._attached) >= self.tickets_max:
             self._end(ticket, ticket.observer.on_overflow, None)
             return False
+        if ticket.chained and (previous := ticket.chained.previous):
+            if not previous.call_id:
+                self._end(ticket, ticket.chained.on_left_out, None)
+                return False
+            ticket.request.if_granted = previous.call_id
         if 0 < ticket.wait_timeout < math.inf:
             # With a timeout of 0, the reason of a refusal would be another one.
             time_left = max(0.001, ticket.wait_end - now)
@@ -203,6 +234,9 @@ class Requests:
         """Reports the loss of a lock whose lease has ended in the client, or has reached
         its margin.
         """
+        if ticket.chained:
+            self._leases.remove(ticket)
+            return self._interrupt(ticket.chained)
         if ticket.expiry_reason == "MAX_HOLD":
             problem = "has reached its max_hold"
         elif ticket.auto_renew:
@@ -221,6 +255,7 @@ class Requests:
         self.outage = None
         self._problem = "no server has responded in time"
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
+        self._supports_chains = welcome.supports_if_granted
         for ticket in list(self.tickets):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
@@ -259,6 +294,8 @@ class Requests:
         elif self._keeps_trying(call, error):
             if ticket and call.kind == "unlock":
                 self._leases.exclude(ticket)
+                if is_unavailable:
+                    self._limit_cancel(ticket, error, now)
             self._outbox.add_later(call, now + RETRY_SECONDS)
 
     def on_stream_lost(self, error: Error, now: float) -> None:
@@ -302,6 +339,8 @@ class Requests:
                 self._fail_call(call, error)
             elif self._keeps_trying(call, error):
                 self._outbox.add(call)
+                if call.ticket:
+                    self._limit_cancel(call.ticket, error, now)
         if (
             too_large
             and too_large.ticket
@@ -314,6 +353,9 @@ class Requests:
         for ticket in waiting:
             if is_final or self._is_out_of_patience(ticket, now):
                 self._fail_request(ticket, error, now)
+            elif ticket.chained:
+                # Order: the chain cancels its members before the next `Welcome`.
+                self._interrupt(ticket.chained)
 
     def fail_overdue(self, now: float) -> None:
         """Keeps the time limits while the disk of the server hangs. It still answers
@@ -328,11 +370,13 @@ class Requests:
         late = [
             ticket
             for ticket in self.tickets
-            if ticket.phase in (WAITING, GRANTED) and now >= ticket.wait_end
+            if now >= ticket.wait_end
+            and (ticket.phase in (WAITING, GRANTED) or ticket.is_awaited_cancel())
         ]
         self.has_late_request = bool(late)
         for ticket in late:
-            if self.has_progress and not ticket.call_id:
+            is_unsent = not ticket.call_id and ticket.phase is not UNLOCKING
+            if self.has_progress and is_unsent:
                 ticket.owed_since = math.inf
             elif self._is_owed_for(ticket, _OWED_SECONDS):
                 self._fail_request(ticket, _no_response(), now)
@@ -535,6 +579,8 @@ class Requests:
         if ticket.phase is GRANTED:
             ticket.phase = WAITING
             ticket.token = 0
+        if ticket.chained and (error._is_retryable() or ticket.phase is HELD):
+            return self._interrupt(ticket.chained)
         was_refused = was_new and not isinstance(error, Unavailable)
         # A key only moves to another partition when it has no tickets.
         has_moved = error.reason == "WRONG_PARTITION" and ticket.phase is WAITING
@@ -658,6 +704,14 @@ class Requests:
             return True
         return not ticket.was_served and unserved >= _CONNECT_SECONDS
 
+    def _limit_cancel(self, ticket: Ticket, error: Error, now: float) -> None:
+        """Ends the wait of a chain for a server. The cancel itself continues."""
+        if ticket.is_awaited_cancel() and self._is_out_of_patience(ticket, now):
+            self._fail_request(ticket, error, now)
+
+    def _interrupt(self, member: ChainMember) -> None:
+        self._notifications.append((member.on_interrupted, None))
+
     def _fail_request(self, ticket: Ticket, error: Error, now: float) -> None:
         if ticket.may_exist:
             self._notifications.append((ticket.observer.on_answer, error))
@@ -686,6 +740,8 @@ class Requests:
             self._queue_again(ticket)
 
     def _queue_again(self, ticket: Ticket) -> None:
+        if ticket.chained:
+            return self._interrupt(ticket.chained)
         # After a refused renewal, the old `lock` call can still get an event.
         self._attached.pop(ticket.call_id, None)
         ticket.call_id = 0

@@ -12,6 +12,7 @@ import logging
 import sys
 
 from ticketlock import _exits, _options
+from ticketlock._chain import Chain, chainable
 from ticketlock._client import closed, closed_during_wait
 from ticketlock._ending import Cause
 from ticketlock._lock import Claim
@@ -32,7 +33,10 @@ _KEY_LENGTH_MAX = 200
 
 
 class Acquisition:
-    """Requests one key after the other, until all are granted or the run has to stop."""
+    """Requests the keys in their order, until all are granted or the run has to stop.
+
+    It sends several at once if they can form a chain.
+    """
 
     def __init__(self, plan: Plan, stop: Stop) -> None:
         self._plan = plan
@@ -42,6 +46,8 @@ class Acquisition:
         # Set while the caller waits.
         self._done: Done[list[Ticket]] | None = None
         self._pause_timer: Timer | None = None
+        self._may_chain = False
+        self._chain: Chain | None = None
 
     def start(self, done: Done[list[Ticket]]) -> None:
         plan = self._plan
@@ -57,6 +63,7 @@ class Acquisition:
             return
 
         if len(plan.claims) > 1:
+            self._may_chain = terms.is_plain
             wait_end = clock() + terms.wait_timeout
             for claim in plan.claims:
                 claim.options.wait_end = wait_end
@@ -81,9 +88,27 @@ class Acquisition:
         return None
 
     def _request_next(self) -> None:
-        if self._done:
-            claim = self._plan.claims[len(self._tickets)]
-            claim.acquire(self._plan.caller, self._on_answer)
+        if not self._done:
+            return
+        plan = self._plan
+        first = len(self._tickets)
+        if self._may_chain and (claims := chainable(plan, first)):
+            self._chain = Chain(plan, claims, self._on_answer, self._on_chain_ended)
+            self._chain.send()
+        else:
+            plan.claims[first].acquire(plan.caller, self._on_answer)
+
+    def _on_chain_ended(self, was_regular: bool) -> None:
+        self._chain = None
+        self._may_chain = was_regular
+        # The chain can have left a request that waits.
+        if self._done and not self._plan.claims[len(self._tickets)].hold:
+            self._request_next()
+
+    def _abort_chain(self) -> None:
+        if self._chain:
+            self._chain.abort()
+            self._chain = None
 
     def _on_answer(self, answer: Ticket | Exception) -> None:
         if not self._done:
@@ -99,8 +124,9 @@ class Acquisition:
         self._tickets.append(answer)
         claim.watch(lambda _: self._on_claim_ended(claim))
         if len(self._tickets) < len(claims):
-            # A re-entry answers at once, so a direct call would be a recursion.
-            self._plan.sessions.loop.call_soon(self._request_next)
+            if not self._chain:
+                # A re-entry answers at once, so a direct call would be a recursion.
+                self._plan.sessions.loop.call_soon(self._request_next)
             return
 
         for claim_of_work in claims:
@@ -116,9 +142,12 @@ class Acquisition:
             self._stop.on_loss(claim.options.key)
 
     def _on_give_up(self, cause: Cause) -> None:
+        # Order: the refusal describes the ticket that the claim gets from the chain.
+        self._abort_chain()
         self._fail(_refusal(cause, self._plan.claims[len(self._tickets)]))
 
     def _fail(self, refusal: Exception) -> None:
+        self._abort_chain()
         if self._pause_timer:
             self._pause_timer.cancel()
         # `close` must not wait for this caller, whose own signal handler may call it.

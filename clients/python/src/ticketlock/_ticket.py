@@ -57,6 +57,21 @@ class Observer(Protocol):
     def on_unlocked(self, error: Error | None, /) -> None: ...
 
 
+class ChainMember(Protocol):
+    """The place of a ticket in a chain that has not settled. `_chain` has the rules."""
+
+    # The server only executes the request if it grants this one at once.
+    previous: Ticket | None
+
+    def on_left_out(self, _: None, /) -> None:
+        """The session has dropped the request, because the previous one has ended."""
+
+    def on_interrupted(self, _: None, /) -> None:
+        """A single lock would now be requested again or given up. The session does
+        neither, so the chain has to cancel the ticket.
+        """
+
+
 class Phase(enum.Enum):
     WAITING = enum.auto()
     # The caller gets the lock when the server has answered the acknowledgement.
@@ -147,6 +162,7 @@ class Ticket:
     loss_before_unlock: LockLost | None = None
     # Until the grant: the other locks of the caller, the innermost first.
     enclosing: Sequence[Ticket] = ()
+    chained: ChainMember | None = None
 
     def start_again(self) -> None:
         """Makes this a new request, which no server knows."""
@@ -165,16 +181,23 @@ class Ticket:
         # An acknowledgement that was not sent yet is dropped, and gets no response.
         self.is_renewing = False
 
+    def is_awaited_cancel(self) -> bool:
+        """True if a chain waits for the unlock, within the time limits of the request."""
+        return self.phase is UNLOCKING and self.chained is not None
+
     def time_left(self, now: float) -> float:
         """Returns the time in which a renewal has to succeed."""
         return self.deadline - self.margin - now
 
     def name_enclosing(self, bytes_max: int) -> None:
-        """Puts the innermost of the enclosing locks that are still held into the request."""
+        """Puts the innermost of the enclosing locks that are still held into the request.
+
+        The earlier members of a chain count as held, because they are its condition.
+        """
         keys = []
         size = 0
         for outer in self.enclosing:
-            if outer.phase is HELD:
+            if outer.phase is HELD or outer.chained:
                 size += len(outer.key.encode())
                 if size > bytes_max:
                     break

@@ -235,6 +235,9 @@ class Client:
         cannot wait for each other. The options apply to each key, and `wait_timeout` is
         one limit for all of them.
 
+        Free keys share a round trip. Jobs, re-entries, and locks with `newest`,
+        `min_hold` or `lock_delay` are requested one after the other.
+
         If a lock is lost during the wait for another one, the call raises `LockLost`,
         and the work never begins. After any failure, it releases the locks that it has.
         """

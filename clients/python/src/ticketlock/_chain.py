@@ -1,0 +1,268 @@
+"""Requests several keys of a run in one message.
+
+The server only executes a *member* of a chain if it has granted the previous one at once,
+and leaves it out otherwise. But that grant can still fail, or be read too late.
+
+Invariant: a run never waits for a key while it holds a later one, or has a request for
+one that the server may still grant. So the session repeats no member by itself.
+
+The chain *settles* when all members have an answer. The claims then get the first members
+that are held. They also get the next one, which waits or has failed, if no later one
+exists. Anything else is *irregular*: the chain cancels the remaining members, and awaits
+the responses, before the run goes on key by key.
+
+Everything here runs in the loop of the sessions.
+"""
+
+from __future__ import annotations
+
+import copy
+import itertools
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+
+from ticketlock._callers import ENCLOSING_KEYS_MAX
+from ticketlock._lock import Claim, Hold
+from ticketlock._plan import Plan
+from ticketlock._process import clock
+from ticketlock._ticket import HELD, UNLOCKING, Done, Ticket
+from ticketlock.errors import Error, LockLost, Unavailable
+from ticketlock.info import ReleaseRequest, WaitDetails
+
+_MEMBERS_MAX = 100
+# If the server refuses a cancel for one of these reasons, it has no such request either.
+_CONFIRMING_REASONS = (
+    "INVALID_KEY",
+    "MESSAGE_TOO_LARGE",
+    "PERMISSION_DENIED",
+    "WRONG_PARTITION",
+)
+
+
+def chainable(plan: Plan, first: int) -> list[Claim]:
+    """Returns the claims from the index `first` on, as far as they can form a chain."""
+    sessions = plan.sessions
+    head = plan.claims[first]
+    if _is_reentry(head, plan.caller):
+        return []
+    endpoints = sessions.partitions.endpoints(head.options.key)
+    room = sessions.connection(head.options.key).session.requests.room_for_chain()
+
+    claims = []
+    for claim in plan.claims[first : first + min(room, _MEMBERS_MAX)]:
+        is_elsewhere = sessions.partitions.endpoints(claim.options.key) != endpoints
+        if is_elsewhere or _is_reentry(claim, plan.caller):
+            break
+        claims.append(claim)
+    return claims if len(claims) > 1 else []
+
+
+def _is_reentry(claim: Claim, caller: object) -> bool:
+    if not claim.options.terms.reentrant:
+        return False
+    callers = claim.sessions.callers
+    key = claim.options.key
+    return bool(callers.hold(caller, key) or callers.loss(caller, key))
+
+
+class Chain:
+    """`on_answer` gets the results of the claims in their order, as from `Claim.acquire`.
+    After an error, it has to call `abort`.
+
+    Unless the chain is aborted, `on_end` then learns whether it was regular.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        claims: list[Claim],
+        on_answer: Done[Ticket],
+        on_end: Callable[[bool], None],
+    ) -> None:
+        self._plan = plan
+        self._claims = claims
+        self._on_answer = on_answer
+        self._on_end = on_end
+        self._connection = plan.sessions.connection(claims[0].options.key)
+        self._session = self._connection.session
+        # Those that no claim has got yet, in the order of their keys.
+        self._members: deque[_Member] = deque()
+        self._unanswered: set[_Member] = set()
+        # The members whose cancels have no response yet.
+        self._cancelling: set[_Member] = set()
+        self._is_over = False
+
+    def send(self) -> None:
+        requested = self._session.requests.lock_chain(self._create_members())
+        if len(self._members) > len(requested):
+            self._members.pop().discard()
+        self._unanswered.update(self._members)
+        self._connection.wake()
+
+    def abort(self) -> None:
+        """Cancels the members. Their claims can then await that with `withdraw`."""
+        self._is_over = True
+        self._cancel(list(self._members))
+        while self._members:
+            self._give_to_claim(self._members.popleft())
+
+    def on_answered(self, member: _Member) -> None:
+        if member not in self._unanswered:
+            return
+        self._unanswered.remove(member)
+        if not self._unanswered:
+            # Order: the pending notifications can have further news about the members.
+            self._session.notifications.append((self._settle, None))
+
+    def on_cancelled(self, member: _Member, error: Error | None) -> None:
+        if member not in self._cancelling:
+            return
+        if error and error.reason not in _CONFIRMING_REASONS:
+            return self.fail(error)
+        self._cancelling.remove(member)
+        if not self._cancelling:
+            self._end(was_regular=False)
+
+    def fail(self, error: Error) -> None:
+        if not self._is_over:
+            # Many requests can fail with the same error, but each needs its own
+            # traceback.
+            self._on_answer(copy.copy(error))
+
+    def _create_members(self) -> Iterator[Ticket]:
+        """This is lazy, because `enclosing` can fill the message after a few keys."""
+        enclosing = self._plan.sessions.callers.innermost(self._plan.caller)
+        previous = None
+        for claim in self._claims:
+            member = _Member(self, claim, previous, enclosing)
+            self._members.append(member)
+            yield member.ticket
+            previous = member.ticket
+            enclosing = [previous, *enclosing[: ENCLOSING_KEYS_MAX - 1]]
+
+    def _settle(self, _: None) -> None:
+        if self._is_over:
+            return
+        executed = list(self._members)
+        while executed and executed[-1].is_left_out:
+            executed.pop()
+        kept = list(itertools.takewhile(_Member.is_usable, executed))
+        rest = executed[len(kept) :]
+        if len(rest) == 1 and rest[0].can_go_on_alone():
+            kept.append(rest.pop())
+
+        if rest:
+            self._cancel(rest)
+        for member in kept:
+            self._members.popleft()
+            hold = self._give_to_claim(member)
+            for notify in member.news:
+                notify(hold)
+            if self._is_over:
+                return
+        if not self._cancelling:
+            self._end(was_regular=bool(kept) and not rest)
+
+    def _cancel(self, members: list[_Member]) -> None:
+        now = clock()
+        for member in reversed(members):
+            # The run has as much patience as it would have for the first key alone.
+            member.ticket.was_served = members[0].ticket.was_served
+            self._session.requests.cancel_member(member.ticket, now)
+            if member.ticket.phase is UNLOCKING:
+                self._cancelling.add(member)
+        self._connection.wake()
+
+    def _give_to_claim(self, member: _Member) -> Hold:
+        ticket = member.ticket
+        ticket.chained = None
+        ticket.request.if_granted = 0
+        caller = self._plan.caller
+        return member.claim.adopt(caller, ticket, self._connection, self._on_answer)
+
+    def _end(self, *, was_regular: bool) -> None:
+        if self._is_over:
+            return
+        self._is_over = True
+        while self._members:
+            self._members.pop().discard()
+        self._on_end(was_regular)
+
+
+class _Member:
+    """Observes a ticket until its claim gets it, so that the caller sees nothing of a
+    ticket that is given back.
+    """
+
+    def __init__(
+        self,
+        chain: Chain,
+        claim: Claim,
+        previous: Ticket | None,
+        enclosing: Sequence[Ticket],
+    ) -> None:
+        self.claim = claim
+        self.previous = previous
+        self.ticket = claim.new_ticket(self, enclosing)
+        self.ticket.chained = self
+        # The notifications that the claim's hold has missed.
+        self.news: list[Callable[[Hold], None]] = []
+        self.is_left_out = False
+        self._is_interrupted = False
+        self._chain = chain
+
+    def is_usable(self) -> bool:
+        if self._is_interrupted or self.ticket.phase is not HELD:
+            return False
+        return clock() < self.ticket.check_at
+
+    def can_go_on_alone(self) -> bool:
+        """True if the request waits, or has failed as a single one would have."""
+        return not self._is_interrupted and self.ticket.phase is not HELD
+
+    def discard(self) -> None:
+        # Otherwise, only the garbage collector could free both.
+        del self.ticket
+
+    def on_left_out(self, _: None) -> None:
+        self.is_left_out = True
+        self._chain.on_answered(self)
+
+    def on_interrupted(self, _: None) -> None:
+        self._is_interrupted = True
+        self._chain.on_answered(self)
+
+    def on_queued(self, position: int) -> None:
+        self.news.append(lambda hold: hold.on_queued(position))
+        self._chain.on_answered(self)
+
+    def on_wait_details(self, details: WaitDetails) -> None:
+        self.news.append(lambda hold: hold.on_wait_details(details))
+
+    def on_answer(self, error: Error | None) -> None:
+        if isinstance(error, Unavailable):
+            # The session only reports this when the time for the request is over.
+            self._chain.fail(error)
+        elif error and error.reason == "LEFT_OUT":
+            self.on_left_out(None)
+        else:
+            self.news.append(lambda hold: hold.on_answer(error))
+            self._chain.on_answered(self)
+
+    def on_overflow(self, _: None) -> None:
+        self.on_left_out(None)
+
+    def on_contended(self, waiters: int) -> None:
+        self.news.append(lambda hold: hold.on_contended(waiters))
+
+    def on_release_requested(self, request: ReleaseRequest) -> None:
+        self.news.append(lambda hold: hold.on_release_requested(request))
+
+    def on_lost(self, _: LockLost) -> None:
+        self.on_interrupted(None)
+
+    def on_unlock_overdue(self, _: Error) -> None:
+        """The time limits of the request apply instead."""
+
+    def on_unlocked(self, error: Error | None) -> None:
+        self._chain.on_cancelled(self, error)
