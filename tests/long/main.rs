@@ -10,5 +10,6 @@ mod overload;
 mod partitions;
 mod recovery;
 mod session_load;
+mod several_keys;
 mod ten_thousand;
 mod verify;
