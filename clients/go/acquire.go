@@ -42,6 +42,8 @@ type lockRequest struct {
 	callerHolds, outer *hold
 	// It is nil if the caller unlocks by itself.
 	run *run
+	// A chain has failed, so the remaining keys are requested one by one.
+	avoidsChains bool
 }
 
 func newLockRequest(ctx context.Context, options LockOptions) lockRequest {
@@ -63,10 +65,7 @@ func (c *Client) acquire(ctx context.Context, key string, options LockOptions) (
 }
 
 func (c *Client) acquireKey(ctx context.Context, key string, request *lockRequest) (*Lock, error) {
-	var own *hold
-	if request.options.Reentrant {
-		own = c.findHold(request.callerHolds, key)
-	}
+	own := c.holdToReenter(key, request)
 	// Order: if the search has missed a hold because it was just lost, the context of that lock has ended by now.
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -75,11 +74,8 @@ func (c *Client) acquireKey(ctx context.Context, key string, request *lockReques
 	}
 
 	for hops := 0; ; {
-		h := &hold{client: c, answer: make(chan error, 1)}
-		h.ticket = newTicket(h, key, request.options, request.waitEnd)
-		h.ticket.isForWork = request.run != nil
-		h.nestIn(request.outer)
-		lock := h.enter(request, h)
+		lock := c.newLock(key, request, request.outer)
+		h := lock.hold
 		err := h.request(ctx)
 		if err == nil {
 			return lock, nil
@@ -91,6 +87,23 @@ func (c *Client) acquireKey(ctx context.Context, key string, request *lockReques
 		}
 		hops++
 	}
+}
+
+// holdToReenter returns nil if the key needs a request of its own.
+func (c *Client) holdToReenter(key string, request *lockRequest) *hold {
+	if !request.options.Reentrant {
+		return nil
+	}
+	return c.findHold(request.callerHolds, key)
+}
+
+// newLock returns the first entry of a new hold, which is not requested yet.
+func (c *Client) newLock(key string, request *lockRequest, outer *hold) *Lock {
+	h := &hold{client: c, answer: make(chan error, 1)}
+	h.ticket = newTicket(h, key, request.options, request.waitEnd)
+	h.ticket.isForWork = request.run != nil
+	h.nestIn(outer)
+	return h.enter(request, h)
 }
 
 // request waits until the lock is held.
@@ -113,10 +126,15 @@ func (h *hold) request(ctx context.Context) error {
 	err := ctx.Err()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h.onEnded(err)
-	h.connection.session.unlock(&h.ticket, nil, now())
+	h.withdraw(err)
 	h.connection.wake()
 	return err
+}
+
+// withdraw cancels the request, unless it has ended. It needs the mutex, and a wake of the connection afterwards.
+func (h *hold) withdraw(err error) {
+	h.onEnded(err)
+	h.connection.session.unlock(&h.ticket, nil, now())
 }
 
 func (h *hold) reenter(request *lockRequest) (*Lock, error) {

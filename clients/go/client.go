@@ -226,12 +226,16 @@ func (c *Client) eachConnection(visit func(*connection)) {
 	}
 }
 
+func (c *Client) endpointsFor(key string) string {
+	if prefix, ok := c.routes.longestPrefix(key); ok {
+		return c.routes[prefix]
+	}
+	return c.settings.endpoints
+}
+
 // connectionFor opens another session if the others have reached the limits of the server, and the key needs room in one.
 func (c *Client) connectionFor(key string, needsRoom bool) *connection {
-	endpoints := c.settings.endpoints
-	if prefix, ok := c.routes.longestPrefix(key); ok {
-		endpoints = c.routes[prefix]
-	}
+	endpoints := c.endpointsFor(key)
 	ticketsMax := math.MaxInt
 	var storeID []byte
 	for _, conn := range c.connections[endpoints] {

@@ -197,6 +197,18 @@ func TestClientFollowsAPrefixThereAndBack(t *testing.T) {
 	checkHeldAt(plain, "other")
 	token := must(must(owner.Lock(background, "orders/2", LockOptions{})).Detach())
 	check(t, must(newTestClient(t, following).UnlockToken(background, "orders/2", token)), true)
+
+	// The first call learns the route in the middle of a chain, and the second one knows it.
+	chaining := newTestClient(t, following)
+	awaitSession(chaining)
+	keys := []string{"a", "b", "orders/1", "orders/2", "y", "z"}
+	for i := 0; i < 2; i++ {
+		check(t, chaining.WithLocks(background, keys, LockOptions{}, func(context.Context, map[string]*Lock) error {
+			check(t, len(must(owner.Get(background, "orders/2")).Holders), 1)
+			return nil
+		}), nil)
+	}
+
 	runCommand("move", "orders/", "default", "--store", store)
 	checkHeldAt(plain, "orders/1")
 }

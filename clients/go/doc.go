@@ -10,6 +10,6 @@ package ticketlock
 //     work.go runs a function under such locks, also for several_keys.go and leader.go.
 //   - connection.go runs a session on a stream, and notices silence. servers.go chooses the address, and dial.go connects to it.
 //   - session.go is a state machine without I/O or clocks. Its parts are requests.go, failures.go, leases.go, stalls.go,
-//     outbox.go and ticket.go.
+//     chain.go, outbox.go and ticket.go.
 //
 // One mutex of the client protects all three. Nothing that can block happens while it is locked: no I/O, logging or callback.

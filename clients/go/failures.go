@@ -31,6 +31,7 @@ func (s *session) onStreamLost(err *Error, now time.Duration) {
 			t.wasServed = true
 		}
 	}
+	s.settleChains(now)
 	s.forgetStream()
 	s.problem = err
 	transient := err.copy()
@@ -137,6 +138,9 @@ func (s *session) onCallError(c *call, err *Error, now time.Duration) {
 	default:
 		if c.kind == unlockCall {
 			t.unlockDelayed = true
+			if t.inChain != nil {
+				t.inChain.chain.onCancelDelayed(err, now)
+			}
 		}
 		c.failure = err
 		s.outbox.addLater(c, now+retryPause)
@@ -156,7 +160,7 @@ func (s *session) failOverdue(now time.Duration) {
 			continue
 		}
 		s.hasLateRequest = true
-		if t.owedSince == never || s.hasProgress && t.callID == 0 {
+		if t.owedSince == never || s.hasProgress && t.isUnsent() {
 			t.owedSince = s.runTime
 		} else if s.hasWaited(t.owedSince, owedMax) {
 			s.failRequest(t, orSilence(nil), now)
@@ -247,6 +251,10 @@ func (s *session) isOutOfPatience(t *ticket, now time.Duration) bool {
 
 // failRequest tells the caller, and cancels the request if a server may know it.
 func (s *session) failRequest(t *ticket, err error, now time.Duration) {
+	if t.inChain != nil {
+		t.inChain.chain.fail(err, now)
+		return
+	}
 	t.observer.onAnswer(err)
 	s.unlock(t, nil, now)
 }

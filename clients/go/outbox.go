@@ -82,7 +82,9 @@ func (o *outbox) popRetry(now time.Duration) *call {
 }
 
 // nextBatch returns the calls for a message. It drops those that admit refuses, and passes the others to onSent.
-func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent func(c *call, id uint64)) (batch []*pb.SessionCall) {
+func (o *outbox) nextBatch(
+	now time.Duration, admit func(*call, time.Duration) bool, onSent func(c *call, id uint64),
+) (batch []*pb.SessionCall) {
 	var last *call
 	bytes := 0
 	for o.hasBatch() && len(batch) < o.callsMax {
@@ -90,7 +92,7 @@ func (o *outbox) nextBatch(now time.Duration, admit func(*call) bool, onSent fun
 		if len(o.urgent) == 0 {
 			queue = &o.requests
 		}
-		if !admit((*queue)[0]) {
+		if !admit((*queue)[0], now) {
 			popFirst(queue)
 			continue
 		}

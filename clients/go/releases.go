@@ -25,7 +25,15 @@ func (r *run) abandon() {
 	r.startUnlocks(unlocks, nil)
 	r.cancel()
 	r.client.mu.Unlock()
-	r.awaitUnlocks(unlocks, r.ctx.Done())
+
+	// The caller gets the error of its request, whatever the answers are.
+	wait := unlockWait{hurry: r.ctx.Done(), disconnected: r.client.disconnected}
+	for _, unlock := range unlocks {
+		_ = wait.receive(unlock.answer)
+	}
+	for _, answer := range r.cancellations {
+		_ = wait.receive(answer)
+	}
 }
 
 // pendingUnlock has the arguments of judgeRelease for one lock.
@@ -64,7 +72,7 @@ func (r *run) release(success bool) []release {
 	}
 	c.mu.Unlock()
 
-	return r.awaitUnlocks(unlocks, r.caller.Done())
+	return r.awaitUnlocks(unlocks)
 }
 
 // lapse returns why the lock has not outlasted its work, or nil. It needs the mutex.
@@ -89,9 +97,9 @@ func (r *run) startUnlocks(unlocks []pendingUnlock, outcome *pb.Outcome) {
 	}
 }
 
-// awaitUnlocks gives up shortly after hurry is closed.
-func (r *run) awaitUnlocks(unlocks []pendingUnlock, hurry <-chan struct{}) []release {
-	wait := unlockWait{hurry: hurry, disconnected: r.client.disconnected}
+// awaitUnlocks gives up shortly after the caller's context has ended.
+func (r *run) awaitUnlocks(unlocks []pendingUnlock) []release {
+	wait := unlockWait{hurry: r.caller.Done(), disconnected: r.client.disconnected}
 	releases := make([]release, len(unlocks))
 	for i, unlock := range unlocks {
 		l := r.locks[i]

@@ -84,9 +84,13 @@ func (s *session) add(c *call) {
 }
 
 // admit returns false to drop a call instead of sending it.
-func (s *session) admit(c *call) bool {
+func (s *session) admit(c *call, now time.Duration) bool {
 	if !c.isNeeded() {
 		return false
+	}
+	if c.kind == lockCall && c.ticket.inChain != nil {
+		// A chain only has as many members as the session has room for.
+		return c.ticket.inChain.admit(now)
 	}
 	if c.kind == lockCall && !c.ticket.mayExist && len(s.attached) >= s.ticketsMax {
 		s.refuse(c.ticket, errSessionFull)
@@ -106,6 +110,9 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 		t.callID = id
 		t.mayExist = true
 		t.owedSince = never
+		if t.inChain != nil {
+			t.inChain.onSent(id)
+		}
 	} else if c.kind == renewCall {
 		t.doubt.onRenewalSent(now)
 	}
@@ -113,8 +120,7 @@ func (s *session) onSent(c *call, id uint64, now time.Duration) {
 
 // onLockEvent handles an event of a lock call. The call is only set for its first event.
 func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {
-	switch event.Event.(type) {
-	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
+	if isLastEvent(event) {
 		s.leaveStream(t)
 		if t.phase == unlocking {
 			t.noteLateLoss(event)
@@ -143,6 +149,14 @@ func (s *session) onLockEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		t.noteLimit(asked.TimeLeft, now)
 		t.observer.onReleaseRequested(ReleaseRequest{By: asked.By, Message: asked.Reason, Within: asked.TimeLeft.AsDuration()})
 	}
+}
+
+func isLastEvent(event *pb.SessionEvent) bool {
+	switch event.Event.(type) {
+	case *pb.SessionEvent_Unlocked, *pb.SessionEvent_Lost, *pb.SessionEvent_Refused, *pb.SessionEvent_Error:
+		return true
+	}
+	return false
 }
 
 func (s *session) onGranted(t *ticket, c *call, event *pb.SessionEvent, now time.Duration) {

@@ -26,9 +26,9 @@ const (
 
 // session is the state machine of one session: its requests, its locks, and its calls. It has no I/O, clock or goroutine.
 //
-// The layers above call lock, unlock, extend, detach and add. They report onStreamOpened, onMessage, onUnaryResult and onStreamLost,
-// and call tick at nextDeadline. After each of these, they send what nextMessage and nextUnary return. proto/writing-a-client.md
-// explains the rules, and session.proto the protocol.
+// The layers above call lock, lockChain, unlock, extend, detach and add. They report onStreamOpened, onMessage, onUnaryResult and
+// onStreamLost, and call tick at nextDeadline. After each of these, they send what nextMessage and nextUnary return.
+// proto/writing-a-client.md explains the rules, and session.proto the protocol.
 //
 // Leases count in real time. The patience with a server counts in runTime, which stands still while the client cannot run.
 type session struct {
@@ -67,6 +67,7 @@ type session struct {
 	streams                              uint64
 	lastSent, lastReceived               uint64
 	welcomed, needsHello, needsHeartbeat bool
+	supportsChains                       bool
 	// The times of the latest messages, by their numbers modulo the length.
 	sentTimes [sentTimesMax]time.Duration
 	// The time of the heartbeat that has no response yet, or never.
@@ -241,7 +242,9 @@ func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 		c := s.outbox.inFlight[event.Id]
 		delete(s.outbox.inFlight, event.Id)
 		s.hasProgress = s.hasProgress || c != nil && c.kind != renewCall
-		if t := s.attached[event.Id]; t != nil {
+		if t := s.attached[event.Id]; t != nil && t.inChain != nil && t.isWanted() {
+			t.inChain.onEvent(c, event, now)
+		} else if t != nil {
 			s.onLockEvent(t, c, event, now)
 		} else if c != nil {
 			s.onResponse(c, event, now)
@@ -267,6 +270,7 @@ func (s *session) onUnaryResult(c *call, response any, err *Error, now time.Dura
 func (s *session) onWelcome(welcome *pb.Welcome) {
 	storeChanged := s.storeID != nil && !bytes.Equal(s.storeID, welcome.StoreId)
 	s.welcomed = true
+	s.supportsChains = welcome.SupportsIfGranted
 	s.storeID = welcome.StoreId
 	s.problem = nil
 	s.slowLookup = nil

@@ -1,16 +1,28 @@
 package ticketlock
 
-// WithLocks takes several keys in the order that the clients of all languages use.
+// WithLocks takes several keys in the order that the clients of all languages use. It requests them in chains if it can: see chain.go.
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"sort"
+
+	"google.golang.org/protobuf/proto"
 )
 
-// WithLocks is like [Client.WithLock] for several keys. It takes them one after the other, sorted by their bytes and without
-// duplicates, so such calls cannot deadlock with each other. The options apply to each key, but WaitTimeout limits the whole wait.
+const (
+	// If a key is busy, the later members are sent again, so a longer chain would waste more.
+	chainKeysMax = 100
+	// The most that the id, the condition and the prefixes add to a request.
+	memberOverheadBytes = 32
+)
+
+// WithLocks is like [Client.WithLock] for several keys. It takes them in the order of their bytes and without duplicates, so such
+// calls cannot deadlock with each other. The options apply to each key, but WaitTimeout limits the whole wait.
+//
+// Free keys share one round trip, as far as they fit into a message. With Once, Sequence, RecordRun, Newest, MinHold or LockDelay,
+// each key needs its own.
 //
 // The work gets the locks by their keys, and its context ends with any of them. If a lock is lost during the wait for a later key, the
 // call returns ErrLockLost without starting the work. Each failure releases the locks that the call already has.
@@ -40,6 +52,113 @@ func inLockingOrder(keys []string) (unique []string) {
 		}
 	}
 	return unique
+}
+
+// isPlain returns true if a lock with these options can be given back without any effect on later requests.
+func (o *LockOptions) isPlain() bool {
+	return !o.isJob() && !o.Newest && o.MinHold == 0 && o.LockDelay == 0
+}
+
+// startChain requests the first keys together. It returns nil if the first one has to go alone.
+func (r *run) startChain(keys []string, request *lockRequest) (*chain, []*Lock) {
+	if len(keys) < 2 || request.avoidsChains || !request.options.isPlain() {
+		return nil, nil
+	}
+	c := r.client
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed || r.ctx.Err() != nil {
+		return nil, nil
+	}
+	conn := c.connectionFor(keys[0], true)
+	locks := c.locksForChain(keys, request, conn.session)
+	if len(locks) < 2 {
+		return nil, nil
+	}
+
+	tickets := make([]*ticket, len(locks))
+	for i, l := range locks {
+		l.hold.connection = conn
+		tickets[i] = &l.hold.ticket
+	}
+	ch := conn.session.lockChain(tickets)
+	conn.wake()
+	return ch, locks
+}
+
+// locksForChain returns new locks for the first keys that can share a message of the session. It needs the mutex.
+func (c *Client) locksForChain(keys []string, request *lockRequest, s *session) (locks []*Lock) {
+	endpoints := c.endpointsFor(keys[0])
+	outer := request.outer
+	bytes := 0
+	for _, key := range keys {
+		isFull := len(locks) >= chainKeysMax || len(locks) >= s.chainRoom()
+		if isFull || c.endpointsFor(key) != endpoints || c.holdToReenter(key, request) != nil {
+			break
+		}
+		lock := c.newLock(key, request, outer)
+		bytes += proto.Size(lock.hold.ticket.request(now())) + memberOverheadBytes
+		if bytes > s.outbox.batchBytes {
+			break
+		}
+		locks = append(locks, lock)
+		outer = lock.hold
+	}
+	return locks
+}
+
+// finishChain waits for the members, and adds the granted ones to the run. It returns nil if the call can go on with the next key.
+func (r *run) finishChain(ch *chain, locks []*Lock, request *lockRequest) error {
+	err := awaitGrants(r.ctx, locks)
+
+	c := r.client
+	conn := locks[0].hold.connection
+	c.mu.Lock()
+	for len(locks) > 0 && locks[0].token != 0 {
+		r.addLock(popFirst(&locks), request)
+	}
+	for _, l := range locks {
+		r.withdrawMember(l.hold, err)
+	}
+	// Order: this can end the stream, which must not find a chain that is only partly cancelled.
+	conn.wake()
+	request.avoidsChains = ch.hasFallenBack()
+	c.mu.Unlock()
+	if len(locks) == 0 || err == errLeftOut || err == errSessionFull {
+		return nil
+	}
+
+	if err := c.follow(r.ctx, locks[0].Key(), err, conn, 0); err != nil {
+		conn.explainDeadline(err)
+		return err
+	}
+	request.avoidsChains = true
+	return nil
+}
+
+// withdrawMember needs the mutex.
+func (r *run) withdrawMember(h *hold, err error) {
+	h.withdraw(err)
+	if h.ticket.phase == unlocking {
+		answer := make(chan error, 1)
+		h.unlockers = append(h.unlockers, answer)
+		r.cancellations = append(r.cancellations, answer)
+	}
+}
+
+// awaitGrants returns the first answer that is no grant, or the error of the context.
+func awaitGrants(ctx context.Context, locks []*Lock) error {
+	for _, l := range locks {
+		select {
+		case err := <-l.hold.answer:
+			if err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 // withKey adds the key to an error of the server. It shortens the key, because an invalid one can have any length.

@@ -53,6 +53,8 @@ type ticket struct {
 	waitEnd time.Duration
 	// The order of the requests of a session.
 	number uint64
+	// It is set as long as a chain decides for the request: see chain.go.
+	inChain *chainMember
 
 	phase phase
 	// The id of the lock call on the present stream, until its last event. Otherwise 0.
@@ -169,6 +171,14 @@ func (t *ticket) forgetUnconfirmedGrant() {
 // isWanted returns true if a caller waits for the lock or holds it.
 func (t *ticket) isWanted() bool { return t.phase <= held }
 
+// isUnsent returns true if the request waits for this client, and not for a server.
+func (t *ticket) isUnsent() bool {
+	if t.inChain != nil {
+		return !t.inChain.chain.wasSent()
+	}
+	return t.callID == 0
+}
+
 // dependsOnArrival returns true if only its time of arrival says how new the request is. A second ticket could replace a request that
 // is really newer.
 func (t *ticket) dependsOnArrival() bool { return t.options.Newest && t.options.Sequence == nil }
@@ -234,6 +244,9 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	}
 	if t.phase == held || (t.wasInQueue && t.dependsOnArrival()) {
 		request.Attach = &pb.Attach{Mode: pb.AttachMode_ATTACH_MODE_ONLY}
+	}
+	if t.inChain != nil {
+		request.IfGranted = t.inChain.chain.lastCallID
 	}
 	return request
 }

@@ -45,6 +45,8 @@ type run struct {
 	cancel context.CancelFunc
 	// They do not change once the work has begun.
 	locks []*Lock
+	// The answers to the cancellations of a chain, whose members a server may already have granted.
+	cancellations []chan error
 	// The call has tried to re-enter a lost lock, which no repetition can cure.
 	isLostReentry bool
 
@@ -120,22 +122,36 @@ func (r *run) takeKeys(keys []string, options LockOptions) (*hold, error) {
 
 	request := newLockRequest(r.caller, options)
 	request.run = r
-	for _, key := range keys {
-		lock, err := r.client.acquireKey(r.ctx, key, &request)
-		if err != nil {
+	for len(r.locks) < len(keys) {
+		if err := r.takeNext(keys[len(r.locks):], &request); err != nil {
 			// A re-entry reports a loss, and not the cancellation that it has caused.
 			if loss := r.client.findLostReentry(keys, &request); loss != nil {
 				r.isLostReentry = true
 				return nil, loss
 			} else if len(keys) > 1 {
-				return nil, withKey(err, key)
+				return nil, withKey(err, keys[len(r.locks)])
 			}
 			return nil, err
 		}
-		r.locks = append(r.locks, lock)
-		request.outer = innermostIn(lock.ctx)
 	}
 	return request.outer, nil
+}
+
+// takeNext requests the first of the keys, or a chain that begins with it. An error concerns the first key that the run then lacks.
+func (r *run) takeNext(keys []string, request *lockRequest) error {
+	if ch, locks := r.startChain(keys, request); ch != nil {
+		return r.finishChain(ch, locks, request)
+	}
+	lock, err := r.client.acquireKey(r.ctx, keys[0], request)
+	if err == nil {
+		r.addLock(lock, request)
+	}
+	return err
+}
+
+func (r *run) addLock(lock *Lock, request *lockRequest) {
+	r.locks = append(r.locks, lock)
+	request.outer = innermostIn(lock.ctx)
 }
 
 // findLostReentry returns the loss of a lock that the request would re-enter, or nil.

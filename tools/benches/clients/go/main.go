@@ -49,6 +49,8 @@ func main() {
 		figures = pairs(services[task[1]](task[2], workers), workers, count(task[4]), seconds(task[5]))
 	case "burst":
 		figures = burst(connect(task[1]), count(task[2]))
+	case "many":
+		figures = many(connect(task[1]))
 	case "hold":
 		figures = hold(connect(task[1]), count(task[2]), seconds(task[3]), seconds(task[4]))
 	default:
