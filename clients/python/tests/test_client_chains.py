@@ -222,6 +222,7 @@ class AnswersTest(TestCase):
         self.run_for(2)
         self.answer(b=GRANTED, c=LEFT_OUT)
         self.expect("unlock a", "unlock b")
+        self.assertFalse(self.calls["a"].unlock.abandoned)
         self.answer(a=CANCELLED, b=CANCELLED)
         self.expect("lock a")
 
