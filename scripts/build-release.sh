@@ -14,7 +14,8 @@ case ${1:-} in
   0.4) commit=0ca09f7 ;;
   0.5) commit=1b4f745 ;;
   0.6) commit=e2b9341 ;;
-  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5|0.6 [--unpack]" >&2; exit 2 ;;
+  0.7) commit=2af81ce ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5|0.6|0.7 [--unpack]" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1
@@ -37,6 +38,11 @@ if [ "${2:-}" = --unpack ]; then
   exit
 fi
 cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
+# LatestReleaseTest in tests/released/mixed_versions.py uses this agent.
+if [ "$1" = 0.7 ]; then
+  cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --example rust_work_agent
+  cp "$releases/build/debug/examples/rust_work_agent" "$folder"
+fi
 cp "$releases/build/debug/ticketlock" "$folder"
 # The releases only share their dependencies. Their own crates would fill the disk of a runner on GitHub.
 cargo clean --workspace --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build"

@@ -114,8 +114,8 @@ def compare(test: unittest.TestCase, version: str, published_crates: int) -> Non
 
 
 class LatestReleaseTest(unittest.TestCase):
-    def test_the_items_of_0_6_are_kept(self) -> None:
-        compare(self, "0.6", published_crates=13)
+    def test_the_items_of_0_7_are_kept(self) -> None:
+        compare(self, "0.7", published_crates=13)
 
 
 class EarlierReleasesTest(unittest.TestCase):
@@ -133,3 +133,6 @@ class EarlierReleasesTest(unittest.TestCase):
 
     def test_the_items_of_0_5_are_kept(self) -> None:
         compare(self, "0.5", published_crates=13)
+
+    def test_the_items_of_0_6_are_kept(self) -> None:
+        compare(self, "0.6", published_crates=13)
