@@ -126,6 +126,7 @@ SUITES = {
         variables={
             "TICKETLOCK_CUTS": "1000",
             "TICKETLOCK_KILLS": "500",
+            "TICKETLOCK_TEST_SECONDS": "300",
             "RUST_TEST_NOCAPTURE": "1",
         },
         has_fresh_seed=True,
@@ -135,7 +136,7 @@ SUITES = {
     "rust": Suite(
         needs=["rust"],
         cargo={
-            "client": "--test client --test examples",
+            "client": "--test client --test examples --test service_example",
             "sessions": "--lib session::",
         },
         rust=["client_scenarios"],
