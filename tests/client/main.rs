@@ -4,13 +4,16 @@
 #![expect(clippy::expect_used, reason = "tests")]
 
 mod blocking;
+mod chains;
 mod credentials;
 mod endpoints;
 mod failures;
+mod followers;
 mod gateways;
 mod logs;
 mod nested_runs;
 mod released;
+mod replicas;
 mod runtimes;
 mod short_leases;
 mod time_limits;

@@ -21,7 +21,7 @@ use crate::Error;
 use crate::client::builder::ClientBuilder;
 use crate::client::state::ClientState;
 use crate::lock::enclosing::Enclosing;
-use crate::lock::group::LockGroup;
+use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
 use crate::lock::{LockBuilder, TryLockBuilder};
 use crate::types::{LostReason, Outcome, Unlocked};
@@ -147,9 +147,13 @@ impl Client {
         let _ = unfinished_unlocks.wait_for(|count| *count == 0).await;
     }
 
-    /// Acquires the locks of several keys, one after the other in byte order. Callers that all use this method cannot
-    /// deadlock each other. The acquired locks stay held while the method waits for the next one. Each lock has its own
-    /// fencing token. If a key is given twice, it is locked once. `options` configures the request for each key.
+    /// Acquires the locks of several keys in byte order. Callers that all use this method cannot deadlock each other.
+    /// The acquired locks stay held while the method waits for the next one. Each lock has its own fencing token. If a
+    /// key is given twice, it is locked once. `options` configures the request for each key, before the first is sent.
+    ///
+    /// Free keys of one partition take one round trip together, as far as they fit into a message. Each key takes its
+    /// own with `once`, `sequence`, `record_run`, `newest`, `min_hold`, `lock_delay`, `request_id`,
+    /// [`SameOwner::Reenter`](crate::SameOwner::Reenter), plain streams, or an older server.
     ///
     /// If a request fails or the future is dropped, the locks that were already acquired are unlocked.
     ///
@@ -169,11 +173,9 @@ impl Client {
         options: impl Fn(LockBuilder) -> LockBuilder,
     ) -> Result<Vec<Guard>, Error> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
-        let mut group = LockGroup::new();
-        for key in keys {
-            group.add(options(self.lock(key))).await?;
-        }
-        group.confirm().await?;
+        let requests = Vec::from_iter(keys.into_iter().map(|key| options(self.lock(key))));
+        let mut group = LockGroup::new(&self.inner, requests, WaitStart::PreviousGrant);
+        group.acquire().await?;
         Ok(group.guards)
     }
 

@@ -22,8 +22,7 @@ impl ClientState {
         key: &str,
         call: impl Fn(Arc<Self>) -> F,
     ) -> Result<T, Error> {
-        let known = self.routes().and_then(|routes| routes.find(key).cloned());
-        let mut client = known.unwrap_or_else(|| Arc::clone(self));
+        let mut client = self.known_partition(key);
         let mut hops = 0;
         loop {
             let error = match call(client).await {
@@ -42,6 +41,12 @@ impl ClientState {
             }
             hops += 1;
         }
+    }
+
+    /// Returns the client for the partition of `key`, as far as that is known without a call.
+    pub(crate) fn known_partition(self: &Arc<Self>, key: &str) -> Arc<Self> {
+        let known = self.routes().and_then(|routes| routes.find(key).cloned());
+        known.unwrap_or_else(|| Arc::clone(self))
     }
 
     /// Unlocks all locks in all partitions, and rejects new requests.

@@ -49,14 +49,18 @@ impl Enclosing {
         CURRENT.sync_scope(self, work)
     }
 
-    /// Warns if a request of `client` would wait for one of these locks.
-    pub(crate) fn warn_of_own_lock(&self, request: &LockOptions, client: &ClientState) {
+    /// Returns true if a request of `client` would wait for one of these locks.
+    pub(crate) fn blocks(&self, request: &LockOptions, client: &ClientState) -> bool {
         let blocks_request = |lock: &EnclosingLock| {
             let is_exclusive = lock.options.mode == Mode::Exclusive || request.mode == Mode::Exclusive;
             let waits = request.same_owner == SameOwner::Wait || lock.client.owner != client.owner;
             lock.options.key == request.key && is_exclusive && waits && lock.is_held_on_server_of(client)
         };
-        if request.wait != Some(Duration::ZERO) && self.0.iter().any(blocks_request) {
+        request.wait != Some(Duration::ZERO) && self.0.iter().any(blocks_request)
+    }
+
+    pub(crate) fn warn_of_own_lock(&self, request: &LockOptions, client: &ClientState) {
+        if self.blocks(request, client) {
             tracing::warn!(
                 key = request.key,
                 "work requests a lock that it already holds, so it waits for itself"
@@ -70,16 +74,22 @@ impl Enclosing {
             return;
         }
 
+        let keys = self.held_keys(client);
+        // An empty list would promise that the task holds nothing, although it may have a guard.
+        if !keys.is_empty() {
+            Arc::make_mut(options).set_enclosing(keys);
+        }
+    }
+
+    /// Returns the keys of the innermost locks that are still held on the server of `client`.
+    pub(crate) fn held_keys(&self, client: &ClientState) -> Vec<String> {
         let mut keys = Vec::new();
         for lock in self.0.iter().rev().take(ENCLOSING_KEYS_MAX).rev() {
             if lock.is_held_on_server_of(client) {
                 keys.push(lock.options.key.clone());
             }
         }
-        // An empty list would promise that the task holds nothing, although it may have a guard.
-        if !keys.is_empty() {
-            Arc::make_mut(options).set_enclosing(keys);
-        }
+        keys
     }
 }
 

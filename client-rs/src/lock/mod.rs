@@ -2,6 +2,7 @@
 //!
 //! A request passes its [`options`] to the session. The session writes a [`status`], which the [`guard`] reads.
 
+mod chain;
 pub(crate) mod enclosing;
 pub(crate) mod group;
 pub(crate) mod guard;
@@ -338,7 +339,7 @@ impl IntoFuture for LockBuilder {
 
             let mut handle = request_lock(inner, options);
             loop {
-                match wait_for_grant(&handle).await {
+                match wait_for_grant(&handle, Duration::ZERO).await {
                     // The server has removed the request, because this process was paused when it was granted the lock,
                     // or did not reach the server. The caller still waits, so join the queue again.
                     Err(Error::NotAcquired {
@@ -410,15 +411,15 @@ impl IntoFuture for TryLockBuilder {
         start(self.inner, self.options, |inner, options| async move {
             check_options(&inner, &options)?;
             let handle = request_lock(inner, options);
-            let grant = wait_for_grant(&handle).await?;
+            let grant = wait_for_grant(&handle, Duration::ZERO).await?;
             Ok(Guard::new(handle, grant))
         })
     }
 }
 
 /// Waits for the response, but not longer than the caller wants to. If this future is dropped or fails, dropping
-/// `handle` unlocks, even if the grant is already on its way.
-async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
+/// `handle` unlocks, even if the grant is already on its way. `waited` is the time since the request.
+async fn wait_for_grant(handle: &LockHandle, waited: Duration) -> Result<Grant, Error> {
     let Some(wait) = handle.options.wait else {
         return handle.status.grant().await;
     };
@@ -435,7 +436,8 @@ async fn wait_for_grant(handle: &LockHandle) -> Result<Grant, Error> {
     };
     // Boxed, because the future of each lock would otherwise have room for it.
     let timeout = Box::pin(async {
-        inner.background.timer(limit.saturating_add(answer_timeout)).await;
+        let left = limit.saturating_add(answer_timeout).saturating_sub(waited);
+        inner.background.timer(left).await;
         // A slow lookup does not count against the default time to find a server.
         if wait.is_zero() && inner.connections.was_delayed() {
             let stated = handle.options.timeout.unwrap_or(Duration::MAX);

@@ -44,15 +44,10 @@ impl<C: LockObserver> SessionState<C> {
             self.on_welcome(welcome);
         }
         for event in message.events.drain(..) {
-            match event.event {
-                Some(Event::Queued(wire)) => {
-                    if let Some(callback) = self.on_queued(event.id, wire, event.wait_details, now) {
-                        callbacks.push(callback);
-                    }
-                }
-                Some(Event::Granted(wire)) => self.on_granted(event.id, event.as_of, event.is_final_grant, wire, now),
-                Some(content) => self.on_event(event.id, event.as_of, content, now),
-                None => {}
+            if !self.chains.keeps_back(event.id) {
+                self.dispatch(event, now, &mut callbacks);
+            } else if let Some(members) = self.chains.keep(event) {
+                self.settle(members, now, &mut callbacks);
             }
         }
         reuse_events(message.events);
@@ -60,6 +55,21 @@ impl<C: LockObserver> SessionState<C> {
             self.on_heartbeat_done(&heartbeat, now);
         }
         callbacks
+    }
+
+    /// Passes an event to its request or call.
+    #[inline]
+    pub(super) fn dispatch(&mut self, event: v1::SessionEvent, now: Duration, callbacks: &mut Vec<QueuedCallback>) {
+        match event.event {
+            Some(Event::Queued(wire)) => {
+                if let Some(callback) = self.on_queued(event.id, wire, event.wait_details, now) {
+                    callbacks.push(callback);
+                }
+            }
+            Some(Event::Granted(wire)) => self.on_granted(event.id, event.as_of, event.is_final_grant, wire, now),
+            Some(content) => self.on_event(event.id, event.as_of, content, now),
+            None => {}
+        }
     }
 
     /// Starts the stream of a single lock, and requests the lock on it.
@@ -89,6 +99,11 @@ impl<C: LockObserver> SessionState<C> {
         let is_new_store = self.replace_store_id(welcome.store_id);
         self.ack_timeout = welcome.ack_timeout.map(convert::duration).unwrap_or_default();
         self.heartbeat_interval = welcome.heartbeat.map_or(Duration::from_secs(10), convert::duration);
+        self.chains.length_max = if welcome.supports_if_granted {
+            usize::try_from(welcome.calls_max).unwrap_or(usize::MAX)
+        } else {
+            0
+        };
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
 
@@ -403,6 +418,9 @@ impl<C: LockObserver> SessionState<C> {
         if let Some(unfinished) = unlock.unfinished {
             self.finished_unlocks.push(unfinished);
         }
+        if self.chains.given_back.contains(&unlock.lock_id) {
+            return self.finish_giving_back(unlock.lock_id, answer.err());
+        }
         let Some(entry) = &mut self.locks.remove(&unlock.lock_id) else {
             return;
         };
@@ -452,6 +470,9 @@ impl<C: LockObserver> SessionState<C> {
     /// Handles an error in response to the call with this id, which is an unlock, a renewal or a lock request.
     pub(super) fn on_error(&mut self, id: u64, error: Error, now: Duration) {
         match self.pending_calls.remove(&id) {
+            Some(PendingCall::Unlock(unlock)) if self.confirms_cancellation(unlock.lock_id, &error) => {
+                self.finish_unlock(unlock, Err(error));
+            }
             Some(PendingCall::Unlock(mut unlock)) => {
                 // The stream has stayed while this unlock waited for the store. Now its heartbeats could keep the lock.
                 self.has_to_reconnect |= unlock.is_overdue && self.was_sent_once_in_session(&unlock);

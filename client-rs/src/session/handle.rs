@@ -127,3 +127,28 @@ pub(crate) fn request_lock(inner: Arc<ClientState>, options: Arc<LockOptions>) -
         is_ended: AtomicBool::new(false),
     }
 }
+
+/// Requests as many of these locks as can form a chain on the current stream, which may be none. The session is locked
+/// while it takes them from `members`.
+pub(crate) fn request_chain(
+    inner: &Arc<ClientState>,
+    members: impl Iterator<Item = Arc<LockOptions>>,
+) -> Vec<LockHandle> {
+    let mut taken = Vec::new();
+    let requests = members.map(|options| {
+        let (writer, status) = status::channel();
+        taken.push((Arc::clone(&options), status));
+        (options, writer)
+    });
+    let ids = inner.session.update(|state| state.request_chain(requests));
+
+    let handles = ids.into_iter().zip(taken).map(|(id, (options, status))| LockHandle {
+        inner: Arc::clone(inner),
+        options,
+        status,
+        session: Arc::clone(&inner.session),
+        id,
+        is_ended: AtomicBool::new(false),
+    });
+    handles.collect()
+}

@@ -3,10 +3,12 @@
 //! [`state`] is the state machine. It uses no clock, tasks or sockets, and contains the operations of callers. It
 //! has an [`entry`] for each lock.
 //! [`events`] handles the messages of the server, [`unlocks`] repeats unlocks, [`deadlines`] does what is due,
-//! [`margin`] gives work time to stop, and [`outbox`] encodes the calls. A [`Session`] connects the state machine to the
-//! callers, and [`handle`] starts their requests. [`task`] connects it to the server, over one bidirectional stream, or
-//! over one stream for each lock ([`plain_streams`]).
+//! [`margin`] gives work time to stop, [`chain`] requests several keys together, and [`outbox`] encodes the calls. A
+//! [`Session`] connects the state machine to the callers, and [`handle`] starts their requests. [`task`] connects it to
+//! the server, over one bidirectional stream, or over one stream for each lock ([`plain_streams`]).
 
+mod chain;
+mod chain_answers;
 mod deadlines;
 mod entry;
 mod events;
@@ -179,6 +181,11 @@ impl Session {
     pub(crate) fn notice_stall(&self) {
         let now = self.clock.now();
         self.update(|state| state.notice_stall(now));
+    }
+
+    /// The number of members that a chain can have on the current stream.
+    pub(crate) fn chain_length_max(&self) -> usize {
+        self.shared().state.chain_length_max()
     }
 
     /// True after the client was closed.

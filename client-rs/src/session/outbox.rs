@@ -63,13 +63,19 @@ impl Outbox {
         self.batches.is_empty()
     }
 
+    /// Returns true if the next call cannot share a message with the previous one.
+    pub(super) fn needs_new_message(&self) -> bool {
+        self.batches.back().is_none_or(Batch::is_full)
+    }
+
     /// Removes the calls for one `SessionRequest`.
     pub(super) fn take_calls(&mut self) -> Fields {
         self.batches.pop_front().unwrap_or_default().fields
     }
 
-    /// Adds a `LockRequest`, which requests the lock or resumes an earlier request.
-    pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode) {
+    /// Adds a `LockRequest`, which requests the lock or resumes an earlier request. `if_granted` is the id of the
+    /// previous member of its chain.
+    pub(super) fn lock(&mut self, id: u64, options: &LockOptions, attach: v1::AttachMode, if_granted: Option<u64>) {
         let (mode, permits, capacity) = match options.mode {
             Mode::Exclusive if options.depends_on_runs() => (v1::LockMode::ExclusiveJob.into(), 0, 0),
             mode => convert::mode_to_wire(mode),
@@ -94,6 +100,7 @@ impl Outbox {
             request.number(20, client_renews);
             request.number(25, reports_detach);
             request.number(26, options.accepts_brief_grant());
+            request.optional(27, if_granted);
             if options.has_further_options() {
                 request.merge(&further_options(options));
             }
@@ -128,7 +135,7 @@ impl Outbox {
 
     /// Adds a `SessionCall`, whose field with this tag is the request.
     fn add(&mut self, id: u64, tag: u64, request: impl FnOnce(&mut Fields) -> &mut Fields) {
-        if self.batches.back().is_none_or(Batch::is_full) {
+        if self.needs_new_message() {
             self.batches.push_back(Batch {
                 fields: Fields(Vec::with_capacity(1_000)),
                 call_count: 0,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use ticketlock_proto::v1;
 
+use super::chain_answers::Chains;
 use super::entry::{Delivery, Hold, LockEntry, LockObserver};
 use super::outbox::Outbox;
 use super::unlocks::PendingUnlock;
@@ -42,6 +43,7 @@ pub(super) struct SessionState<C: LockObserver> {
     /// Calls that have no response yet, by their ids.
     pub pending_calls: ById<PendingCall<C>>,
     pub outbox: Outbox,
+    pub chains: Chains,
     /// The next message must contain a heartbeat.
     pub is_heartbeat_due: bool,
     /// The time of the first heartbeat since the last message of the server.
@@ -113,6 +115,7 @@ impl<C: LockObserver> SessionState<C> {
             locks: ById::default(),
             pending_calls: ById::default(),
             outbox: Outbox::default(),
+            chains: Chains::default(),
             is_heartbeat_due: false,
             unanswered_since: None,
             hello: None,
@@ -199,7 +202,9 @@ impl<C: LockObserver> SessionState<C> {
     pub(super) fn unlock_all(&mut self, unfinished: impl Fn() -> C::Unlock, now: Duration) {
         self.rejects_locks = true;
         for id in ids_in_order(&self.locks, |entry| {
-            !entry.is_unlocking() && !entry.options.is_released_by_work && !entry.is_given_up()
+            // The caller of a chain still waits for the members that are being given back.
+            let has_caller = !entry.is_unlocking() || entry.is_unanswered();
+            has_caller && !entry.options.is_released_by_work && !entry.is_given_up()
         }) {
             if let Some(entry) = self.locks.get_mut(&id) {
                 entry.mark_lost(LostReason::Closed);
@@ -303,7 +308,7 @@ impl<C: LockObserver> SessionState<C> {
         } else {
             v1::AttachMode::OrCreate
         };
-        self.outbox.lock(id, &entry.options, mode);
+        self.outbox.lock(id, &entry.options, mode, None);
     }
 
     /// Sends a `renew` call for a lock, which also acknowledges its grant.
@@ -358,9 +363,10 @@ impl<C: LockObserver> SessionState<C> {
     /// Handles the loss of the stream. Locks that require a stream are no longer certainly held. Returns the callbacks
     /// of the requests that wait.
     #[must_use]
-    pub(super) fn on_stream_lost(&mut self) -> Vec<OnSuspended> {
+    pub(super) fn on_stream_lost(&mut self, now: Duration) -> Vec<OnSuspended> {
         self.is_welcomed = false;
         self.stream_number += 1;
+        self.settle_open_chains(now);
 
         for (id, pending) in std::mem::take(&mut self.pending_calls) {
             match pending {

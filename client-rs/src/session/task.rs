@@ -436,7 +436,8 @@ impl Session {
 
     /// Handles the loss of the stream.
     pub(super) fn on_stream_lost(&self) {
-        for callback in self.update(SessionState::on_stream_lost) {
+        let now = self.clock.now();
+        for callback in self.update(|state| state.on_stream_lost(now)) {
             callback();
         }
     }

@@ -456,13 +456,14 @@ fn calls_contain_all_options() {
         client_renews: true,
         reports_detach: true,
         queues_again: false,
+        if_granted: 299,
         once: Some("monday".to_owned()),
         sequence: Some(0),
         record_run: true,
     };
 
     let mut outbox = Outbox::default();
-    outbox.lock(300, &options, v1::AttachMode::Only);
+    outbox.lock(300, &options, v1::AttachMode::Only, Some(299));
     let id = 300;
     let call = Some(Call::Lock(lock));
     assert_eq!(
@@ -488,7 +489,7 @@ fn many_calls_are_split_into_messages() {
     large.metadata = (0..900).map(|name| (name.to_string(), String::new())).collect();
     large.set_enclosing(vec!["k".repeat(512); 200]);
     (1..=2_500).for_each(|id| outbox.unlock(id, &large, &unlock));
-    (2_501..=2_600).for_each(|id| outbox.lock(id, &large, v1::AttachMode::OrCreate));
+    (2_501..=2_600).for_each(|id| outbox.lock(id, &large, v1::AttachMode::OrCreate, None));
     while !outbox.is_empty() {
         let message = outbox.take_calls();
         let calls = outbox::decode(&message).calls;

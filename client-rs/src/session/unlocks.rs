@@ -76,7 +76,8 @@ impl<C: LockObserver> SessionState<C> {
     }
 
     /// Reports an error for each unlock that has had no response for too long. That of a hold continues, because a
-    /// server that restarts would start the lease again.
+    /// server that restarts would start the lease again. So does that of a member of a chain, whose call has to know
+    /// that it has ended.
     pub(super) fn report_late_unlocks(&mut self, now: Duration) {
         let overdue_max = if self.is_plain { PLAIN_UNLOCK_MAX } else { Duration::MAX };
         let is_late = |pending: &PendingCall<C>| {
@@ -93,8 +94,9 @@ impl<C: LockObserver> SessionState<C> {
             };
             let error = Error::no_answer(NO_RESPONSE.to_owned());
             let waits_for_store = self.waits_for_store(id, &unlock, now);
+            let is_given_back = self.chains.given_back.contains(&unlock.lock_id);
             let entry = match self.locks.get_mut(&unlock.lock_id) {
-                Some(entry) if (entry.is_held() || waits_for_store) && !unlock.is_overdue => entry,
+                Some(entry) if (entry.is_held() || waits_for_store || is_given_back) && !unlock.is_overdue => entry,
                 _ => {
                     self.unlock_failed(unlock, error);
                     continue;

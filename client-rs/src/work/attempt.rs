@@ -15,10 +15,9 @@ use super::loss::LossWatch;
 use super::stop::{Caller, LinkedStop, Stop};
 use super::time_limit::TimeLimit;
 use crate::Error;
-use crate::client::state::ClientState;
 use crate::lock::LockBuilder;
 use crate::lock::enclosing::Enclosing;
-use crate::lock::group::LockGroup;
+use crate::lock::group::{LockGroup, WaitStart};
 use crate::lock::guard::Guard;
 use crate::types::Outcome;
 
@@ -81,18 +80,23 @@ struct WorkLocks<'a> {
 
 impl<'a> WorkLocks<'a> {
     /// Waits for the locks until the caller gives up. Also returns all locks within which the work runs.
-    async fn acquire(caller: &'a Caller, requests: Vec<LockBuilder>) -> Result<(Self, Enclosing), Error> {
+    async fn acquire(caller: &'a Caller, mut requests: Vec<LockBuilder>) -> Result<(Self, Enclosing), Error> {
         let client = &*caller.client;
         let linked_stop = caller.new_stop();
         let timeouts = requests.iter().filter_map(|request| request.options.timeout);
         let mut limit = TimeLimit::start(client, timeouts.min());
 
-        let group = tokio::select! {
+        for request in &mut requests {
+            let options = request.options();
+            options.is_released_by_work = true;
+        }
+        let mut group = LockGroup::new(client, requests, WaitStart::Call);
+        tokio::select! {
             biased;
             () = linked_stop.stop.requested() => return Err(caller.refusal()),
-            acquired = lock_all(client, requests) => acquired?,
+            acquired = group.acquire() => acquired?,
             error = limit.end_wait(client) => return Err(error),
-        };
+        }
         limit.raise_at_end(&caller.cancellation)?;
 
         let guards = Vec::from_iter(group.guards.into_iter().map(Arc::new));
@@ -164,20 +168,6 @@ impl Drop for WorkLocks<'_> {
             });
         }
     }
-}
-
-/// The time limit of each request counts from the start of the first one.
-async fn lock_all(client: &ClientState, requests: Vec<LockBuilder>) -> Result<LockGroup, Error> {
-    let began = client.clock.now();
-    let mut group = LockGroup::new();
-    for mut request in requests {
-        let options = request.options();
-        options.is_released_by_work = true;
-        options.count_wait_from(began, client.clock.now());
-        group.add(request).await?;
-    }
-    group.confirm().await?;
-    Ok(group)
 }
 
 async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {

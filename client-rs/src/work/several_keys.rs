@@ -15,6 +15,7 @@ use crate::lock::guard::Guard;
 impl Client {
     /// As [`LockBuilder::run`], with the locks of several keys. It acquires them in the order of their bytes, as the
     /// clients of all languages do, so their callers cannot deadlock each other. A repeated key is locked once.
+    /// Free keys take one round trip together, as with [`lock_many`](Self::lock_many).
     ///
     /// `options` configures each request, and [`timeout`](LockBuilder::timeout) or [`wait`](LockBuilder::wait) is one
     /// limit for all of them. The loss of any lock ends the wait, or tells the work to stop. An empty list of keys is

@@ -200,7 +200,7 @@ impl SimulatedClient {
     /// Breaks the connection. The messages that are in transit may still arrive late, or get lost.
     fn disconnect(&mut self, now: Duration, random: &mut SeededRandom) {
         let stream = self.state.stream_number;
-        drop(self.state.on_stream_lost());
+        drop(self.state.on_stream_lost(self.clock(now)));
         self.to_client.clear();
         let of_stream = self.to_server.iter().filter(|sent| sent.stream == stream).count();
         let lost = random.below(of_stream as u64 + 1) as usize;
