@@ -1,5 +1,5 @@
 //! Measures the calls of the Rust client as a service makes them: 64 tasks share one client with its defaults, and each has its own key.
-//! The server runs in memory, and so does Redis, whose tasks share one connection.
+//! The server and Redis first run in memory, and then sync each change. Redis's tasks share one connection.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use ticketlock_client::{Client, Outcome};
 use tokio::task::JoinSet;
 
+use crate::file_store::store_argument;
 use crate::process::cpu_time_of;
 use crate::redis::{Folders, Rival};
 use crate::report::Results;
@@ -30,7 +31,30 @@ pub async fn measure(
     duration: Duration,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let (server, endpoint) = start(program, "memory:", &[]).await?;
+    let folder = tempfile::tempdir()?;
+    let file_store = store_argument(folder.path())?;
+    for (label, store, syncs) in [
+        ("calls", "memory:", None),
+        ("calls on disk", file_store.as_str(), Some("always")),
+    ] {
+        measure_store(program, store, label, duration, results).await?;
+
+        let redis = Rival::start("redis", folders, syncs, results).await?;
+        let pairs = redis.measure_pairs(TASKS, 1, duration).await?;
+        results.add(&format!("{label}: redis pairs/s"), pairs);
+        redis.stop().await?;
+    }
+    Ok(())
+}
+
+async fn measure_store(
+    program: &Path,
+    store: &str,
+    label: &str,
+    duration: Duration,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let (server, endpoint) = start(program, store, &[]).await?;
     let client = Client::connect(endpoint).await?;
     // The first calls also pay for the growth of buffers and tables.
     count_pairs(&client, Call::Guard, duration / 10).await?;
@@ -38,18 +62,17 @@ pub async fn measure(
         let cpu_before = cpu_time_of(std::process::id())?;
         let began = Instant::now();
         let pairs = count_pairs(&client, call, duration).await?;
-        results.add(&format!("calls: {name} pairs/s"), pairs / began.elapsed().as_secs_f64());
+        results.add(
+            &format!("{label}: {name} pairs/s"),
+            pairs / began.elapsed().as_secs_f64(),
+        );
         let cpu = cpu_time_of(std::process::id())?.saturating_sub(cpu_before);
         results.add(
-            &format!("calls: {name} client cpu us/pair"),
+            &format!("{label}: {name} client cpu us/pair"),
             cpu.as_secs_f64() * 1e6 / pairs,
         );
     }
-    server.stop().await?;
-
-    let redis = Rival::start("redis", folders, None, results).await?;
-    results.add("calls: redis pairs/s", redis.measure_pairs(TASKS, 1, duration).await?);
-    redis.stop().await
+    server.stop().await
 }
 
 async fn count_pairs(client: &Client, call: Call, duration: Duration) -> anyhow::Result<f64> {

@@ -38,6 +38,8 @@ Rust's handler / guard | calls: handler pairs/s | calls: guard pairs/s | >= 0.85
 Rust's guard / Redis | calls: guard pairs/s | calls: redis pairs/s | none
 Rust's run / Redis | calls: run pairs/s | calls: redis pairs/s | none
 Rust's handler / Redis | calls: handler pairs/s | calls: redis pairs/s | none
+Rust's run / Redis, on disk | calls on disk: run pairs/s | calls on disk: redis pairs/s | none
+Rust's handler / Redis, on disk | calls on disk: handler pairs/s | calls on disk: redis pairs/s | none
 etcd x1: 64 workers / its lock service | etcd x1 ticketlock pairs/s, 64 workers | etcd x1 lock service pairs/s, 64 workers | >= 4.0
 etcd x1: 512 workers / its lock service | etcd x1 ticketlock pairs/s, 512 workers | etcd x1 lock service pairs/s, 512 workers | >= 8.0
 etcd x3: 64 workers / its lock service | etcd x3 ticketlock pairs/s, 64 workers | etcd x3 lock service pairs/s, 64 workers | >= 4.0
