@@ -25,6 +25,8 @@
 //!
 //! The agent writes the warnings of its client to standard error.
 
+mod chain_scene;
+mod chains;
 mod late_unlocks;
 mod leaders;
 mod nesting;
@@ -83,6 +85,7 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         one_limit_covers_the_wait_for_all_keys,
         the_loss_of_any_key_ends_the_wait_or_the_work,
     },
+    chains::{a_chain_stops_at_the_first_obstacle, a_chain_is_given_back_after_a_fault},
     leaders::{a_leader_queues_again, a_stopped_leader_hands_over, a_leader_ends_with_its_work_or_a_lasting_error},
 ]);
 
