@@ -4,6 +4,9 @@
 use std::fmt;
 use std::time::Duration;
 
+/// Bound: enclosing locks that a request can name.
+pub(crate) const ENCLOSING_KEYS_MAX: usize = 100;
+
 /// The value of a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitValue {

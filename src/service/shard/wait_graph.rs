@@ -15,6 +15,7 @@ use ticketlock_core::shard::scan::{KeyRef, TicketRef};
 use ticketlock_core::types::{Mode, OnDisconnect, TicketId, Time};
 
 use crate::config::ServerOptions;
+use crate::config::limits::ENCLOSING_KEYS_MAX;
 
 /// Bound: keys in a chain of waits.
 const DEPTH_MAX: usize = 100;
@@ -51,6 +52,14 @@ struct Waiter {
     ticket: TicketId,
     requested_at: Time,
     enclosing: Option<Arc<EnclosingLocks>>,
+}
+
+impl Waiter {
+    /// False if its request says nothing about enclosing locks, or may have left out the outer ones.
+    fn names_all_enclosing(&self) -> bool {
+        let named = self.enclosing.as_ref();
+        named.is_some_and(|locks| locks.keys.len() < ENCLOSING_KEYS_MAX)
+    }
 }
 
 impl KeyTickets {
@@ -288,7 +297,7 @@ impl<'a> WaitGraph<'a> {
             for holder in &key.holders {
                 let of_owner = self.by_owner.get(&*holder.owner).into_iter().flatten();
                 let may_be_inner =
-                    |wait: &&Wait<'_>| wait.waiter.enclosing.is_none() || !holder.is_named_by_inner_requests;
+                    |wait: &&Wait<'_>| !wait.waiter.names_all_enclosing() || !holder.is_named_by_inner_requests;
                 waits.extend(of_owner.filter(may_be_inner));
             }
         }
@@ -305,7 +314,7 @@ impl<'a> WaitGraph<'a> {
 /// Adds a wait, unless the list is full, or its last one is for the same key and says the same about enclosing locks.
 fn add_wait<'a>(waits: &mut Vec<Wait<'a>>, wait: Wait<'a>) {
     let is_repeated = waits.last().is_some_and(|last| {
-        last.key.key == wait.key.key && last.waiter.enclosing.is_some() == wait.waiter.enclosing.is_some()
+        last.key.key == wait.key.key && last.waiter.names_all_enclosing() == wait.waiter.names_all_enclosing()
     });
     if waits.len() < WAITS_MAX && !is_repeated {
         waits.push(wait);
@@ -367,6 +376,19 @@ mod tests {
         ];
         let keys = keys.map(|(name, holder, waiter)| key(name, holder, waiter, None));
         assert_eq!(cycles(&keys), ["b a?", "x y z?"]);
+    }
+
+    /// Goal: a call for very many keys cannot name its first ones, so their owner is taken as a guess.
+    #[test]
+    fn a_full_list_of_enclosing_locks_may_lack_some() {
+        let crossed = |named: &[&str]| {
+            [
+                key("a", "ann", "bob", Some(&["b"])),
+                key("b", "bob", "ann", Some(named)),
+            ]
+        };
+        assert_eq!(cycles(&crossed(&["inner"; ENCLOSING_KEYS_MAX - 1])), [""; 0]);
+        assert_eq!(cycles(&crossed(&["inner"; ENCLOSING_KEYS_MAX])), ["a b?"]);
     }
 
     /// Goal: a new wait is no reason for a guess, and neither is a long wait in a queue that moves.

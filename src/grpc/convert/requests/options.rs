@@ -12,7 +12,7 @@ use ticketlock_proto::v1;
 
 use super::durations::duration_in_range;
 use super::values::{NUMBERS_END, check_number, check_text};
-use crate::config::limits::Limits;
+use crate::config::limits::{ENCLOSING_KEYS_MAX, Limits};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 
 /// Bound: the length of `once`.
@@ -171,12 +171,10 @@ pub(in crate::grpc::convert) fn sequence_number(field: &'static str, value: u64)
 
 /// Validates the keys of the locks within which a request is made.
 pub(super) fn enclosing(stated: &v1::EnclosingLocks, limits: &Limits) -> Result<Arc<EnclosingLocks>, Failure> {
-    /// Bound: enclosing locks of a request.
-    const KEYS_MAX: usize = 100;
     let count = stated.keys.len();
-    if count > KEYS_MAX {
-        let problem = format!("{count} keys, the limit is {KEYS_MAX}; only name the innermost ones");
-        return Err(Failure::field(ErrorReason::InvalidItems, "enclosing", problem).with("limit", KEYS_MAX));
+    if count > ENCLOSING_KEYS_MAX {
+        let problem = format!("{count} keys, the limit is {ENCLOSING_KEYS_MAX}; only name the innermost ones");
+        return Err(Failure::field(ErrorReason::InvalidItems, "enclosing", problem).with("limit", ENCLOSING_KEYS_MAX));
     }
     let mut locks = EnclosingLocks::default();
     for key in &stated.keys {
