@@ -49,8 +49,8 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {
-    /// // The candidates call `client.lock("leader/mailer").metadata("url", own_url).lead(work)`.
-    /// let mut follower = client.follow("leader/mailer");
+    /// // The candidates call `client.lock("jobs/leader/mailer").metadata("url", own_url).lead(work)`.
+    /// let mut follower = client.follow("jobs/leader/mailer");
     ///
     /// // In a request handler:
     /// if let Some(leader) = follower.latest()?.holders.first() {
@@ -89,6 +89,8 @@ pub struct Follower {
 #[non_exhaustive]
 pub struct KnownHolders {
     /// The holders in the last answer of a server, in the order of their tokens. Empty before the first answer.
+    /// Their times are those of that answer. A holder that has died stays until its lock ends, but is no longer
+    /// [`connected`](Holder::connected).
     pub holders: Vec<Holder>,
     /// False before the first answer, and while changes may be missing, as during an outage. A leader keeps working
     /// through a restart of the server, so an unconfirmed one is still worth a try.

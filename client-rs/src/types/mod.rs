@@ -344,7 +344,7 @@ pub struct Holder {
     pub connected: bool,
     /// The metadata that the client attached to its request.
     pub metadata: BTreeMap<String, String>,
-    /// The address of the client, as seen by the server.
+    /// The address from which the client has connected. A leader states its own address in the `metadata`.
     pub address: String,
     /// For locks with permits: a number below the capacity that no other holder has.
     pub slot: Option<u32>,

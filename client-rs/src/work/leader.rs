@@ -35,7 +35,7 @@ impl LockBuilder {
     ///
     /// # async fn send_mail(_token: u64) -> std::io::Result<()> { Ok(()) }
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let leader = client.lock("leader/mailer").lead(|lock, stop| async move {
+    /// let leader = client.lock("jobs/leader/mailer").lead(|lock, stop| async move {
     ///     while !stop.is_requested() {
     ///         send_mail(lock.fencing_token()).await?;
     ///     }

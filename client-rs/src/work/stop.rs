@@ -15,7 +15,8 @@ tokio::task_local! {
 }
 
 /// Tells work to stop, because its lock is lost, its caller has given up, its time limit has passed, or the client is
-/// being closed. Work that stops early has to return an error, because `Ok` counts as a success.
+/// being closed. Work that stops early has to return an error, because `Ok` counts as a success. The work of
+/// a leader has no end to reach, so it can return `Ok`.
 ///
 /// After this signal, each `run` within the work is refused, so a clean-up that needs a lock awaits a
 /// [`Guard`](crate::Guard) instead.
