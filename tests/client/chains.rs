@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use test_support::PATIENCE;
 use test_support::faulty_store::{Fault, Faults, FaultyStore};
 use test_support::proxy::{Link, Proxy};
@@ -13,6 +14,7 @@ use test_support::wait::wait_until_async;
 use ticketlock::ServerConfig;
 use ticketlock_client::platform::{BootClock, Clock};
 use ticketlock_client::{Client, Error, Guard, LockBuilder, Outcome, SameOwner};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -315,4 +317,32 @@ async fn requests_with_lasting_effects_go_key_by_key() {
         setup.faults.release_all_commits();
         setup.finish(locking).await;
     }
+}
+
+#[tokio::test]
+async fn chains_become_shorter_if_the_server_refuses_their_size() {
+    let mut config = ServerConfig::default();
+    config.limits.request_bytes_max = 16 * 1024;
+    let setup = Setup::with_config(config).await;
+    for round in 0..2 {
+        let keys = (0..30).map(|number| format!("{round}/{number:060}"));
+        let locking = setup.client.lock_many(keys, |lock| lock.ttl(TTL).wait(PATIENCE));
+        drop(locking.await.expect("granted"));
+        setup.server.until_empty().await;
+    }
+}
+
+#[tokio::test]
+async fn concurrent_chains_stay_within_the_calls_of_a_message() {
+    let mut config = ServerConfig::default();
+    config.limits.page_default = 4;
+    config.limits.page_max = 4;
+    let setup = Setup::with_config(config).await;
+    // On the caller's runtime, the session sends nothing until all calls have begun.
+    let builder = Client::builder().endpoint(&setup.server.endpoint);
+    let client = builder.runtime(Handle::current()).connect().await.expect("connected");
+    let _opens_session = client.lock("z").await.expect("free");
+
+    let calls = (0..3).map(|call| client.lock_many(KEYS.map(|key| format!("{call}/{key}")), |lock| lock));
+    try_join_all(calls).await.expect("granted");
 }

@@ -35,6 +35,10 @@ pub(super) fn send(requests: &[LockBuilder], enclosing: &Enclosing, wait_began: 
     };
     let client = &head.inner;
     let partition = client.known_partition(&head.options.key);
+    if !partition.session.can_send_chain() {
+        return Vec::new();
+    }
+
     let locks_of_task = Enclosing::current();
     let can_join = |request: &&LockBuilder| {
         let options = &*request.options;
@@ -45,8 +49,7 @@ pub(super) fn send(requests: &[LockBuilder], enclosing: &Enclosing, wait_began: 
             && check_options(&partition, options).is_ok()
             && !locks_of_task.blocks(options, client)
     };
-    let length_max = partition.session.chain_length_max().min(LENGTH_MAX);
-    let length = requests.iter().take(length_max).take_while(can_join).count();
+    let length = requests.iter().take(LENGTH_MAX).take_while(can_join).count();
     if length < 2 {
         return Vec::new();
     }

@@ -22,19 +22,18 @@ use crate::types::OnDisconnect;
 use crate::types::refusal::RefusedReason;
 
 impl<C: LockObserver> SessionState<C> {
-    /// The number of members that a chain can have on the current stream.
-    pub(super) fn chain_length_max(&self) -> usize {
-        if self.is_welcomed && !self.rejects_locks {
-            self.chains.length_max
-        } else {
-            0
-        }
+    pub(super) fn can_send_chain(&self) -> bool {
+        self.is_welcomed && self.chains.is_supported && !self.rejects_locks
     }
 
     /// Takes as many requests as fit into the next message, and sends them as a chain. Returns their ids.
     pub(super) fn request_chain(&mut self, requests: impl Iterator<Item = (Arc<LockOptions>, C)>) -> Vec<u64> {
+        if !self.can_send_chain() {
+            return Vec::new();
+        }
+
         let mut ids = Vec::new();
-        for (options, observer) in requests.take(self.chain_length_max()) {
+        for (options, observer) in requests {
             let id = self.next_id();
             let previous = ids.last().copied();
             self.outbox.lock(id, &options, v1::AttachMode::OrCreate, previous);
@@ -49,6 +48,16 @@ impl<C: LockObserver> SessionState<C> {
         }
         self.chains.open(&ids);
         ids
+    }
+
+    /// Call this if the server has ended the stream because a message was too large. Returns true if a chain can be the
+    /// cause. Its call then goes on key by key, and later chains are shorter.
+    pub(super) fn shorten_chains(&mut self) -> bool {
+        let has_chain = self.chains.has_open();
+        if has_chain {
+            self.outbox.shrink_messages();
+        }
+        has_chain
     }
 
     /// Settles all chains after the loss of their stream.

@@ -13,8 +13,8 @@ const EVENTS_MAX: usize = 16;
 /// The chains of a session.
 #[derive(Default)]
 pub(super) struct Chains {
-    /// The number of members that the server accepts. Zero if it does not support chains.
-    pub length_max: usize,
+    /// The server of the latest `Welcome` understands the conditions of the members.
+    pub is_supported: bool,
     /// The chains that are not settled, by the ids of their heads.
     open: BTreeMap<u64, OpenChain>,
     /// The ids of the members whose cancellation no server has answered yet.
@@ -69,6 +69,10 @@ impl Chains {
             return None;
         }
         self.open.remove(&head).map(|chain| chain.members)
+    }
+
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
     }
 
     /// Removes the oldest chain that is not settled.

@@ -99,11 +99,8 @@ impl<C: LockObserver> SessionState<C> {
         let is_new_store = self.replace_store_id(welcome.store_id);
         self.ack_timeout = welcome.ack_timeout.map(convert::duration).unwrap_or_default();
         self.heartbeat_interval = welcome.heartbeat.map_or(Duration::from_secs(10), convert::duration);
-        self.chains.length_max = if welcome.supports_if_granted {
-            usize::try_from(welcome.calls_max).unwrap_or(usize::MAX)
-        } else {
-            0
-        };
+        self.chains.is_supported = welcome.supports_if_granted;
+        self.outbox.limit_calls(welcome.calls_max);
         self.is_welcomed = true;
         self.is_heartbeat_due = true;
 

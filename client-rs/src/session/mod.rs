@@ -183,9 +183,8 @@ impl Session {
         self.update(|state| state.notice_stall(now));
     }
 
-    /// The number of members that a chain can have on the current stream.
-    pub(crate) fn chain_length_max(&self) -> usize {
-        self.shared().state.chain_length_max()
+    pub(crate) fn can_send_chain(&self) -> bool {
+        self.shared().state.can_send_chain()
     }
 
     /// True after the client was closed.

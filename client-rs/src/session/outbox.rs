@@ -27,9 +27,22 @@ const RENEW_TAG: u64 = 4;
 const CALLS_TAG: u64 = 5;
 
 /// The calls that are not sent yet, grouped into messages.
-#[derive(Default)]
 pub(super) struct Outbox {
     batches: VecDeque<Batch>,
+    /// [`CALLS_MAX`], or the lower limit of the server.
+    calls_max: usize,
+    /// [`FULL_BYTES`], or less after the server has refused a message.
+    full_bytes: usize,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            batches: VecDeque::new(),
+            calls_max: CALLS_MAX,
+            full_bytes: FULL_BYTES,
+        }
+    }
 }
 
 /// The calls of one `SessionRequest`.
@@ -38,13 +51,6 @@ struct Batch {
     /// The encoded field `calls`.
     fields: Fields,
     call_count: usize,
-}
-
-impl Batch {
-    fn is_full(&self) -> bool {
-        let Fields(bytes) = &self.fields;
-        self.call_count >= CALLS_MAX || bytes.len() >= FULL_BYTES
-    }
 }
 
 /// The fields of an unlock that are not part of its lock request.
@@ -65,7 +71,27 @@ impl Outbox {
 
     /// Returns true if the next call cannot share a message with the previous one.
     pub(super) fn needs_new_message(&self) -> bool {
-        self.batches.back().is_none_or(Batch::is_full)
+        let Some(batch) = self.batches.back() else { return true };
+        let Fields(bytes) = &batch.fields;
+        batch.call_count >= self.calls_max || bytes.len() >= self.full_bytes
+    }
+
+    /// Applies the limit of a `Welcome`, which is zero if the server states none.
+    pub(super) fn limit_calls(&mut self, stated: u32) {
+        self.calls_max = match usize::try_from(stated) {
+            Ok(0) | Err(_) => CALLS_MAX,
+            Ok(stated) => stated.min(CALLS_MAX),
+        };
+    }
+
+    /// Makes all further messages smaller. The server does not state its limit for their bytes in advance.
+    pub(super) fn shrink_messages(&mut self) {
+        self.full_bytes /= 4;
+    }
+
+    /// Drops all calls, and keeps the limits.
+    pub(super) fn clear(&mut self) {
+        self.batches.clear();
     }
 
     /// Removes the calls for one `SessionRequest`.

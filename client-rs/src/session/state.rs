@@ -351,7 +351,7 @@ impl<C: LockObserver> SessionState<C> {
         self.unanswered_since = None;
         self.sent_times.clear();
         self.first_sent = 1;
-        self.outbox = Outbox::default();
+        self.outbox.clear();
         self.unacked_grants.clear();
         // All other requests are sent again as soon as the new stream is open.
         self.retries

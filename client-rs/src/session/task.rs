@@ -176,13 +176,17 @@ impl SessionTask {
         {
             token.expire();
         }
+
+        // Order: the loss of the stream settles its chains.
+        let was_too_large = end.error.as_ref().map(Error::reason) == Some("MESSAGE_TOO_LARGE");
+        let was_chain_too_long = was_too_large && self.session.update(SessionState::shorten_chains);
         self.session.on_stream_lost();
 
         let Some(error) = end.error else { return };
         // The token was replaced, or a proxy has cut off a message. Neither affects the next stream.
         let is_temporary = end.has_received && matches!(error.reason(), "UNAUTHENTICATED" | "MALFORMED_REQUEST");
         // Otherwise, the same request would fail in the same way forever.
-        let can_recover = error.is_retryable() || is_temporary;
+        let can_recover = error.is_retryable() || is_temporary || was_chain_too_long;
         if matches!(error, Error::Connect(_)) || !can_recover {
             self.give_up_waiting(&error);
         }
