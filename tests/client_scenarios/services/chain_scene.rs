@@ -47,9 +47,11 @@ impl ChainScene {
             let rule = "[[rule]]\nidentity = 'anonymous'\nallow = ['acquire', 'inspect']";
             writeln!(access, "{rule}\nprefix = '{prefix}'").expect("written");
         }
-        let mut config = ServerConfig::default();
+        let mut config = ServerConfig {
+            access: Some(access.path().to_owned()),
+            ..ServerConfig::default()
+        };
         config.core.recovery_grace = LEASE;
-        config.access = Some(access.path().to_owned());
 
         let runtime = Runtime::new().expect("a runtime");
         let faults = Faults::default();
