@@ -70,7 +70,8 @@ class MixedVersionsTest(unittest.TestCase):
     def test_operators_reach_the_own_server_of_an_application(self) -> None:
         cargo_test_in_release(self.version, "own_server", TICKETLOCK_BIN=PRESENT)
 
-    def test_other_clients_work_with_the_other_server(self) -> None:
+    def build_clients(self) -> Path:
+        """Builds the release's other clients than Rust's, and returns its source tree."""
         tree = self.old.parent
         subprocess.run(
             ["npm", "ci", "--silent", "--prefix", tree / "clients/typescript"],
@@ -80,6 +81,10 @@ class MixedVersionsTest(unittest.TestCase):
             subprocess.run(
                 [tree / "clients" / language / "build.sh", tree / language], check=True
             )
+        return tree
+
+    def test_other_clients_work_with_the_other_server(self) -> None:
+        tree = self.build_clients()
         client_programs.check(tree, tree / "java", PRESENT)
         client_programs.check(ROOT, TARGET / "clients/java", self.old)
         for command, program in [
@@ -251,12 +256,31 @@ class MixedWith04Test(MixedVersionsTest):
         stored_sync_mark.check(self.folder, is_marked=True, server_program=self.old)
 
 
-class PreviousReleaseTest(MixedVersionsTest):
+class MixedWith05Test(MixedVersionsTest):
     version = "0.5"
 
 
-class LatestReleaseTest(MixedVersionsTest):
+class PreviousReleaseTest(MixedVersionsTest):
     version = "0.6"
+
+
+class LatestReleaseTest(MixedVersionsTest):
+    version = "0.7"
+
+    def test_clients_of_both_versions_lock_several_keys(self) -> None:
+        self.lock_several_keys(RELEASE_TREE=self.build_clients())
+
+    def test_clients_lock_several_keys_on_servers_of_both_versions(self) -> None:
+        self.lock_several_keys(RELEASE_BIN=self.old)
+
+    def lock_several_keys(self, **variables: Path) -> None:
+        for command in (
+            "cargo build --locked --workspace --example=rust_work_agent",
+            f"{CARGO_TEST} --test=long several_keys::",
+        ):
+            subprocess.run(
+                command.split(), cwd=ROOT, env=os.environ | variables, check=True
+            )
 
 
 class EarlyReleasesTest(unittest.TestCase):
