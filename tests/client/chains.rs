@@ -1,5 +1,6 @@
 //! Goal: several free keys take one round trip, and a call never waits for a key while it holds a later one.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -274,6 +275,22 @@ async fn a_time_limit_ends_a_chain_with_a_missing_answer() {
     setup.faults.release_all_commits();
     setup.client.flush().await;
     setup.server.until_empty().await;
+}
+
+#[tokio::test]
+async fn a_time_limit_can_depend_on_the_time_that_earlier_keys_have_left() {
+    let setup = Setup::new().await;
+    let busy_a = setup.other.lock("a").await.expect("free");
+    let _busy_b = setup.other.lock("b").await.expect("free");
+    let time_left = Cell::new(PATIENCE);
+    let locking = setup.client.lock_many(KEYS, |lock| lock.wait(time_left.get()));
+    let use_up_the_time = async {
+        setup.server.until_waiters("a", 1).await;
+        time_left.set(Duration::ZERO);
+        drop(busy_a);
+    };
+    let (locked, ()) = tokio::join!(locking, use_up_the_time);
+    assert_eq!(locked.expect_err("b is busy").reason(), "WOULD_WAIT");
 }
 
 #[tokio::test]

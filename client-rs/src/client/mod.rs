@@ -150,6 +150,8 @@ impl Client {
     /// Acquires the locks of several keys in byte order. Callers that all use this method cannot deadlock each other.
     /// The acquired locks stay held while the method waits for the next one. Each lock has its own fencing token. If a
     /// key is given twice, it is locked once. `options` configures the request for each key, before the first is sent.
+    /// A time limit counts for each key. After a wait, `options` is asked again for the limits of the remaining keys,
+    /// so it can compute them from a deadline.
     ///
     /// Free keys of one partition take one round trip together, as far as they fit into a message. Each key takes its
     /// own with `once`, `sequence`, `record_run`, `newest`, `min_hold`, `lock_delay`, `request_id`,
@@ -175,7 +177,14 @@ impl Client {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let requests = Vec::from_iter(keys.into_iter().map(|key| options(self.lock(key))));
         let mut group = LockGroup::new(&self.inner, requests, WaitStart::PreviousGrant);
-        group.acquire().await?;
+        let update_limit = move |request: &mut LockBuilder| {
+            if request.options.wait_limit().is_some() {
+                let latest = options(self.lock(request.options.key.clone())).options;
+                request.options().wait = latest.wait;
+                request.options().timeout = latest.timeout;
+            }
+        };
+        group.acquire(update_limit).await?;
         Ok(group.guards)
     }
 

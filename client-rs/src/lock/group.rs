@@ -56,8 +56,17 @@ impl<'a> LockGroup<'a> {
     }
 
     /// Waits until all locks are certainly held. Fails as soon as one is lost.
-    pub(crate) async fn acquire(&mut self) -> Result<(), Error> {
+    ///
+    /// If a key had to wait, `after_wait` can change each request that is still missing.
+    pub(crate) async fn acquire(&mut self, after_wait: impl Fn(&mut LockBuilder)) -> Result<(), Error> {
+        let mut seen_guards = 0;
         loop {
+            let mut new_guards = self.guards.iter().skip(seen_guards);
+            if new_guards.any(|guard| !guard.waited().is_zero()) {
+                self.missing.as_mut_slice().iter_mut().for_each(&after_wait);
+            }
+            seen_guards = self.guards.len();
+
             // Boxed, because the future of each single lock would otherwise have room for it.
             if self.uses_chains && self.missing.len() > 1 && Box::pin(self.add_chain()).await? {
                 continue;

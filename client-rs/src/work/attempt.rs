@@ -94,7 +94,7 @@ impl<'a> WorkLocks<'a> {
         tokio::select! {
             biased;
             () = linked_stop.stop.requested() => return Err(caller.refusal()),
-            acquired = group.acquire() => acquired?,
+            acquired = group.acquire(|_| {}) => acquired?,
             error = limit.end_wait(client) => return Err(error),
         }
         limit.raise_at_end(&caller.cancellation)?;
