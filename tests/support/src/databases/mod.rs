@@ -19,6 +19,10 @@ use crate::wait::wait_until;
 
 /// The password of the administrator in Redis, MariaDB and PostgreSQL.
 pub const PASSWORD: &str = "test-secret-8213";
+/// [`PASSWORD`] as PostgreSQL stores it, but with one round of hashing. Without optimisations, the usual 4,096 rounds
+/// can make a login exceed its time limit on a busy machine.
+const POSTGRES_VERIFIER: &str = "SCRAM-SHA-256$1:dGlja2V0bG9jayB0ZXN0cw==$\
+    dyFNOlaewpLo3jq1adQvDM/+aUGKUPTD12dYZwWza+Y=:fokIDFB1sl7iGOrU/f3TDXJvRHm4gWW61rl80ZJ6daM=";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseKind {
@@ -283,7 +287,7 @@ fn mariadb(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>>) 
 
 fn postgresql(folder: &Path, data: &Path, port: u16, tls: Option<Certificate<'_>>) -> Command {
     let password = folder.join("password");
-    fs::write(&password, PASSWORD).expect("written");
+    fs::write(&password, POSTGRES_VERIFIER).expect("written");
     let mut create = postgres("initdb");
     create.args([
         "--username=postgres",
