@@ -104,6 +104,8 @@ class Agent:
         wait_for(
             f"{name} {kind}",
             lambda: self.events(name, kind, "lost", "refused", "failed"),
+            # This includes the start of the agent, and has to outlast the client's own limit of 30 s.
+            timeout_seconds=60,
         )
         assert self.events(name, kind), (
             f"{self.client}: {name} has ended, and was not {kind}: {self.output[-8:]}"
