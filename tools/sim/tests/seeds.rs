@@ -45,3 +45,9 @@ fn a_failed_takeover_sends_clients_to_the_active_server() {
 fn a_success_after_the_backup_does_not_count() {
     assert!(run_seeds(&["2439"]));
 }
+
+/// The result of a write is lost while the operator restores the second of two partitions.
+#[test]
+fn an_interrupted_restore_is_begun_again() {
+    assert!(run_seeds(&["138796691"]));
+}

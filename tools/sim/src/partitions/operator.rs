@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ticketlock::service::IdSource;
-use ticketlock::store::journal::{Backup, Database};
+use ticketlock::store::journal::{Backup, Database, DriverError};
 use ticketlock_client::platform::Clock as _;
 use tokio::time::{sleep, timeout};
 
@@ -100,6 +100,20 @@ impl Operator {
         world.is_stopped.set(true);
         // The backups do not contain the latest locks, so their leases have to end.
         sleep(TTL + Duration::from_millis(100)).await;
+        while let Err(error) = self.restore_into_new_database(&backups).await {
+            // A fault can hide the result of a write. The restore reports that, and the operator begins again.
+            if !matches!(error.downcast_ref(), Some(DriverError::Unknown(_))) {
+                return Err(error);
+            }
+        }
+        world.jobs.forget_runs();
+        world.controls.forget_rounds_since(started_at);
+        world.is_stopped.set(false);
+        Ok(())
+    }
+
+    async fn restore_into_new_database(&self, backups: &[(&str, Vec<u8>)]) -> anyhow::Result<()> {
+        let world = &self.world;
         *world.tables.borrow_mut() = Tables::default();
         for partition in self.shuffled_partitions() {
             let (_, bytes) = backups
@@ -112,9 +126,6 @@ impl Operator {
                 .observer
                 .note(&format!("{partition} is restored above {}", backup.tokens_above));
         }
-        world.jobs.forget_runs();
-        world.controls.forget_rounds_since(started_at);
-        world.is_stopped.set(false);
         Ok(())
     }
 
