@@ -28,6 +28,6 @@ pub(super) fn explain_unknown(token: &str) -> &'static str {
         None if token.len() == 64 => "the token looks like a hash from the access file: tokens start with tl1_",
         Some(0) if token.len() < TOKEN_BYTES => "the token looks cut off: it must have 68 characters",
         Some(start) if start > 0 || token.len() > TOKEN_BYTES => "the token has other text before or after it",
-        _ => "the token is unknown or has expired",
+        _ => "the token is unknown or has expired (a new one can take 5 s to work)",
     }
 }

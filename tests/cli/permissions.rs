@@ -49,6 +49,14 @@ impl GuardedServer {
     }
 }
 
+/// Goal: whoever uses an invitation before the server has read it learns that waiting helps.
+#[test]
+fn an_unknown_token_may_be_new() {
+    let server = GuardedServer::start("admin.sock");
+    let refusal = server.check(Some("another"), "show jobs/a", 69);
+    assert!(refusal.contains("a new one can take 5 s to work"), "{refusal}");
+}
+
 /// Goal: the server's user reads all keys, without an access token or with one for other keys, but takes no lock.
 #[test]
 fn the_socket_allows_all_queries() {
