@@ -472,6 +472,7 @@ fn why_explains_a_wait_across_keys() {
         why.contains("the holders of b, c, a may wait for each other. This is a guess") && !why.contains("Stop one"),
         "{why}"
     );
+    assert!(why.contains("check their programs"), "{why}");
     for child in children
         .iter_mut()
         .map(|(child, _)| child)

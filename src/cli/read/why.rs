@@ -71,7 +71,7 @@ fn describe_cycle(explanation: &Explanation) -> String {
     if explanation.is_cycle_guessed {
         return format!(
             "the holders of {keys} may wait for each other. This is a guess: clients with the same owner can be independent, and other \
-             holders of permits can make room"
+             holders of permits can make room. If the same holders remain, check their programs for a deadlock"
         );
     }
     format!("deadlock: the holders of {keys} wait for each other, so none of them can continue. Stop one of them")
