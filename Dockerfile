@@ -40,7 +40,7 @@ COPY --from=build /image/ /
 USER 65532:65532
 # The server recognises this exact value, and does not let it override a database in its settings.
 ENV TICKETLOCK_STORE=file:/data
-# For the socket for operators, if the store is a database.
+# For the socket for operators, if the store is a database. The server also recognises the image by this exact value.
 ENV RUNTIME_DIRECTORY=/data
 VOLUME /data
 EXPOSE 8476 8477

@@ -70,6 +70,10 @@ pub fn main() -> ExitCode {
     if let Command::Lock(args) = &args.command {
         settings.warnings.extend(lock::mistakes::warnings(args, &words));
     }
+    if let Command::Serve(args) = &args.command {
+        let warnings = settings::image_addresses::warnings(args, &settings);
+        settings.warnings.extend(warnings);
+    }
     // The server reports warnings and problems itself, together with those of its files.
     if !matches!(args.command, Command::Serve(_)) {
         for warning in &settings.warnings {

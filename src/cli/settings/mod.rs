@@ -3,6 +3,7 @@
 
 mod environment;
 mod file;
+pub mod image_addresses;
 mod image_store;
 mod value;
 

@@ -18,6 +18,7 @@ import yaml
 from processes import BOUND_SECONDS, Child, binary, free_port
 from support.certificates import create_certificate
 from support.commands import run
+from support.containers import VARIABLES, address_warnings
 from support.etcd import ETCDCTL, running_etcd
 from support.postgres import ENVIRONMENT, create_postgres_data, running_postgres
 
@@ -125,8 +126,15 @@ class Pod:
         assert ".svc" not in f"{arguments} {self.env}", (
             f"the pod does not have this name in the cluster: {arguments} {self.env}"
         )
+        self.check_no_address_warnings(arguments)
         self.child = Child(binary("TICKETLOCK_BIN"), *arguments, env=self.env)
         return self.child
+
+    def check_no_address_warnings(self, arguments: list[str]) -> None:
+        """A real pod inherits the image's variables, which enable these warnings."""
+        env = dict(variable.split("=") for variable in VARIABLES) | self.env
+        done = run(binary("TICKETLOCK_BIN"), *arguments, "--check-config", env=env)
+        assert not address_warnings(done.stderr), done.stderr
 
     def execute(self, *arguments: str, status: int = 0) -> str:
         """Runs a command as `kubectl exec` does."""

@@ -5,7 +5,7 @@ import json
 import re
 from pathlib import Path
 
-from processes import binary
+from processes import Child, binary
 
 from support.commands import run
 from support.paths import ROOT
@@ -22,6 +22,18 @@ VARIABLES = instructions("ENV")
 (USER,) = instructions("USER")
 DEFAULT_ARGUMENTS = json.loads(*instructions("CMD"))
 PROGRAM, *HEALTH = json.loads(*instructions("HEALTHCHECK .* CMD"))
+
+
+def address_warnings(log: str) -> list[str]:
+    """Returns the start of each warning about the image's listen addresses."""
+    return re.findall(r"listening on loopback only|TICKETLOCK_\w+ is ignored", log)
+
+
+def final_log(server: Child) -> str:
+    """Stops a server and returns its log, whose lines can arrive after `listening`."""
+    assert server.stop() == 0, server.seen
+    server.expect("stopped")
+    return "\n".join(server.seen)
 
 
 def install_program(root: Path) -> None:
@@ -55,6 +67,9 @@ class Image:
         (self.root / "dev/null").touch()
         (self.root / "etc/passwd").write_text(f"ticketlock:x:{USER}::/nonexistent:\n")
         self.hosts = self.root / "etc/hosts"
+        self.set_hosts(hosts)
+
+    def set_hosts(self, hosts: list[str]) -> None:
         self.hosts.write_text(f"127.0.0.1 localhost {' '.join(hosts)}\n")
 
     def command(self, volume: str, **variables: str) -> list[str]:
