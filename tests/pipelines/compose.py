@@ -1,8 +1,11 @@
 """Docker Compose accepts our files, and can start the demo without its load. Reading them needs no engine."""
 
 import json
+import tempfile
 import unittest
+from pathlib import Path
 
+from manual.examples import blocks
 from support.commands import run
 from support.paths import ROOT
 
@@ -24,3 +27,9 @@ class ComposeTest(unittest.TestCase):
 
     def test_the_cluster_example_is_valid(self) -> None:
         self.assertIn("ticketlock2", services("examples/cluster"))
+
+    def test_the_example_of_the_docker_guide_is_valid(self) -> None:
+        (example,) = blocks("docs/start/docker.md", "yaml")
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        Path(folder, "compose.yaml").write_text(example)
+        self.assertEqual(services(folder, "worker"), {"locks", "worker"})

@@ -1,6 +1,7 @@
 """The commands of the demo and of the guide for Docker work. They run without an engine, and without Grafana."""
 
 import argparse
+import json
 import shlex
 import tempfile
 import time
@@ -15,8 +16,11 @@ from support.commands import run
 from support.containers import (
     DEFAULT_ARGUMENTS,
     HEALTH,
+    PROGRAM,
     Image,
+    address_warnings,
     enter_new_network,
+    final_log,
     with_mounts,
 )
 from support.paths import ROOT
@@ -24,6 +28,7 @@ from support.pauses import wait_for
 
 from operations.screen import Screen
 
+GUIDE = "docs/start/docker.md"
 GRAFANA = ROOT / "grafana"
 SERVICES = yaml.safe_load((GRAFANA / "docker-compose.yml").read_text())["services"]
 LOAD = ["busy", "calm", "job"]
@@ -132,6 +137,8 @@ def parse_docker_run(words: list[str]) -> argparse.Namespace:
         parser.add_argument(flag, action="store_true")
     for option in "--name", "--restart", "-p", "--cap-drop":
         parser.add_argument(option)
+    parser.add_argument("-e", "--env", action="append", default=[])
+    parser.add_argument("--add-host", action="append", default=[])
     parser.add_argument("image", choices=["ticketlock"])
     parser.add_argument("arguments", nargs=argparse.REMAINDER)
     return parser.parse_args(words)
@@ -141,12 +148,17 @@ class GuideTest(unittest.TestCase):
     def setUp(self) -> None:
         enter_new_network()
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.image = Image(folder, ["locks.example.com"])
+        self.image = Image(folder / "server", [])
+        self.client_image = Image(folder / "client", ["locks", "locks.example.com"])
 
     def docker_run(self, options: argparse.Namespace) -> None:
         volume, target = options.volume.split(":")
         self.assertEqual(target, "/data")
-        container = self.image.command(volume)
+        hosts = dict(entry.split(":") for entry in options.add_host)
+        self.assertLessEqual(set(hosts.values()), {"127.0.0.1"})
+        self.image.set_hosts(list(hosts))
+        variables = dict(entry.split("=") for entry in options.env)
+        container = self.image.command(volume, **variables)
         if not options.detach:
             run(*container, *options.arguments)
             return
@@ -166,7 +178,7 @@ class GuideTest(unittest.TestCase):
             case ["docker", "exec", "locks", "ticketlock", *arguments]:
                 return run(*self.container, *arguments, merge_stderr=True).stdout
             case ["docker", "stop", "locks"]:
-                self.assertEqual(self.server.stop(), 0)
+                self.assertEqual(address_warnings(final_log(self.server)), [])
             case _:
                 self.assertRegex(command, "^docker (build|rm) ")
         return ""
@@ -174,7 +186,7 @@ class GuideTest(unittest.TestCase):
     def follow(self, heading: str) -> str:
         """Runs the commands of a section, and returns the last output that the guide shows."""
         output = ""
-        for block in blocks("docs/start/docker.md", "(?:sh|console)", heading):
+        for block in blocks(GUIDE, "(?:sh|console)", heading):
             if block.startswith("$"):
                 for command, shown in shown_commands(block):
                     output = self.type(command)
@@ -186,12 +198,60 @@ class GuideTest(unittest.TestCase):
 
     def test_a_lock_survives_the_secure_setup_and_an_update(self) -> None:
         self.follow("Start a server")
-        stranger = self.image.command("client")
+        stranger = self.client_image.command("client")
         token = run(*stranger, "lock", "jobs/a", "--detach", "--ttl=10m").stdout.strip()
 
         invitation = self.follow("Enable TLS and remote access").split()[-1]
         self.follow("Upgrade the container")
 
-        invited = self.image.command("client", TICKETLOCK_INVITATION=invitation)
+        invited = self.client_image.command("client", TICKETLOCK_INVITATION=invitation)
         self.assertIn(token, run(*invited, "show", "jobs/a").stdout)
         self.assertNotEqual(run(*stranger, "ls", status=None).returncode, 0)
+
+    def test_operator_commands_work_after_both_tls_commands(self) -> None:
+        self.follow("Start a server")
+        cli = "docker exec locks ticketlock"
+        for key in "jobs/a", "jobs/b":
+            self.type(f"{cli} lock {key} --detach --ttl 10m")
+
+        for key, heading in [
+            ("jobs/a", "Enable TLS and remote access"),
+            ("jobs/b", "Upgrade the container"),
+        ]:
+            self.follow(heading)
+            self.assertIn("SERVING https://", self.type(f"{cli} health"))
+            self.assertIn(key, self.type(f"{cli} ls"))
+            self.type(f"{cli} revoke {key} --within 1s --reason test")
+            self.type(f"{cli} freeze {key} --for 1m --reason test")
+        self.type(f"{cli} backup --socket-dir /data /data/setup/locks.backup")
+        self.type("docker stop locks")
+
+    def test_compose_workers_take_turns_and_release_the_lock_when_stopped(self) -> None:
+        services = yaml.safe_load(*blocks(GUIDE, "yaml"))["services"]
+        server, worker = services["locks"], services["worker"]
+        self.assertEqual(server.keys(), {"image", "volumes"})
+        self.type(f"docker run -d -v {server['volumes'][0]} {server['image']}")
+
+        (dockerfile,) = blocks(GUIDE, "dockerfile")
+        self.assertIn(f"COPY --from=ticketlock {PROGRAM} ", dockerfile)
+        _, subcommand = json.loads(dockerfile.partition("ENTRYPOINT")[2])
+        key, separator, _script = shlex.split(worker["command"])
+        container = self.client_image.command("worker", **worker["environment"])
+        # The image has no shell, so a command that blocks stands in for the script.
+        run(*container, "lock", "gate", "--detach", "--ttl=10m")
+        command = [*container, subcommand, key, separator, PROGRAM, "wait", "gate"]
+
+        def holders_and_waiters() -> tuple[int, int]:
+            state = json.loads(run(*container, "show", key, "-o", "json").stdout)
+            return len(state["holders"]), len(state["waiters"])
+
+        first = self.enterContext(Child(*command))
+        wait_for("a holder", lambda: holders_and_waiters() == (1, 0))
+        second = self.enterContext(Child(*command))
+        wait_for("a waiter", lambda: holders_and_waiters() == (1, 1))
+
+        first.stop()
+        self.assertEqual(holders_and_waiters(), (1, 0))
+        second.stop()
+        self.assertEqual(holders_and_waiters(), (0, 0))
+        self.type("docker stop locks")
