@@ -6,8 +6,6 @@ x-ticketlock: &ticketlock
   build: ../..
   # A server ends if it cannot reach etcd when it starts.
   restart: unless-stopped
-  # The check of the image asks for the active server, whose address only works outside of the containers.
-  healthcheck: { disable: true }
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
