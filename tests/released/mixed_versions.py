@@ -260,11 +260,11 @@ class MixedWith05Test(MixedVersionsTest):
     version = "0.5"
 
 
-class PreviousReleaseTest(MixedVersionsTest):
+class MixedWith06Test(MixedVersionsTest):
     version = "0.6"
 
 
-class LatestReleaseTest(MixedVersionsTest):
+class PreviousReleaseTest(MixedVersionsTest):
     version = "0.7"
 
     def test_clients_of_both_versions_lock_several_keys(self) -> None:
@@ -281,6 +281,10 @@ class LatestReleaseTest(MixedVersionsTest):
             subprocess.run(
                 command.split(), cwd=ROOT, env=os.environ | variables, check=True
             )
+
+
+class LatestReleaseTest(PreviousReleaseTest):
+    version = "0.8"
 
 
 class EarlyReleasesTest(unittest.TestCase):
