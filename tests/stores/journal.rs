@@ -2,6 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "tests")]
 
+mod commit_delay;
 mod rollbacks;
 
 use std::collections::VecDeque;
@@ -46,6 +47,8 @@ struct JournalState {
     read_time: Duration,
     /// The time for writing one byte.
     byte_time: Duration,
+    /// The time that every append takes, regardless of its size.
+    sync_time: Duration,
     /// Reads of the newest entry return the one with this index instead.
     outdated: Option<usize>,
 }
@@ -134,7 +137,8 @@ impl JournalDriver for TestJournal {
         if matches!(fault, Some(AppendFault::Hanging)) {
             std::future::pending::<()>().await;
         }
-        let write_time = self.state().byte_time * u32::try_from(entry.len()).expect("a small entry");
+        let transfer_time = self.state().byte_time * u32::try_from(entry.len()).expect("a small entry");
+        let write_time = transfer_time + self.state().sync_time;
         if !write_time.is_zero() {
             sleep(write_time).await;
         }

@@ -100,6 +100,8 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct InboxState {
     requests: Vec<WriterRequest>,
+    /// The number of requests at which the writer wants to be woken. Waking it resets this to zero.
+    wake_at: usize,
     is_closed: bool,
 }
 
@@ -140,8 +142,8 @@ impl Inbox {
         }
         self.backlog.fetch_add(request.bytes(), Ordering::Relaxed);
         state.requests.push(request);
-        // The writer only waits if there are no requests.
-        if state.requests.len() == 1 {
+        if state.requests.len() == state.wake_at {
+            state.wake_at = 0;
             drop(state);
             self.added.notify_one();
         }
@@ -167,21 +169,30 @@ impl Inbox {
     /// Waits for requests until `deadline`, and moves all of them into `requests`, which is empty. Returns false if the
     /// store is closed.
     pub(super) async fn take(&self, requests: &mut Vec<WriterRequest>, clock: &Clock, deadline: Time) -> bool {
+        self.wait_for(1, clock, deadline).await;
+        let mut state = self.state.lock();
+        std::mem::swap(&mut state.requests, requests);
+        !requests.is_empty() || !state.is_closed
+    }
+
+    /// Waits until `count` requests are queued, the store is closed, or `deadline` has passed.
+    pub(super) async fn wait_for(&self, count: usize, clock: &Clock, deadline: Time) {
         loop {
             {
                 let mut state = self.state.lock();
-                if !state.requests.is_empty() {
-                    std::mem::swap(&mut state.requests, requests);
-                    return true;
+                if state.requests.len() >= count || state.is_closed {
+                    return;
                 }
-                if state.is_closed {
-                    return false;
-                }
+                state.wake_at = count;
             }
             if !clock.run_until(deadline, self.added.notified()).await {
-                return true;
+                return;
             }
         }
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.state.lock().requests.len()
     }
 
     /// Changes the role, and notifies the service only if it differs.

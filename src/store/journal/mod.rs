@@ -5,6 +5,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `writer` | batching the changes of all shards into entries, which a [`JournalDriver`] persists |
+//! | `commit_delay` | deciding when to wait for a larger batch |
 //! | `live` | tracking which entries are still needed |
 //! | `entry`, `messages` | the entry format |
 //! | `encode`, `record_format` | encoding and decoding |
@@ -16,6 +17,7 @@
 
 mod backup;
 mod capacity;
+mod commit_delay;
 mod counters;
 mod database;
 mod driver;

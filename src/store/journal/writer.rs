@@ -10,6 +10,7 @@ use std::time::Duration;
 use ticketlock_core::types::Time;
 
 use super::capacity::Capacity;
+use super::commit_delay::CommitDelay;
 use super::driver::{DriverError, JournalDriver};
 use super::entry::{BackupOrigin, EntryHeader, EntryId, WriterState};
 use super::inbox::{HistoryReply, Inbox, WriterRequest};
@@ -95,6 +96,13 @@ impl PendingReply {
     }
 }
 
+/// The outcome of a durable write, from which the writer predicts the next batch.
+struct SyncedWrite {
+    took: Duration,
+    /// The commits that it acknowledged, plus the requests that were queued behind it.
+    concurrency: usize,
+}
+
 pub(super) struct JournalWriter<D> {
     pub(super) driver: Arc<D>,
     pub(super) inbox: Arc<Inbox>,
@@ -124,6 +132,7 @@ pub(super) struct JournalWriter<D> {
     /// The time at which the last entry was confirmed.
     confirmed_at: Time,
     capacity: Capacity,
+    commit_delay: CommitDelay,
     /// The size of the entries since old ones were last deleted.
     untrimmed_bytes: usize,
     /// True if the current entry has to be synced before it is confirmed.
@@ -165,6 +174,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             resumable: None,
             confirmed_at: Time::default(),
             capacity: Capacity::new(),
+            commit_delay: CommitDelay::default(),
             untrimmed_bytes: 0,
             needs_sync: true,
             is_synced: true,
@@ -252,17 +262,38 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.inbox.finish(requests.iter().map(WriterRequest::bytes).sum());
                     return stop;
                 }
-                Ok(()) if !is_open => {
+                Ok(_) if !is_open => {
                     self.driver.finish();
                     return Stop::Closed;
                 }
-                Ok(()) => {}
+                Ok(Some(write)) if requests.is_empty() => self.wait_for_batch(write).await,
+                Ok(_) => {}
             }
         }
     }
 
-    /// Writes one entry for all requests, and replies to them when it is confirmed.
-    async fn write_entry(&mut self, requests: &mut Vec<WriterRequest>, is_shutdown: bool) -> Result<(), Stop> {
+    /// Gives the clients that were just answered a chance to join the next entry.
+    async fn wait_for_batch(&mut self, previous: SyncedWrite) {
+        let started = self.clock.now();
+        let Some(timeout) = self.commit_delay.timeout(previous.concurrency, previous.took, started) else {
+            return;
+        };
+        let deadline = started.after(timeout);
+        self.inbox.wait_for(previous.concurrency, &self.clock, deadline).await;
+
+        let now = self.clock.now();
+        if now >= deadline {
+            self.commit_delay.back_off(now.since(started), now);
+        }
+    }
+
+    /// Writes one entry for all requests, and replies to them when it is confirmed. Returns `None` if there was nothing
+    /// to write, or if the entry was acknowledged without an fsync.
+    async fn write_entry(
+        &mut self,
+        requests: &mut Vec<WriterRequest>,
+        is_shutdown: bool,
+    ) -> Result<Option<SyncedWrite>, Stop> {
         // Order: everything before this entry is durable, so the history contains nothing that may still fail.
         self.answer_history_queries(requests);
 
@@ -289,7 +320,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
         if replies.is_empty() && !self.needs_sync {
             self.live.cancel_entry();
-            return Ok(());
+            return Ok(None);
         }
 
         self.live.compact(&mut self.changes);
@@ -314,12 +345,15 @@ impl<D: JournalDriver> JournalWriter<D> {
         }
         self.update_capacity(bytes, took);
 
+        // Order: count before replying, so that no client is counted twice.
+        let commits = replies.iter().filter(|reply| matches!(reply, PendingReply::Commit(_)));
+        let concurrency = commits.count() + self.inbox.queued();
         self.send_replies(replies);
         self.trim_if_due(earlier_low, id).await;
         if self.driver.is_shared() && took >= SILENCE_MAX / 2 {
             self.clock.sleep(FOLLOW_UP_DELAY).await;
         }
-        Ok(())
+        Ok(self.is_synced.then_some(SyncedWrite { took, concurrency }))
     }
 
     /// Returns the duration of a write that has just succeeded or failed, and records it for the slow-commit warning.
