@@ -25,7 +25,7 @@ const (
 	addressTimeout = 400 * time.Millisecond
 	// The time in which an optional proxy has to open its tunnel, unless the direct way has failed.
 	tunnelTimeout = time.Second
-	userAgent     = "ticketlock-go/0.8.0"
+	userAgent     = "ticketlock-go/0.9.0"
 	// Without a fixed window, gRPC measures the connection with a ping after almost every response.
 	windowBytes = 4 << 20
 )

@@ -10,7 +10,7 @@ import { createContext } from "./contexts.js";
 import { fallbackEndpoint } from "./fallback.js";
 
 /** A test compares the version with that in package.json, which a bundle lacks. */
-export const USER_AGENT = "ticketlock-typescript/0.8.0";
+export const USER_AGENT = "ticketlock-typescript/0.9.0";
 
 /** The certificate authorities of Debian and Alpine, Red Hat, SUSE, and macOS. */
 const SYSTEM_FILES = [

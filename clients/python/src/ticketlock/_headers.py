@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 
 # The version is that of pyproject.toml. Bundled programs lack the package's metadata.
-USER_AGENT = "ticketlock-python/0.8.0"
+USER_AGENT = "ticketlock-python/0.9.0"
 # The names that gRPC allows.
 _NAME = re.compile(r"[0-9A-Za-z_.-]+")
 # gRPC sets these itself, or HTTP/2 forbids them.

@@ -8,7 +8,7 @@ import java.util.stream.Stream;
 /** The checked settings of a client. After the constructor, only its loop uses the methods. */
 final class Settings {
   static final System.Logger LOG = System.getLogger("io.ticketlock");
-  static final String USER_AGENT = "ticketlock-java/0.8.0";
+  static final String USER_AGENT = "ticketlock-java/0.9.0";
 
   final List<Endpoint> endpoints;
   final Proxies proxies = new Proxies(System.getenv());
