@@ -28,7 +28,7 @@ Later.
   two lines.
 - See [this](#110) and [that](https://example.com/page).
 
-### When you update
+### Upgrade notes
 
 ```sh
 first
@@ -43,7 +43,7 @@ NOTES = """
 - A [leader](https://github.com/Some/Locks/blob/v1.2.3/docs/README.md#guides), on two lines.
 - See [this](https://github.com/Some/Locks/blob/v1.2.3/CHANGELOG.md#110) and [that](https://example.com/page).
 
-### When you update
+### Upgrade notes
 
 ```sh
 first
@@ -195,7 +195,7 @@ class PublishTest(RepositoryTest):
         self.assertEqual(push, f"docker push {image}")
         self.assertIn("create v1.2.3 --repo https://git.example.com/Some/Locks", create)
         self.assertRegex(create, rf"/SHA256SUMS .*/a-1\.2\.3\.jar .*/{ARCHIVE}$")
-        self.assertIn("### When you update", self.read("gh.input"))
+        self.assertIn("### Upgrade notes", self.read("gh.input"))
 
     def test_an_image_without_a_lock_or_with_another_program_gets_no_name(self) -> None:
         step = ["scripts/publish.py", "image"]
