@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, Cmd};
+use redis::io::tcp::TcpSettings;
+use redis::{AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo as _};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
@@ -164,7 +165,10 @@ pub async fn run_cycles(
     connections: usize,
     duration: Duration,
 ) -> anyhow::Result<Cycles> {
-    let client = Client::open(format!("redis://{address}/"))?;
+    // Ticketlock and etcd clients disable Nagle's algorithm. With it, pipelined commands would wait an extra round trip.
+    let tcp = TcpSettings::default().set_nodelay(true);
+    let server = format!("redis://{address}/").into_connection_info()?;
+    let client = Client::open(server.set_tcp_settings(tcp))?;
     // With the default timeout, one slow fsync would abort the benchmark.
     let config = AsyncConnectionConfig::new().set_response_timeout(Some(RESPONSE_TIMEOUT));
     let mut shared = Vec::new();
