@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ticketlock_core::types::Time;
 
-/// Smaller batches never wait, so a single client or a handoff on a lightly loaded server is not delayed.
+/// Smaller batches never wait, so sequential single-key requests on a lightly loaded server are not delayed.
 const REQUESTS_MIN: usize = 8;
 /// The timeout as a multiple of the previous write's duration. The faster the store, the less a larger batch saves.
 const TIMEOUT_FACTOR: u32 = 5;
