@@ -280,7 +280,7 @@ endif
 bench:
 	scripts/prepare.sh bench
 	scripts/bench.sh
-	$(ISOLATED) scripts/compare.sh --plot tools/benches/performance.svg
+	$(ISOLATED) scripts/compare.sh --plot "$(TARGET)"/performance.svg
 	$(MAKE) bench-waiting ARGUMENTS='--plot docs/waiting.svg'
 
 bench-throughput:
