@@ -1,6 +1,5 @@
 """With the GitHub Action, versions deploy in order and never at once, and a green run has deployed or names the newer one."""
 
-import contextlib
 import os
 import re
 import signal
@@ -19,6 +18,7 @@ from github_runs import (
     GithubModelRun,
     workflow_with,
 )
+from gitlab_runner import read
 from project import KEY, Run, output_of
 from support.paths import ROOT, TARGET
 from support.pauses import wait_for
@@ -165,10 +165,8 @@ class ModelTest(cases.SignalCases):
     def test_a_killed_keeper_is_red(self) -> None:
         run = self.start_and_hold("v1")
         for pid in run.leftovers():
-            # The job polls with `sleep`, which can exit after it was listed.
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                if "keeper.js" in Path(f"/proc/{pid}/cmdline").read_text():
-                    os.kill(pid, signal.SIGKILL)
+            if "keeper.js" in read(pid, "cmdline"):
+                os.kill(pid, signal.SIGKILL)
         self.clear_switch("hold-v1")
         self.check_red(run, "::error.*the lock was lost")
 
