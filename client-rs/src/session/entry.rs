@@ -368,9 +368,11 @@ impl<C: LockObserver> LockEntry<C> {
     /// Reports the grant to the caller as soon as the lease is guaranteed. Before that, the guard would not count as
     /// held.
     pub(super) fn report_grant_if_held(&mut self, now: Duration, callers: &mut Vec<Waker>) {
-        // The server withdraws a brief grant soon, and a caller that has its guard could not queue again.
-        let may_be_brief = self.options.accepts_brief_grant() && self.hold().is_some_and(|hold| !hold.is_acked);
-        if self.status.promised_until > Some(now) && !may_be_brief {
+        // The server can withdraw an unacknowledged grant. It does so quickly for a brief grant, whose caller could not
+        // requeue once it has a guard. For a job, it records a miss, so the job must not have started.
+        let needs_ack = self.options.accepts_brief_grant() || self.options.is_job();
+        let awaits_ack = needs_ack && self.hold().is_some_and(|hold| !hold.is_acked);
+        if self.status.promised_until > Some(now) && !awaits_ack {
             self.report_grant(callers);
         }
     }

@@ -231,6 +231,40 @@ fn a_heartbeat_can_renew_a_lease_for_less_time() {
     );
 }
 
+/// If the server withdraws a grant, it records that the job never ran, so the job must not start before the
+/// acknowledgment has arrived.
+#[test]
+fn a_queued_job_gets_its_guard_only_after_the_server_has_the_acknowledgment() {
+    for (record_run, once, sequence) in [
+        (true, None, None),
+        (false, Some("monday"), None),
+        (false, None, Some(1)),
+    ] {
+        let client = TestSession::with_options(LockOptions {
+            record_run,
+            once: once.map(str::to_owned),
+            sequence,
+            ..lock_options()
+        });
+        client.connect(0);
+        let request = client.send_message(1);
+        client.receive_event(request, Event::Queued(v1::Queued::default()));
+        client.receive_grant(request);
+        assert!(client.status.grant().now_or_never().is_none());
+
+        let renewal = client.session.update(|state| {
+            state.acknowledge();
+            state.pending_calls.keys().copied().max().expect("a renewal")
+        });
+        let renewed = v1::RenewResult {
+            status: v1::RenewStatus::Renewed.into(),
+            ttl: Some(convert::duration_to_wire(TTL)),
+        };
+        client.receive_event_of(renewal, client.send_message(1), Event::Renew(renewed));
+        assert!(matches!(client.status.grant().now_or_never(), Some(Ok(_))));
+    }
+}
+
 #[test]
 fn a_lock_is_lost_if_the_store_changes() {
     let client = TestSession::new();
