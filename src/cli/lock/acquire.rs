@@ -131,12 +131,13 @@ async fn acquire_with_retries(
             Ok(guard) => match confirm(&guard, wait).await? {
                 None => return Ok(guard),
                 Some(_) if args.depends_on_arrival() => return Err(not_acknowledged()),
-                Some(reason) => print_message(&format!(
-                    "{}: the lock was lost before it was used: {reason}. Waiting again",
-                    printable(&args.key)
-                )),
+                Some(reason) => report_requeue(args, &reason),
             },
-            Err(error) if has_lost_its_place(&error) && !args.depends_on_arrival() => {}
+            Err(error) if has_lost_its_place(&error) && !args.depends_on_arrival() => {
+                if error.reason() == "NOT_ACKED" && !args.quiet {
+                    report_requeue(args, &LostReason::NotAcked);
+                }
+            }
             Err(error) if may_retry && error.is_unavailable() && error.reason() != "STORE_FULL" => {
                 // Order: the failed attempt may be in the queue. If the next one arrived before its cancellation, it
                 // would replace it, and the history would show this job as skipped.
@@ -155,6 +156,14 @@ async fn acquire_with_retries(
             }
         }
     }
+}
+
+/// Tells the user that the lock was lost before the command started, and that the request is queued again.
+fn report_requeue(args: &LockArgs, reason: &LostReason) {
+    print_message(&format!(
+        "{}: the lock was lost before it was used: {reason}. Waiting again",
+        printable(&args.key)
+    ));
 }
 
 /// Warns if the key has a pool, and the user has probably forgotten `--permits`.
