@@ -52,10 +52,12 @@ def output_of(*command: str | Path, **options: Any) -> str:
 def processes_with(variable: str, value: str) -> list[int]:
     """Returns the processes that have inherited a variable."""
     pids = []
-    for file in Path("/proc").glob("[0-9]*/environ"):
+    # glob() would stat each file, and raise if its process has just exited.
+    for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError):
-            if f"{variable}={value}".encode() in file.read_bytes().split(b"\0"):
-                pids.append(int(file.parent.name))
+            environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+            if f"{variable}={value}".encode() in environment:
+                pids.append(int(pid))
     return pids
 
 
