@@ -376,6 +376,8 @@ tests:
         values: "0x20 1x60"
       - series: 'ticketlock_warning{job="ticketlock", instance="reload_failed", kind="reload_failed"}'
         values: "0x20 1x60"
+      - series: 'ticketlock_warning{job="ticketlock", instance="maintenance_failed", kind="maintenance_failed"}'
+        values: "0x20 1x60"
       - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="slow_commits"}'
         values: "0x54 1x5 0x20"
       - series: 'ticketlock_warning{job="ticketlock", instance="short", kind="cannot_take_over"}'
@@ -394,6 +396,7 @@ tests:
           - {labels: '{alertname="TicketlockCertificateExpiring", instance="certificate_expiring"}', value: 1}
           - {labels: '{alertname="TicketlockCertificateExpired", instance="certificate_expired"}', value: 1}
           - {labels: '{alertname="TicketlockReloadFailed", instance="reload_failed"}', value: 1}
+          - {labels: '{alertname="TicketlockMaintenanceFailed", instance="maintenance_failed"}', value: 1}
           - {labels: '{alertname="TicketlockGrantsPaused", instance="paused"}', value: 1}
   - name: only a lasting share of many timeouts raises an alert
     interval: 1m

@@ -171,19 +171,23 @@ async fn metrics(State(state): State<HttpState>) -> impl IntoResponse {
 }
 
 /// Returns `ready`, or the reasons why the server is not ready, one per line. Then come the partition if there is one,
-/// and the store with its durability.
+/// the store with its durability, and the failing background tasks, which do not affect the status.
 async fn readiness(State(state): State<HttpState>) -> impl IntoResponse {
     let store = state.service.store();
     let partition = store
         .partition()
         .map(|partition| format!("partition {}\n", partition.name()));
     let partition = partition.unwrap_or_default();
-    let store = format!("{partition}store {}: {}\n", store.name(), store.durability());
+    let mut details = format!("{partition}store {}: {}\n", store.name(), store.durability());
+    for warning in state.service.maintenance_warnings() {
+        let reason = warning.reason.unwrap_or_default();
+        details += &format!("warning: {} Cause: {reason}\n", warning.message);
+    }
     match state.service.ready() {
-        Ok(()) => (StatusCode::OK, format!("ready\n{store}")),
+        Ok(()) => (StatusCode::OK, format!("ready\n{details}")),
         Err(reasons) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("not ready\n{}\n{store}", reasons.join("\n")),
+            format!("not ready\n{}\n{details}", reasons.join("\n")),
         ),
     }
 }

@@ -32,6 +32,7 @@ use crate::config::{AdminAccess, ServerConfig, ServerOptions};
 use crate::http_api;
 use crate::monitoring::HttpServer;
 use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
+use crate::store::maintenance::MaintenanceTask;
 use crate::store::{BoxFuture, Store};
 use crate::sync::watch;
 use crate::telemetry::Telemetry;
@@ -240,7 +241,8 @@ impl Server {
             is_for_admins: true,
             ..network_operators.clone()
         };
-        let admin = AdminServiceServer::from_arc(admin_api).max_decoding_message_size(config.limits.request_bytes_max);
+        let admin = AdminServiceServer::from_arc(Arc::clone(&admin_api))
+            .max_decoding_message_size(config.limits.request_bytes_max);
         let admin_socket = self.open_admin_socket(&*listener);
         let locks = self.lock_calls(admin_socket.as_ref());
         let mut routes = self.routes(&health, locks.clone(), self.operator_routes(network_operators))?;
@@ -274,7 +276,8 @@ impl Server {
             Some(listener) => Some(self.start_monitoring(listener, api_port)?),
             None => None,
         };
-        let mut background_tasks = std::pin::pin!(self.run_background_tasks(&health, &connections));
+        let mut background_tasks =
+            std::pin::pin!(self.run_background_tasks(&health, &connections, &admin_api.audit_log));
         tokio::select! {
             biased;
             () = &mut shutdown => {}
@@ -411,7 +414,7 @@ impl Server {
     }
 
     /// Updates the health service and the statistics, closes silent connections, and reloads changed files. Never ends.
-    async fn run_background_tasks(&self, health: &HealthApi, connections: &Connections) {
+    async fn run_background_tasks(&self, health: &HealthApi, connections: &Connections, audit_log: &AuditLog) {
         let clock = self.service.clock();
         let health_checks = async {
             loop {
@@ -449,13 +452,13 @@ impl Server {
             reload_certificate,
             reload_access,
             report_access,
-            self.follow_warnings(),
+            self.follow_warnings(audit_log),
             self.maintain_statistics()
         );
     }
 
-    /// Tells the service about reloaded files, and logs the changes of its warnings. Never ends.
-    async fn follow_warnings(&self) {
+    /// Tells the service about reloaded files and the audit log, and logs the changes of its warnings. Never ends.
+    async fn follow_warnings(&self, audit_log: &AuditLog) {
         let mut log = WarningLog::default();
         loop {
             let expiry = self.tls.as_deref().and_then(Tls::expiry);
@@ -464,6 +467,8 @@ impl Server {
             self.service.set_reload_problem("certificate", problem);
             let problem = self.access.as_deref().and_then(Access::reload_problem);
             self.service.set_reload_problem("access file", problem);
+            let maintenance = self.service.maintenance();
+            maintenance.record(MaintenanceTask::AuditLog, audit_log.check());
 
             log.update(&self.service);
             self.service.clock().sleep(HEALTH_INTERVAL).await;

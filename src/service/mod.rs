@@ -420,7 +420,7 @@ impl Service {
             reasons.push(ApiError::StoreFull.to_string());
         }
         if let Some(Role::Standby { active_address }) = self.role() {
-            let mut reasons = vec![ApiError::NotActive(active_address).to_string()];
+            let mut reasons = vec![ApiError::not_active(active_address).to_string()];
             if let Some(problem) = self.store().problem() {
                 reasons.push(problem);
             }
@@ -447,7 +447,7 @@ impl Service {
             Role::Standby { active_address } => Some(active_address),
             Role::Active => {
                 let mut problems = self.shards.iter().filter_map(|shard| shard.problem());
-                let is_taking_over = problems.any(|problem| matches!(problem, ApiError::NotActive(_)));
+                let is_taking_over = problems.any(|problem| matches!(problem, ApiError::NotActive { .. }));
                 is_taking_over.then(|| "".into())
             }
         }
@@ -465,7 +465,7 @@ impl Service {
     pub(crate) fn require_active(&self) -> Result<(), ApiError> {
         match self.role() {
             _ if self.is_draining() => Err(ApiError::Draining),
-            Some(Role::Standby { active_address }) => Err(ApiError::NotActive(active_address)),
+            Some(Role::Standby { active_address }) => Err(self.shards.context.standby_error(active_address)),
             _ => Ok(()),
         }
     }

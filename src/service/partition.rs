@@ -12,6 +12,7 @@ use ticketlock_core::record::Extra;
 use super::Service;
 use crate::status::ApiError;
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
+use crate::store::maintenance::MaintenanceTask;
 
 /// The interval at which the active server reads the assignment.
 pub(super) const READ_INTERVAL: Duration = Duration::from_millis(400);
@@ -31,25 +32,24 @@ impl Service {
         let mut handled: Option<Arc<AssignmentVersion>> = None;
         // The latest version for which the shards were searched for the keys of other partitions.
         let mut searched: Option<Arc<AssignmentVersion>> = None;
-        let mut has_warned = false;
         while !self.shards.context.is_closed() {
             let is_active = self.require_active().is_ok();
-            if is_active {
-                match self.hand_over_unused(partition).await {
-                    Ok(()) => has_warned = false,
-                    Err(error) => {
-                        let is_lasting = matches!(
-                            error.downcast_ref(),
-                            Some(DriverError::Failed(_) | DriverError::Damaged(_))
-                        );
-                        if is_lasting && !has_warned {
-                            tracing::warn!(%error, "the assignment of the partitions cannot be read");
-                        } else {
-                            tracing::debug!(%error, "the assignment of the partitions is read again later");
-                        }
-                        has_warned = is_lasting;
-                    }
+            let result = if is_active {
+                self.hand_over_unused(partition).await
+            } else {
+                Ok(())
+            };
+            let task = MaintenanceTask::PartitionAssignment;
+            match result {
+                Err(error)
+                    if matches!(
+                        error.downcast_ref(),
+                        Some(DriverError::Failed(_) | DriverError::Damaged(_))
+                    ) =>
+                {
+                    self.maintenance().record_permanent_failure(task, error);
                 }
+                result => self.maintenance().record(task, result),
             }
 
             let known = Arc::clone(&partition.known());
@@ -86,23 +86,14 @@ impl Service {
         let Some(partition) = self.store().partition() else {
             return;
         };
-        let mut failures = 0_u32;
         while !self.shards.context.is_closed() {
-            match self.copy_runs(partition).await {
-                Ok(()) => failures = 0,
-                Err(error) => {
-                    failures += 1;
-                    // A few failures are normal, and a lasting one must not fill the log.
-                    if failures % 100 == 10 {
-                        tracing::warn!(%error, "the runs of a moved prefix cannot be copied, so its jobs with once or sequence wait");
-                    }
-                }
-            }
-            let pause = if failures == 0 {
+            let result = self.copy_runs(partition).await;
+            let pause = if result.is_ok() {
                 READ_INTERVAL / 4
             } else {
                 READ_INTERVAL
             };
+            self.maintenance().record(MaintenanceTask::JobRecordTransfer, result);
             self.clock().sleep(pause).await;
         }
     }

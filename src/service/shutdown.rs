@@ -44,7 +44,7 @@ pub(super) async fn shutdown(shards: &Shards, sessions: &Sessions, timeout: Dura
     for shard in shards.iter() {
         shard.stop_streams();
     }
-    sessions.for_each(|queue| queue.stop(ApiError::Draining));
+    sessions.for_each(|queue| queue.stop(ApiError::Draining.with_unknown_outcome()));
 
     let committed = async {
         for shard in shards.iter() {

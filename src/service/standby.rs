@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::shard::Shards;
 use super::streams::Sessions;
-use crate::status::ApiError;
 use crate::store::Role;
 use crate::sync::watch;
 
@@ -28,11 +27,11 @@ pub(super) async fn follow_role(shards: Arc<Shards>, sessions: Arc<Sessions>, mu
             }
             Role::Standby { active_address } => {
                 *shards.context.active_since.lock() = None;
-                let error = ApiError::NotActive(active_address);
+                let error = shards.context.standby_error(active_address);
                 for shard in shards.iter() {
                     shard.suspend(&error);
                 }
-                sessions.for_each(|queue| queue.stop(error.clone()));
+                sessions.for_each(|queue| queue.stop(error.clone().with_unknown_outcome()));
             }
         }
 

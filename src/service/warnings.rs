@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::Service;
+use crate::store::maintenance::Maintenance;
 use crate::system::clock::{rfc3339, unix_seconds};
 
 /// The server warns this long before its certificate expires.
@@ -19,10 +20,11 @@ pub(crate) enum WarningKind {
     CertificateExpiring,
     GrantsPaused,
     ReloadFailed,
+    MaintenanceFailed,
 }
 
 impl WarningKind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::HangingCommit,
         Self::SlowCommits,
         Self::CannotTakeOver,
@@ -30,6 +32,7 @@ impl WarningKind {
         Self::CertificateExpiring,
         Self::GrantsPaused,
         Self::ReloadFailed,
+        Self::MaintenanceFailed,
     ];
 
     /// Returns the name in the API, the metrics and the log.
@@ -42,6 +45,7 @@ impl WarningKind {
             Self::CertificateExpiring => "certificate_expiring",
             Self::GrantsPaused => "grants_paused",
             Self::ReloadFailed => "reload_failed",
+            Self::MaintenanceFailed => "maintenance_failed",
         }
     }
 }
@@ -75,7 +79,25 @@ impl Service {
         warnings.extend(self.certificate_warning());
         warnings.extend(self.reload_warning());
         warnings.extend(self.pause_warning());
+        warnings.extend(self.maintenance_warnings());
         warnings
+    }
+
+    /// Returns one warning for each background task that keeps failing.
+    pub(crate) fn maintenance_warnings(&self) -> Vec<Warning> {
+        let mut failing = self.store().condition().failing_tasks;
+        failing.extend(self.maintenance().failing());
+        let warnings = failing.into_iter().map(|(task, error)| Warning {
+            kind: WarningKind::MaintenanceFailed,
+            message: task.warning().to_owned(),
+            reason: Some(error),
+        });
+        warnings.collect()
+    }
+
+    /// Returns the results of the background tasks outside the store.
+    pub(crate) fn maintenance(&self) -> &Maintenance {
+        &self.shards.context.maintenance
     }
 
     /// Returns the time for which this server has been active, if it has taken over from another one.

@@ -26,9 +26,16 @@ pub(crate) enum ApiError {
     Pool(PoolRefusal),
     #[error("the server is shutting down")]
     Draining,
-    /// Contains the address of the active server, which is empty if it is unknown.
-    #[error("this server is a standby; the active server is {}", if .0.is_empty() { "unknown" } else { &**.0 })]
-    NotActive(Arc<str>),
+    #[error("{}", describe_standby(.active_address, *.full_reason))]
+    NotActive {
+        /// Empty if the active server is unknown.
+        active_address: Arc<str>,
+        /// Set if no server can be active, because the database is full.
+        full_reason: Option<&'static str>,
+    },
+    /// `Draining` or `NotActive`, for a request that the server had already accepted.
+    #[error("{0}; the request may have taken effect, so retry it with the same request ID")]
+    OutcomeUnknown(Box<ApiError>),
     /// The result of a commit can be unknown, so the request may have been carried out.
     #[error("the store is unavailable")]
     StoreUnavailable,
@@ -80,6 +87,22 @@ impl ApiError {
         }
     }
 
+    pub(crate) fn not_active(active_address: Arc<str>) -> Self {
+        Self::NotActive {
+            active_address,
+            full_reason: None,
+        }
+    }
+
+    /// Marks the error of a request that may have been committed. Without the mark, `DRAINING` and `NOT_ACTIVE` promise
+    /// that a request had no effect. The reason stays the same, because clients fail over on it.
+    pub(crate) fn with_unknown_outcome(self) -> Self {
+        match self {
+            Self::Draining | Self::NotActive { .. } => Self::OutcomeUnknown(Box::new(self)),
+            other => other,
+        }
+    }
+
     pub(crate) fn limit(reason: ErrorReason, limit: usize) -> Self {
         let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         Self::LimitReached { reason, limit }
@@ -118,7 +141,8 @@ impl ApiError {
             Self::Pool(PoolRefusal::InUse) => Reason::PoolInUse,
             Self::Pool(_) => Reason::InvalidPool,
             Self::Draining => ErrorReason::Draining.into(),
-            Self::NotActive(_) => ErrorReason::NotActive.into(),
+            Self::NotActive { .. } => ErrorReason::NotActive.into(),
+            Self::OutcomeUnknown(error) => error.reason(),
             Self::StoreUnavailable => ErrorReason::StoreUnavailable.into(),
             Self::StoreFull => ErrorReason::StoreFull.into(),
             Self::StoreOverloaded => ErrorReason::ShardBusy.into(),
@@ -154,7 +178,8 @@ impl ApiError {
     pub(crate) fn metadata(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Refused(refusal) => Failure::from(*refusal).metadata,
-            Self::NotActive(address) => vec![("active_server", address.to_string())],
+            Self::NotActive { active_address, .. } => vec![("active_server", active_address.to_string())],
+            Self::OutcomeUnknown(error) => [error.metadata(), vec![("outcome", "unknown".to_owned())]].concat(),
             Self::LimitReached { reason, limit } => {
                 vec![("limit", limit.to_string()), ("limit_name", reason.name().to_owned())]
             }
@@ -190,10 +215,18 @@ impl From<Failure> for ApiError {
 impl From<&StoreError> for ApiError {
     fn from(error: &StoreError) -> Self {
         match error {
-            StoreError::NotActive => Self::NotActive("".into()),
+            StoreError::NotActive => Self::not_active("".into()),
             StoreError::Corrupt(_) => Self::Corrupt,
             StoreError::Fenced | StoreError::Unavailable(_) | StoreError::Unknown(_) => Self::StoreUnavailable,
         }
+    }
+}
+
+fn describe_standby(active_address: &str, full_reason: Option<&str>) -> String {
+    match (full_reason, active_address) {
+        (Some(reason), _) => format!("this server is a standby, and no server can become active because {reason}"),
+        (None, "") => "this server is a standby; the active server is unknown".to_owned(),
+        (None, address) => format!("this server is a standby; the active server is {address}"),
     }
 }
 

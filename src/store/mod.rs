@@ -6,6 +6,7 @@
 pub mod etcd;
 pub mod file;
 pub mod journal;
+pub(crate) mod maintenance;
 pub mod memory;
 pub mod postgres;
 mod shard_records;

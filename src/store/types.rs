@@ -11,6 +11,7 @@ use ticketlock_core::job::{Correction, Job};
 use ticketlock_core::record::{Change, EndReason, Extra, Records, TicketEnd};
 use ticketlock_core::types::{LockSpec, LostReason, TicketId, Token};
 
+use super::maintenance::MaintenanceTask;
 use crate::sync::oneshot;
 
 /// A boxed future, which makes [`Store`](super::Store) usable as a trait object.
@@ -38,6 +39,10 @@ pub struct StoreCondition {
     pub(crate) write_obstacle: Option<String>,
     /// True if the previous server of a shared store had another address.
     pub(crate) is_take_over: bool,
+    /// Set while no server can be active, because the shared database rejects every write for lack of space.
+    pub(crate) full_reason: Option<&'static str>,
+    /// The store's background tasks that keep failing, each with its latest error.
+    pub(crate) failing_tasks: Vec<(MaintenanceTask, String)>,
 }
 
 /// A hold or a wait that has ended.

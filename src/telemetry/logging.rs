@@ -150,8 +150,10 @@ pub fn init(filter: LogFilter, format: LogFormat) -> Result<Log, LoggingError> {
     std::thread::Builder::new().name("log".to_owned()).spawn(move || {
         while let Ok(Some(line)) = lines.recv() {
             let line = printable_line(&String::from_utf8_lossy(&line));
-            // If standard error is closed, the error cannot be reported anywhere.
-            let _ = io::stderr().write_all(line.as_bytes());
+            // Standard error can be a closed pipe or a file on a full disk, so only the metric can report this.
+            if io::stderr().write_all(line.as_bytes()).is_err() {
+                DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
+            }
         }
         let _ = done.send(());
     })?;

@@ -10,7 +10,8 @@ use crate::system::clock::rfc3339;
 /// What applied at the last update.
 #[derive(Default)]
 pub(crate) struct WarningLog {
-    kinds: Vec<WarningKind>,
+    /// Each warning's kind and, if several warnings can have that kind, its message.
+    warnings: Vec<(WarningKind, Option<String>)>,
     overdue_keys: BTreeSet<Arc<str>>,
 }
 
@@ -26,19 +27,19 @@ impl WarningLog {
         // A pause logs its start and its end itself.
         warnings.retain(|warning| warning.kind != WarningKind::GrantsPaused);
 
-        let earlier = std::mem::take(&mut self.kinds);
+        let earlier = std::mem::take(&mut self.warnings);
         for warning in warnings {
-            if !earlier.contains(&warning.kind) {
+            let task = (warning.kind == WarningKind::MaintenanceFailed).then(|| warning.message.clone());
+            let identity = (warning.kind, task);
+            if !earlier.contains(&identity) {
                 let reason = warning.reason.as_deref();
                 tracing::warn!(warning = warning.kind.name(), reason, "{}", warning.message);
             }
-            self.kinds.push(warning.kind);
+            self.warnings.push(identity);
         }
 
-        for kind in earlier {
-            if !self.kinds.contains(&kind) {
-                tracing::info!(warning = kind.name(), "warning ended");
-            }
+        for (kind, _) in earlier.iter().filter(|identity| !self.warnings.contains(identity)) {
+            tracing::info!(warning = kind.name(), "warning ended");
         }
     }
 

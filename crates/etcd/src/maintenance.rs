@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::messages::{
-    Alarm, AlarmRequest, AlarmResponse, CompactionRequest, DEACTIVATE, Empty, MemberListResponse, NO_SPACE,
+    Alarm, AlarmRequest, AlarmResponse, CompactionRequest, DEACTIVATE, Empty, HashRequest, MemberListResponse, NO_SPACE,
 };
 use crate::{Client, Error, MemberStatus, TxnRequest};
 
@@ -21,15 +21,42 @@ impl Client {
         compacted.map(|_| ())
     }
 
-    /// Does the same for all revisions until now.
+    /// Like [`compact`](Self::compact), but also succeeds if this revision is already compacted.
     ///
     /// # Errors
-    /// If etcd did not respond, or refused the request.
+    /// If etcd did not respond, or rejected the request.
+    #[doc(hidden)]
+    pub async fn compact_unless_done(&self, revision: i64) -> Result<(), Error> {
+        match self.compact(revision).await {
+            Err(error) if error.to_string().contains("has been compacted") => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Compacts to the current revision. Succeeds if that is already compacted.
+    ///
+    /// # Errors
+    /// If etcd did not respond, or rejected the request.
     pub async fn compact_all(&self) -> Result<(), Error> {
         let revision = self.txn(TxnRequest::default()).await?.revision();
-        // An error means that this revision is already compacted.
-        let _ = self.compact(revision).await;
-        Ok(())
+        self.compact_unless_done(revision).await
+    }
+
+    /// Checks that this user has the `root` role, or that authentication is disabled.
+    ///
+    /// It asks for the hash of a future revision, which needs the same role as defragmenting and costs nothing. Listing
+    /// roles would not do, because etcd 3.4 skips that permission check while it is full.
+    ///
+    /// # Errors
+    /// If etcd did not respond, or rejected the request.
+    #[doc(hidden)]
+    pub async fn check_root_role(&self) -> Result<(), Error> {
+        let request = HashRequest { revision: i64::MAX };
+        match self.unary("/etcdserverpb.Maintenance/HashKV", request).await {
+            Ok(Empty {}) => Ok(()),
+            Err(error) if error.to_string().contains("future revision") => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Frees the space of all keys that were deleted or replaced, and lets the cluster accept writes again after it was full. Each member

@@ -273,6 +273,12 @@ pub(crate) const DEACTIVATE: i32 = 2;
 /// A value of [`Alarm::alarm`].
 pub(crate) const NO_SPACE: i32 = 1;
 
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct HashRequest {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+}
+
 /// The state of a member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MemberStatus {

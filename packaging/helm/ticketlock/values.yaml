@@ -42,6 +42,7 @@ volume:
 # To add or remove `url` in an existing release, follow docs/operate/kubernetes-maintenance.md.
 database:
   # postgres://USER@HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT. Omit the password. For parameters, see docs/reference/stores.md.
+  # By default, the servers compact the whole etcd cluster, which needs the root role if authentication is enabled.
   url: ""
   password:
     secret: ""

@@ -322,7 +322,7 @@ impl Protocol {
 
         match polled {
             Poll::Ready(Err(error)) => Err(error),
-            _ if self.session.is_drained() && self.buffer.is_empty() => Err(ApiError::Draining),
+            _ if self.session.is_drained() && self.buffer.is_empty() => Err(ApiError::Draining.with_unknown_outcome()),
             _ => Ok(()),
         }
     }

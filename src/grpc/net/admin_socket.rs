@@ -123,13 +123,18 @@ impl Drop for AdminSocket {
 impl Listen for AdminSocket {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
+            let mut has_warned = false;
             let (stream, _) = loop {
                 if let Ok(accepted) = tokio::time::timeout(RESTORE_INTERVAL, self.listener.accept()).await {
                     break accepted?;
                 }
-                if let Err(error) = self.restore() {
-                    tracing::debug!(%error, "the socket for operators was not created again yet");
+                let restored = self.restore();
+                if let Err(error) = &restored
+                    && !has_warned
+                {
+                    tracing::warn!(%error, path = ?self.path, "failed to recreate the deleted admin socket; retrying");
                 }
+                has_warned = restored.is_err();
             };
             let peer = stream.peer_cred().map_or(Peer::Unknown, |user| Peer::User(user.uid()));
             Ok((Box::new(stream) as _, peer))

@@ -35,7 +35,7 @@ const BACKUP_READ_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct AdminApi {
     pub(super) service: Service,
     pub(super) telemetry: Arc<Telemetry>,
-    pub(super) audit_log: Arc<AuditLog>,
+    pub(in crate::grpc) audit_log: Arc<AuditLog>,
     /// Has a single permit, for the backup in progress.
     backups: Arc<Semaphore>,
 }

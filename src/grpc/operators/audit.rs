@@ -6,7 +6,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use rustix::fs::Access;
+use rustix::io::Errno;
 use serde_json::{Value, json};
 use tonic::Request;
 
@@ -24,6 +26,8 @@ pub struct AuditLog {
     /// Starts at the microseconds since 1970, so it does not repeat the numbers of an earlier process, whose records
     /// may be out of reach. Such numbers are still exact as the doubles of JSON.
     next_number: AtomicU64,
+    /// The error of the latest write, unless [`check`](Self::check) can find its cause without writing.
+    write_error: Mutex<Option<String>>,
 }
 
 /// An operation whose start is recorded.
@@ -41,7 +45,16 @@ impl AuditLog {
         Ok(Self {
             path: path.map(Path::to_owned),
             next_number: AtomicU64::new(u64::try_from(unix_time().as_micros()).unwrap_or_default()),
+            write_error: Mutex::default(),
         })
+    }
+
+    /// Returns why the next record would probably be lost, so that operators find out before they need to act.
+    pub(in crate::grpc) fn check(&self) -> Result<(), String> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let checked = check_access(path).map_err(|error| error.to_string());
+        let error = checked.err().or_else(|| self.write_error.lock().clone());
+        error.map_or(Ok(()), |error| Err(format!("{}: {error}", path.display())))
     }
 
     /// Records the start of an operation with its details. If this fails, the operation must not be performed.
@@ -92,19 +105,32 @@ impl AuditLog {
             tracing::info!(target: "ticketlock::audit", "{record}");
             return Ok(());
         };
-        open(path)?.write_all(format!("{record}\n").as_bytes())
+
+        let written = open(path).and_then(|mut file| file.write_all(format!("{record}\n").as_bytes()));
+        let error = written.as_ref().err().filter(|_| check_access(path).is_ok());
+        *self.write_error.lock() = error.map(ToString::to_string);
+        written
     }
 }
 
 /// Checks that records can be appended to the file, or that it can be created if it is missing.
 fn check_writable(path: &Path) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => check_access(path),
+        opened => opened.map(drop),
+    }
+}
+
+/// Checks the permissions of the file, or those of its directory if it is missing. It does not open the file, because
+/// closing a named pipe would end its reader's input.
+fn check_access(path: &Path) -> io::Result<()> {
+    match rustix::fs::access(path, Access::WRITE_OK) {
+        Err(Errno::NOENT) => {
             let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
             let folder = folder.unwrap_or(Path::new("."));
             Ok(rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
         }
-        opened => opened.map(drop),
+        result => Ok(result?),
     }
 }
 

@@ -21,7 +21,9 @@ use ticketlock_core::types::Time;
 
 use crate::config::limits::Limits;
 use crate::config::{ServerConfig, ServerOptions};
+use crate::status::ApiError;
 use crate::store::Store;
+use crate::store::maintenance::Maintenance;
 use crate::sync::{AsyncMutex, AtomicBool, AtomicU64, Handle, Mutex, Notify, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -94,6 +96,7 @@ pub(in crate::service) struct Context {
     pub(in crate::service) certificate_expiry: Mutex<Option<u64>>,
     /// The files that could not be loaded again, as a message calls them, with their errors.
     pub(in crate::service) reload_problems: Mutex<BTreeMap<&'static str, String>>,
+    pub(in crate::service) maintenance: Maintenance,
     last_id: AtomicU64,
     /// The time until which the server has read for pages and snapshots, if each key and ticket takes [`READ_TIME`].
     reading_until: Mutex<Time>,
@@ -143,9 +146,18 @@ impl Context {
             last_stop: Mutex::default(),
             certificate_expiry: Mutex::default(),
             reload_problems: Mutex::default(),
+            maintenance: Maintenance::default(),
             last_id: AtomicU64::new(0),
             reading_until: Mutex::default(),
             tasks: Handle::current(),
+        }
+    }
+
+    /// Returns the error with which this server rejects requests as a standby.
+    pub(in crate::service) fn standby_error(&self, active_address: Arc<str>) -> ApiError {
+        ApiError::NotActive {
+            active_address,
+            full_reason: self.store.condition().full_reason,
         }
     }
 

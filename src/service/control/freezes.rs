@@ -221,7 +221,9 @@ impl Service {
         let (all, result) = edited.await?;
         let others = self.shards.iter().skip(1);
         let copies = others.map(|shard| shard.change_and_wait(|rules, now, steps| rules.set_freezes(&all, now, steps)));
-        try_join_all(Vec::from_iter(copies)).await?;
+        // The first shard has committed the change, and recovery copies it from there.
+        let copied = try_join_all(Vec::from_iter(copies)).await;
+        copied.map_err(ApiError::with_unknown_outcome)?;
         Ok(result)
     }
 

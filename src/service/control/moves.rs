@@ -14,6 +14,7 @@ use crate::service::Service;
 use crate::service::partition::{AnyError, READ_INTERVAL, has_changed};
 use crate::status::ApiError;
 use crate::store::journal::{AssignmentVersion, DriverError, Partition};
+use crate::store::maintenance::MaintenanceTask;
 use crate::system::clock::unix_time;
 
 /// What a partition copies from others.
@@ -107,30 +108,22 @@ impl Service {
 
         // The latest version for which all definitions were copied and deleted.
         let mut settled: Option<Arc<AssignmentVersion>> = None;
-        let mut failures = 0_u32;
         while !self.shards.context.is_closed() {
             let known = Arc::clone(&partition.known());
+            let mut result = Ok(());
             if self.require_active().is_ok() && has_changed(settled.as_ref(), &known) {
-                match self.settle_definitions(partition, &known).await {
-                    Ok(()) => {
-                        settled = Some(known);
-                        failures = 0;
-                    }
-                    Err(error) => {
-                        failures += 1;
-                        // A few failures are normal, and a lasting one must not fill the log.
-                        if failures % 100 == 20 {
-                            tracing::warn!(%error, "freezes and pools cannot be copied, so a moved prefix may take no locks");
-                        }
-                    }
+                result = self.settle_definitions(partition, &known).await;
+                if result.is_ok() {
+                    settled = Some(known);
                 }
             }
 
-            let pause = if failures == 0 {
+            let pause = if result.is_ok() {
                 READ_INTERVAL / 4
             } else {
                 READ_INTERVAL
             };
+            self.maintenance().record(MaintenanceTask::DefinitionTransfer, result);
             self.clock().sleep(pause).await;
         }
     }

@@ -17,7 +17,7 @@ pub enum ServiceError {
     #[error("{}", ApiError::Draining)]
     Draining,
     /// Another server is active. Nothing was changed. The request can be repeated there.
-    #[error("{}", ApiError::NotActive(Arc::clone(.0)))]
+    #[error("{}", ApiError::not_active(Arc::clone(.0)))]
     NotActive(Arc<str>),
     /// The store is unavailable, or the result of a commit is unknown. The request may have been carried out. It can be
     /// repeated safely with the same request id.
@@ -47,7 +47,8 @@ impl ServiceError {
         match error {
             ApiError::Refused(refusal) => Self::Refused(refusal),
             ApiError::Draining => Self::Draining,
-            ApiError::NotActive(address) => Self::NotActive(address),
+            ApiError::NotActive { active_address, .. } => Self::NotActive(active_address),
+            ApiError::OutcomeUnknown(error) => Self::of(*error),
             ApiError::StoreUnavailable => Self::StoreUnavailable,
             ApiError::StoreFull => Self::StoreFull,
             ApiError::Bug => Self::Bug,
@@ -77,7 +78,7 @@ impl From<ServiceError> for Failure {
         let error = match error {
             ServiceError::Refused(refusal) => ApiError::Refused(refusal),
             ServiceError::Draining => ApiError::Draining,
-            ServiceError::NotActive(address) => ApiError::NotActive(address),
+            ServiceError::NotActive(address) => ApiError::not_active(address),
             ServiceError::StoreUnavailable => ApiError::StoreUnavailable,
             ServiceError::StoreFull => ApiError::StoreFull,
             ServiceError::Bug => ApiError::Bug,

@@ -62,7 +62,7 @@ impl Shard {
                 // The next attempt of a standby lasts until it is active. Meanwhile, its clients belong on the active
                 // server.
                 *reply = match self.context.store.role().map(|role| role.borrow().clone()) {
-                    Some(Role::Standby { active_address }) => ApiError::NotActive(active_address),
+                    Some(Role::Standby { active_address }) => self.context.standby_error(active_address),
                     _ => ApiError::from(&error),
                 };
             }
@@ -265,8 +265,9 @@ impl Shard {
         state
             .subscribers
             .retain(|_, subscriber| !subscriber.abandon_unconfirmed());
+        // The store may have committed these steps, even if this server has stepped down before it heard the result.
         for step in open.queue.steps {
-            step.then.fail(error.clone());
+            step.then.fail(error.clone().with_unknown_outcome());
         }
 
         if matches!(failure, ShardFailure::Closing) {
@@ -284,14 +285,15 @@ impl Shard {
         self.end_streams(&mut state, &ApiError::Draining, |subscriber| !subscriber.is_holding());
     }
 
-    /// Ends the streams that `ends` selects with an error. Their tickets are not detached.
+    /// Ends the streams that `ends` selects with an error. Their tickets are not detached, so they may have
+    /// been granted, or may still be.
     fn end_streams(&self, state: &mut ShardState, error: &ApiError, ends: impl Fn(&Subscriber) -> bool) {
         let found = state.subscribers.iter().filter(|(_, subscriber)| ends(subscriber));
         let mut streams: Vec<StreamId> = found.map(|(stream, _)| *stream).collect();
         streams.sort_unstable();
         for stream in streams {
             if let Some(subscriber) = state.subscribers.remove(&stream) {
-                subscriber.fail(error.clone());
+                subscriber.fail(error.clone().with_unknown_outcome());
             }
         }
     }

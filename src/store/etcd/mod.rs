@@ -6,6 +6,7 @@
 //! Requests are hedged across the members. That keeps J1 and J2: all attempts carry the same entry and conditions, so at
 //! most one writes it, and etcd only shows an entry after a quorum has persisted it.
 
+mod compaction;
 mod hedged_write;
 mod prefixes;
 mod requests;
@@ -18,8 +19,7 @@ use std::time::Duration;
 use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
-    Client, Config, DeleteRangeRequest, KeyValue, MemberStatus, Operation, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    Client, Config, DeleteRangeRequest, KeyValue, MemberStatus, Operation, RangeRequest, RequestOp, TxnRequest,
 };
 use ticketlock_input::lookup::KnownStore;
 
@@ -27,12 +27,14 @@ use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
     Journals, Partition, StoreIdentity, first_entry,
 };
-use crate::sync::{AtomicU64, Handle, Mutex, Ordering};
+use crate::store::maintenance::{Maintenance, MaintenanceTask};
+use crate::sync::{Handle, Mutex};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
+use compaction::{Compactor, history_bytes};
 use hedged_write::hedged_write;
 use prefixes::Prefixes;
-use requests::{check_version, driver_error, exists, if_permitted, no_keys, read_key};
+use requests::{check_version, driver_error, exists, if_permitted, is_permission_denied, no_keys, put_key, read_key};
 use reserve::Reserve;
 use url::ClusterUrl;
 
@@ -48,11 +50,6 @@ const HEADER_BYTES_MAX: usize = 1024;
 const PART_BYTES_MAX: usize = 1024 * 1024;
 /// The number of entries that are read at once.
 const READ_COUNT: i64 = 16;
-/// After this number of revisions or bytes, etcd is asked to forget earlier versions of its keys.
-const COMPACTED_REVISIONS: u64 = 10_000;
-const COMPACTED_BYTES: u64 = 16 * 1024 * 1024;
-/// The same while the cluster is nearly full.
-const COMPACTED_BYTES_IF_FULL: u64 = 256 * 1024;
 
 /// Opens the journal in an etcd cluster, or creates it there. `address` is the address at which clients reach this
 /// server.
@@ -122,14 +119,11 @@ pub struct EtcdDriver {
     prefix: String,
     /// Empty if there are no partitions.
     partition: String,
-    /// False if only the operator may compact the history of the cluster.
-    compacts: bool,
+    /// `None` if only the operator may compact the history of the cluster.
+    compactor: Option<Compactor>,
     client: Mutex<Option<Client>>,
     appended: Mutex<Appended>,
-    /// The revision of the last compaction.
-    compacted: AtomicU64,
-    /// The size of the entries since the last compaction.
-    bytes: AtomicU64,
+    maintenance: Maintenance,
     reserve: Reserve,
 }
 
@@ -151,18 +145,24 @@ impl EtcdDriver {
         };
         let own_store = || Arc::new(KnownStore::new(format!("{prefix}{NEWEST}"), EntryHeader::store_id_in));
         let store = store.unwrap_or_else(own_store);
+        let maintenance = Maintenance::default();
 
         Ok(Self {
-            reserve: Reserve::new(&url.config, Arc::clone(&store), &prefix, url.compacts),
+            reserve: Reserve::new(
+                &url.config,
+                Arc::clone(&store),
+                &prefix,
+                url.compacts,
+                maintenance.clone(),
+            ),
+            compactor: url.compacts.then(|| Compactor::new(&prefix, maintenance.clone())),
             config: url.config,
             store,
             prefix,
             partition,
-            compacts: url.compacts,
             client: Mutex::default(),
             appended: Mutex::default(),
-            compacted: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
+            maintenance,
         })
     }
 
@@ -190,8 +190,7 @@ impl EtcdDriver {
                 check_version(&version).map_err(|problem| DriverError::Failed(format!("etcd {version}: {problem}")))?;
             }
             None => tracing::warn!(
-                "etcd shows its status only to the role root, so its version is not checked, \
-                 and an operator has to free its space if it is full"
+                "skipping the etcd version check, because this etcd shows its status only to the root role"
             ),
         }
 
@@ -259,21 +258,12 @@ impl EtcdDriver {
     /// Returns the operations that add an entry. If it is long, its parts are written before, and its own value is
     /// empty.
     async fn put_entry(&self, id: EntryId, entry: &[u8]) -> Result<Vec<RequestOp>, DriverError> {
-        let put = |key, value: &[u8]| {
-            let request = PutRequest {
-                key,
-                value: value.to_vec(),
-                lease: 0,
-            };
-            Operation::Put(request).into()
-        };
-
         let mut value = entry;
         if entry.len() > PART_BYTES_MAX {
             for (number, part) in entry.chunks(PART_BYTES_MAX).enumerate() {
                 let key = [self.key(KeyKind::Part, id), format!("/{number:04}").into()].concat();
                 let request = TxnRequest {
-                    success: vec![put(key.clone(), part)],
+                    success: vec![put_key(key.clone(), part.to_vec())],
                     ..TxnRequest::default()
                 };
                 let written = hedged_write(&self.client()?, &key, &request).await;
@@ -284,8 +274,8 @@ impl EtcdDriver {
 
         let header = entry.get(..HEADER_BYTES_MAX).unwrap_or(entry);
         Ok(vec![
-            put(self.key(KeyKind::Entry, id), value),
-            put(self.newest_key(), header),
+            put_key(self.key(KeyKind::Entry, id), value.to_vec()),
+            put_key(self.newest_key(), header.to_vec()),
         ])
     }
 
@@ -348,36 +338,12 @@ impl EtcdDriver {
         self.range(start, end, READ_COUNT).await
     }
 
-    /// Asks etcd from time to time to forget earlier versions of its keys, which would otherwise fill its disk.
-    fn compact(&self, client: Client, revision: i64, added: usize) {
-        let bytes = self.bytes.fetch_add(added as u64, Ordering::Relaxed) + added as u64;
-        let current = u64::try_from(revision).unwrap_or(0);
-        let revisions = current.saturating_sub(self.compacted.load(Ordering::Relaxed));
-        let bytes_max = if self.reserve.exists() {
-            COMPACTED_BYTES
-        } else {
-            COMPACTED_BYTES_IF_FULL
-        };
-        if !self.compacts || (revisions < COMPACTED_REVISIONS && bytes < bytes_max) {
-            return;
-        }
-
-        self.compacted.store(current, Ordering::Relaxed);
-        self.bytes.store(0, Ordering::Relaxed);
-        // The writer must not wait for this.
-        Handle::current().spawn(async move {
-            if let Err(error) = client.compact(revision).await {
-                tracing::debug!(%error, "etcd did not compact its history yet");
-            }
-        });
-    }
-
     /// Appends an entry. If the cluster is full, nothing was written.
     async fn add_entry(&self, id: EntryId, entry: &[u8], after: EntryId) -> Result<(), DriverError> {
         let own = self.key(KeyKind::Entry, id);
         let same_number = self.keys_of(KeyKind::Entry, id.number);
         let next_number = self.keys_of(KeyKind::Entry, id.number + 1);
-        let request = TxnRequest {
+        let mut request = TxnRequest {
             compare: vec![
                 exists(self.key(KeyKind::Entry, after)),
                 no_keys(same_number.into(), next_number.into()),
@@ -386,6 +352,13 @@ impl EtcdDriver {
             // An earlier attempt may have written the entry.
             failure: vec![read_key(own.clone())],
         };
+        let added_bytes = history_bytes(&own, entry);
+        if let Some(compactor) = &self.compactor {
+            if self.appended.lock().number != after.number {
+                compactor.reload();
+            }
+            request.success.extend(compactor.operation(added_bytes));
+        }
 
         let client = self.client()?;
         let appended = hedged_write(&client, &own, &request).await;
@@ -396,7 +369,9 @@ impl EtcdDriver {
                     number: id.number,
                     revision,
                 };
-                self.compact(client, revision, entry.len());
+                if let Some(compactor) = &self.compactor {
+                    compactor.after_append(client, &response, added_bytes, self.reserve.exists());
+                }
                 Ok(())
             }
             Ok(_) => Err(DriverError::Taken),
@@ -425,6 +400,14 @@ impl JournalDriver for EtcdDriver {
 
     fn has_reserve(&self) -> bool {
         self.reserve.exists()
+    }
+
+    fn full_reason(&self) -> &'static str {
+        "etcd has reached its space quota"
+    }
+
+    fn maintenance(&self) -> Maintenance {
+        self.maintenance.clone()
     }
 
     fn newest_timeout(&self) -> Duration {
@@ -481,10 +464,14 @@ impl JournalDriver for EtcdDriver {
             failure: Vec::new(),
         };
 
+        let maintenance = self.maintenance.clone();
         // The writer must not wait for this.
         Handle::current().spawn(async move {
-            if let Err(error) = client.txn(request).await {
-                tracing::debug!(%error, "old entries were not deleted yet");
+            match client.txn(request).await {
+                Err(error) if is_permission_denied(&error) => {
+                    maintenance.record_permanent_failure(MaintenanceTask::JournalTrim, error);
+                }
+                result => maintenance.record(MaintenanceTask::JournalTrim, result.map(drop)),
             }
         });
     }

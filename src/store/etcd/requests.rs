@@ -1,14 +1,20 @@
 //! The conditions of transactions, and the meaning of etcd's responses.
 
-use ticketlock_etcd::{COMPARE_CREATE, COMPARE_GREATER, Compare, Error, Operation, RangeRequest, RequestOp};
+use ticketlock_etcd::{
+    COMPARE_CREATE, COMPARE_GREATER, Compare, Error, Operation, PutRequest, RangeRequest, RequestOp,
+};
 
 use crate::store::journal::DriverError;
 
-/// Returns `None` if the user lacks the permission for a request. The status code for this depends on the version of
-/// etcd.
+/// Matches the text, because the status code depends on the version of etcd.
+pub(super) fn is_permission_denied(error: &Error) -> bool {
+    error.to_string().contains("permission denied")
+}
+
+/// Returns `None` if the user lacks the permission for a request.
 pub(super) fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
-        Err(error) if error.to_string().contains("permission denied") => Ok(None),
+        Err(error) if is_permission_denied(&error) => Ok(None),
         result => result.map(Some),
     }
 }
@@ -39,6 +45,11 @@ pub(super) fn read_key(key: Vec<u8>) -> RequestOp {
         ..RangeRequest::default()
     };
     Operation::Range(request).into()
+}
+
+/// The operation that writes one key.
+pub(super) fn put_key(key: Vec<u8>, value: Vec<u8>) -> RequestOp {
+    Operation::Put(PutRequest { key, value, lease: 0 }).into()
 }
 
 /// Refuses versions that can lose confirmed changes.

@@ -3,11 +3,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, PutRequest, TxnRequest};
+use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, TxnRequest};
 use ticketlock_input::lookup::KnownStore;
 
-use super::requests::{driver_error, exists, if_permitted};
+use super::compaction::record_compaction;
+use super::requests::{driver_error, exists, if_permitted, put_key};
 use crate::store::journal::DriverError;
+use crate::store::maintenance::Maintenance;
 use crate::sync::{AtomicBool, AtomicU64, Handle, Ordering};
 
 /// The reserve consists of keys with 1 MiB each, because etcd refuses larger ones.
@@ -27,6 +29,7 @@ pub(super) struct Reserve {
     keys: String,
     /// False if only the operator may free the space of the cluster.
     frees_space: bool,
+    maintenance: Maintenance,
     state: Arc<ReserveState>,
 }
 
@@ -36,12 +39,18 @@ struct ReserveState {
     exists: AtomicBool,
     /// True while a task changes the reserve.
     is_changing: AtomicBool,
-    /// The size at which the cluster was full.
+    /// The size at which the cluster was full, or zero if this server has not freed its space.
     full_bytes: AtomicU64,
 }
 
 impl Reserve {
-    pub(super) fn new(config: &Config, store: Arc<KnownStore>, prefix: &str, frees_space: bool) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        store: Arc<KnownStore>,
+        prefix: &str,
+        frees_space: bool,
+        maintenance: Maintenance,
+    ) -> Self {
         Self {
             config: Config {
                 response_timeout: Some(FREE_SPACE_TIMEOUT),
@@ -50,6 +59,7 @@ impl Reserve {
             store,
             keys: format!("{prefix}reserve/"),
             frees_space,
+            maintenance,
             state: Arc::new(ReserveState {
                 client: OnceLock::new(),
                 exists: AtomicBool::new(true),
@@ -83,13 +93,9 @@ impl Reserve {
 
     async fn write(&self, client: &Client) -> Result<(), Error> {
         for part in 0..PARTS {
-            let put = PutRequest {
-                key: format!("{}{part}", self.keys).into(),
-                value: vec![0; PART_BYTES],
-                lease: 0,
-            };
+            let key = format!("{}{part}", self.keys).into();
             let request = TxnRequest {
-                success: vec![Operation::Put(put).into()],
+                success: vec![put_key(key, vec![0; PART_BYTES])],
                 ..TxnRequest::default()
             };
             client.txn(request).await?;
@@ -102,20 +108,24 @@ impl Reserve {
         self.change(|reserve, client| async move { reserve.create(&client).await });
     }
 
-    /// Deletes the reserve of a full cluster, and lets it accept writes again.
+    /// Deletes the reserve of a full cluster, and lets it accept writes again. If only an operator can do the latter,
+    /// the reserve stays in place.
     pub(super) fn release(&self) {
         self.state.exists.store(false, Ordering::Relaxed);
         self.change(|reserve, client| async move {
-            // Without this permission, the user cannot end the alarm either.
-            let Some(status) = if_permitted(client.status().await)? else {
-                return Ok(());
-            };
-            reserve.state.full_bytes.store(to_bytes(status.size), Ordering::Relaxed);
             if !reserve.frees_space {
                 return Ok(());
             }
+            // Defragmenting and clearing the alarm take the root role, even in versions where any user may compact.
+            if if_permitted(client.check_root_role().await)?.is_none() {
+                reserve.state.full_bytes.store(0, Ordering::Relaxed);
+                record_compaction(&reserve.maintenance, &client.compact_all().await);
+                return Ok(());
+            }
+            let status = client.status().await?;
+            reserve.state.full_bytes.store(to_bytes(status.size), Ordering::Relaxed);
 
-            tracing::warn!("etcd has reached its quota, so it is compacted and defragmented");
+            tracing::warn!("etcd has reached its space quota; compacting and defragmenting it");
             let delete = DeleteRangeRequest {
                 key: reserve.keys.clone().into(),
                 range_end: format!("{}9", reserve.keys).into(),
@@ -132,10 +142,14 @@ impl Reserve {
     /// Creates the reserve again if there is space.
     pub(super) fn restore(&self) {
         self.change(|reserve, client| async move {
-            if reserve.frees_space && if_permitted(client.status().await)?.is_some() {
+            // Without a known size, it was an operator who freed the space.
+            let full_bytes = reserve.state.full_bytes.load(Ordering::Relaxed);
+            if full_bytes > 0 {
                 // Deleted keys need space until their history is compacted.
-                client.compact_all().await?;
-                let full_bytes = reserve.state.full_bytes.load(Ordering::Relaxed);
+                let compacted = client.compact_all().await;
+                record_compaction(&reserve.maintenance, &compacted);
+                compacted?;
+
                 let status = client.status().await?;
                 if to_bytes(status.used) + FREE_BYTES_MIN > full_bytes {
                     return Ok(());
@@ -144,10 +158,7 @@ impl Reserve {
                     client.free_space().await?;
                 }
             }
-
-            reserve.write(&client).await?;
-            reserve.state.exists.store(true, Ordering::Relaxed);
-            Ok(())
+            reserve.create(&client).await
         });
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::entry::{EntryHeader, EntryId};
 use super::record_format::Unreadable;
+use crate::store::maintenance::Maintenance;
 
 /// Stores the entries of a journal. An entry can only be appended directly after the newest one.
 pub trait JournalDriver: Send + Sync + 'static {
@@ -77,7 +78,7 @@ pub trait JournalDriver: Send + Sync + 'static {
     fn read(&self, from: u64) -> impl Future<Output = Result<Vec<Vec<u8>>, DriverError>> + Send;
 
     /// Deletes the entries with smaller numbers than `low`. Does nothing if the entry `because`, which made them
-    /// unnecessary, does not exist. Errors are ignored, because the entries are deleted later.
+    /// unnecessary, does not exist. It returns no error, because a later call deletes the entries.
     fn trim(&self, low: u64, because: EntryId) -> impl Future<Output = ()> + Send;
 
     /// True if other servers can use the same journal.
@@ -100,6 +101,18 @@ pub trait JournalDriver: Send + Sync + 'static {
         true
     }
 
+    /// Tells operators what [`DriverError::Full`] means for this store.
+    #[doc(hidden)]
+    fn full_reason(&self) -> &'static str {
+        "the database is out of disk space"
+    }
+
+    /// Returns the results of the driver's background tasks, such as trimming.
+    #[doc(hidden)]
+    fn maintenance(&self) -> Maintenance {
+        Maintenance::default()
+    }
+
     /// The free space for entries in bytes, or `None` if it is unknown.
     fn free_bytes(&self) -> Option<u64> {
         None
@@ -113,7 +126,7 @@ pub enum DriverError {
     #[error("another server has taken over")]
     Taken,
     /// There is no space left. Nothing was written.
-    #[error("there is no space left")]
+    #[error("the disk is full, or the database has reached its quota")]
     Full,
     /// The entry may have been written. The same call can be repeated.
     #[error("{0}")]

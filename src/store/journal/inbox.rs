@@ -65,6 +65,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
+    /// Set from a write that failed for lack of space and left this server a standby, until any server writes again.
+    pub(super) full_reason: Mutex<Option<&'static str>>,
     pub(super) write_times: Mutex<WriteTimes>,
     /// True if this server has followed another one when it last became active.
     pub(super) is_take_over: Mutex<bool>,
@@ -115,6 +117,7 @@ impl Inbox {
                 active_address: "".into(),
             }),
             problem: Mutex::default(),
+            full_reason: Mutex::default(),
             write_times: Mutex::default(),
             is_take_over: Mutex::default(),
             access_digest: Mutex::default(),
@@ -202,6 +205,16 @@ impl Inbox {
             *current = role;
             is_modified
         });
+    }
+
+    /// Records whether the database is too full for any server to be active. Returns true if that has changed.
+    pub(super) fn set_full_reason(&self, reason: Option<&'static str>) -> bool {
+        let has_changed = std::mem::replace(&mut *self.full_reason.lock(), reason) != reason;
+        if has_changed {
+            // The service includes the reason in the error with which a standby rejects requests.
+            self.role.send_if_modified(|role| *role != Role::Active);
+        }
+        has_changed
     }
 
     /// Records the result of a standby server's attempt to use the journal, and logs it if it has changed.

@@ -48,6 +48,7 @@ use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
     StoreUsage,
 };
+use crate::store::maintenance::Maintenance;
 use crate::store::types::{ExplainedTicket, StoreCondition, without_causes};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Handle, Mutex, Ordering, block_on, oneshot, watch};
@@ -75,6 +76,7 @@ pub struct JournalStore {
     pub(super) durability: Arc<Mutex<&'static str>>,
     /// The reason why this standby could not write, for a database that needs a check of its own for that.
     pub(super) write_obstacle: Arc<Mutex<Option<String>>>,
+    maintenance: Maintenance,
     identity: StoreIdentity,
     inbox: Arc<Inbox>,
     /// The clock of the writer.
@@ -157,11 +159,13 @@ impl JournalStore {
         let is_shared = driver.is_shared();
         let unsynced_lease_max = driver.unsynced_lease_max();
         let lost_lease_max = driver.lost_lease_max();
+        let maintenance = driver.maintenance();
         // Only the writer keeps the driver, so that its end releases the store.
         let driver = Arc::downgrade(&driver);
         Ok(Self {
             durability: Arc::new(Mutex::new(options.durability)),
             write_obstacle: Arc::default(),
+            maintenance,
             options,
             identity,
             inbox,
@@ -349,12 +353,16 @@ impl Store for JournalStore {
     }
 
     fn problem(&self) -> Option<String> {
-        self.inbox.problem.lock().clone()
+        let problem = self.inbox.problem.lock().clone();
+        let full_reason = *self.inbox.full_reason.lock();
+        problem.or(full_reason.map(str::to_owned))
     }
 
     fn condition(&self) -> StoreCondition {
         let write_obstacle = self.write_obstacle.lock().clone();
         let is_take_over = *self.inbox.is_take_over.lock();
+        let full_reason = *self.inbox.full_reason.lock();
+        let failing_tasks = self.maintenance.failing();
         let now = self.clock.now();
         let times = self.inbox.write_times.lock();
         StoreCondition {
@@ -362,6 +370,8 @@ impl Store for JournalStore {
             slow_write: times.slow(now, self.is_shared),
             write_obstacle,
             is_take_over,
+            full_reason,
+            failing_tasks,
         }
     }
 

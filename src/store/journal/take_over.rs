@@ -53,6 +53,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                     tracing::info!(?took, previous = newest.address, partition, "this server is active now");
 
                     self.active_since = self.clock.now();
+                    self.inbox.set_full_reason(None);
                     self.inbox.set_role(Role::Active);
                     return Ok(());
                 }
@@ -60,11 +61,23 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.refuse_commits(self.clock.now().after(URGENT_INTERVAL)).await?;
                 }
                 Err(DriverError::Taken) => {}
+                Err(DriverError::Full) => {
+                    self.report_full_database();
+                    self.clock.sleep(LOAD_PAUSE).await;
+                }
                 Err(error) => {
                     tracing::error!(%error, "cannot load the journal, so another server may take over");
                     self.clock.sleep(LOAD_PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// Tells operators and clients that a write has failed for lack of space, so that this server cannot be active.
+    pub(super) fn report_full_database(&self) {
+        let reason = self.driver.full_reason();
+        if self.inbox.set_full_reason(Some(reason)) {
+            tracing::error!("{reason}; no server can grant or renew locks until space is freed");
         }
     }
 
@@ -103,12 +116,16 @@ impl<D: JournalDriver> JournalWriter<D> {
                     if unchanged.is_some_and(|(id, _)| id != newest.id) {
                         let own_digest = *self.inbox.access_digest.lock();
                         access.update(own_digest, active_digest, &newest.address);
+                        self.inbox.set_full_reason(None);
+                        self.driver.maintenance().clear();
                     }
                     // If the newest entry is its own, this server has only lost its database, and no server is active.
                     self.resumable = self.resumable.filter(|own| own.writer == newest.id.writer);
-                    let active_address = match self.resumable {
-                        Some(_) => "".into(),
-                        None => newest.address.as_str().into(),
+                    let is_full = self.inbox.full_reason.lock().is_some();
+                    let active_address = if self.resumable.is_some() || is_full {
+                        "".into()
+                    } else {
+                        newest.address.as_str().into()
                     };
                     self.inbox.set_role(Role::Standby { active_address });
 

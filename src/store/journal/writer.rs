@@ -589,7 +589,16 @@ impl<D: JournalDriver> JournalWriter<D> {
 
             match appended {
                 Ok(()) => break,
-                Err(DriverError::Full) if self.clock.now() < deadline => self.clock.sleep(SPACE_CHECK_INTERVAL).await,
+                Err(DriverError::Full) if self.clock.now().after(SPACE_CHECK_INTERVAL) < deadline => {
+                    self.clock.sleep(SPACE_CHECK_INTERVAL).await;
+                }
+                Err(DriverError::Full) => {
+                    self.report_full_database();
+                    return Err(Stop::Inactive {
+                        reason: self.driver.full_reason().to_owned(),
+                        has_given_up: true,
+                    });
+                }
                 Err(DriverError::Unknown(_)) if self.clock.now() < deadline => {
                     is_repeated = true;
                     self.inbox.repeated_writes.fetch_add(1, Ordering::Relaxed);

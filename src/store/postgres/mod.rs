@@ -5,6 +5,7 @@
 //! client that disconnects never cancels a statement.
 
 mod connection;
+mod durability;
 mod tables;
 
 use std::sync::{Arc, Weak};
@@ -12,18 +13,20 @@ use std::time::Duration;
 
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_postgres::{Connection, describe, warn_about_second_table};
-use tokio_postgres::Statement;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::{SimpleQueryMessage, Statement};
 
 use crate::store::journal::{
     Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore, Journals, Partition,
     StoreIdentity, first_entry,
 };
+use crate::store::maintenance::{Maintenance, MaintenanceTask};
 use crate::store::{Role, Store as _};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
 use connection::{DatabaseUrl, has_warning, table_name};
+use durability::DurabilityCheck;
 use tables::Tables;
 
 /// The part of an entry that is read to get its header.
@@ -64,7 +67,8 @@ pub async fn open(
     let first = first_entry(StoreIdentity::new(shards, ids), &[]);
     tables.create(tables.partition(), &first).await?;
 
-    let observer = new_driver()?;
+    let mut observer = new_driver()?;
+    observer.maintenance = driver.maintenance();
     let properties = ("postgres", observer.durability().await?);
     let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
     Handle::current().spawn(observer.follow_durability(Arc::downgrade(&store.durability), clock));
@@ -116,6 +120,8 @@ pub struct PostgresDriver {
     reads: Mutex<Option<Arc<Connection>>>,
     /// True from the start of an append until its success, so also after the caller has stopped waiting for it.
     is_unconfirmed: AtomicBool,
+    durability: DurabilityCheck,
+    maintenance: Maintenance,
 }
 
 impl PostgresDriver {
@@ -138,6 +144,8 @@ impl PostgresDriver {
             writes: Mutex::default(),
             reads: Mutex::default(),
             is_unconfirmed: AtomicBool::new(false),
+            durability: DurabilityCheck::default(),
+            maintenance: Maintenance::default(),
         })
     }
 
@@ -209,27 +217,22 @@ impl PostgresDriver {
     /// Derives from the settings of the database which failures a confirmed entry survives.
     pub async fn durability(&self) -> Result<&'static str, DriverError> {
         let connection = self.reader(START_TIMEOUT).await?;
-        let query = "select current_setting('fsync') = 'on', current_setting('synchronous_standby_names') = '' \
-                     and exists (select from pg_stat_replication)";
-        let row = connection.client.query_one(query, &[]).await;
-        let row = row.map_err(|error| driver_error(&error))?;
+        let durability = self.durability.run(&connection.client).await;
+        let durability = durability.map_err(|error| driver_error(&error))?;
         *self.reads.lock() = Some(connection);
-        let has_fsync: bool = row.get(0);
-        let has_asynchronous_replica: bool = row.get(1);
-        Ok(match (has_fsync, has_asynchronous_replica) {
-            (false, _) => "may lose the last changes if the machine of the database fails (fsync=off)",
-            (true, true) => "may lose what a replica has not received (asynchronous replication)",
-            (true, false) => "synchronous",
-        })
+        Ok(durability)
     }
 
     /// Updates the durability of a store as long as it exists, because replicas come and go.
     async fn follow_durability(self, reported: Weak<Mutex<&'static str>>, clock: Clock) {
         while reported.strong_count() > 0 {
             clock.sleep(DURABILITY_INTERVAL).await;
-            let Ok(Ok(durability)) = tokio::time::timeout(START_TIMEOUT, self.durability()).await else {
-                continue;
-            };
+            let checked = tokio::time::timeout(START_TIMEOUT, self.durability()).await;
+            let checked = checked.unwrap_or_else(|_| Err(timed_out()));
+            let result = checked.as_ref().map(drop);
+            self.maintenance.record(MaintenanceTask::ReplicationCheck, result);
+            let Ok(durability) = checked else { continue };
+
             let Some(reported) = reported.upgrade() else { return };
             let earlier = std::mem::replace(&mut *reported.lock(), durability);
             if earlier != durability {
@@ -267,7 +270,7 @@ impl PostgresDriver {
         let query = "select has_any_column_privilege($1::text, 'insert') \
                      and has_any_column_privilege($1::text, 'update')";
         let row = tokio::time::timeout(HEADER_TIMEOUT, connection.client.query_one(query, &[table])).await;
-        let row = row.map_err(|_| DriverError::Unknown("PostgreSQL has not responded in time".to_owned()))?;
+        let row = row.map_err(|_| timed_out())?;
         let may_write: bool = row.map_err(|error| driver_error(&error))?.get(0);
 
         if !may_write {
@@ -339,11 +342,15 @@ impl PostgresDriver {
 
         // An insert that fails on a duplicate key still writes to the WAL, and flushing that would double the latency of
         // the winner's next commit. So a new writer waits for any append in progress, and inserts nothing if it has
-        // lost. Safety only depends on the primary key and the row lock.
+        // lost. Safety only depends on the primary key and the row lock, so the writer proceeds if the wait times out:
+        // that append may hang for much longer.
         let appending = format!("{ADVISORY_LOCK}, '{table}'::regclass::oid::int");
         let wait = format!("select pg_advisory_xact_lock({appending})");
-        let waited = connection.client.batch_execute(&wait).await;
-        waited.map_err(|error| driver_error(&error))?;
+        if let Err(error) = connection.client.batch_execute(&wait).await
+            && error.code() != Some(&SqlState::LOCK_NOT_AVAILABLE)
+        {
+            return Err(driver_error(&error));
+        }
 
         // The row lock keeps the predecessor from being deleted at the same time, so its number is never used again.
         let insert = format!(
@@ -360,6 +367,10 @@ impl PostgresDriver {
 impl JournalDriver for PostgresDriver {
     fn is_shared(&self) -> bool {
         true
+    }
+
+    fn maintenance(&self) -> Maintenance {
+        self.maintenance.clone()
     }
 
     fn newest_timeout(&self) -> Duration {
@@ -438,28 +449,49 @@ impl JournalDriver for PostgresDriver {
     }
 
     async fn trim(&self, low: u64, because: EntryId) {
-        let Ok(connection) = self.reader(CONNECT_TIMEOUT).await else {
-            return;
+        let connection = match self.reader(CONNECT_TIMEOUT).await {
+            Ok(connection) => connection,
+            Err(error) => return self.maintenance.record(MaintenanceTask::JournalTrim, Err(error)),
         };
         *self.reads.lock() = Some(Arc::clone(&connection));
 
         let table = self.table.clone();
+        let maintenance = self.maintenance.clone();
         // The writer must not wait for this.
         Handle::current().spawn(async move {
-            // A lost deletion is harmless, whereas a slow commit would time out the next read on this connection.
-            let delete = format!(
-                "delete from {table} where number < $1 and exists (select from {table} where number = $2 and writer = $3) \
-                 and set_config('synchronous_commit', 'off', true) = 'off'"
-            );
-            let low = i64::try_from(low).unwrap_or(i64::MAX);
-            let number = i64::try_from(because.number).unwrap_or(i64::MAX);
-            let writer = because.writer.as_slice();
-            let deleted = connection.client.execute(&delete, &[&low, &number, &writer]).await;
-            if let Err(error) = deleted {
-                tracing::debug!(%error, "old entries were not deleted yet");
+            match delete_entries(&connection, &table, low, because).await {
+                Err(error @ DriverError::Failed(_)) => {
+                    maintenance.record_permanent_failure(MaintenanceTask::JournalTrim, error);
+                }
+                result => maintenance.record(MaintenanceTask::JournalTrim, result),
             }
         });
     }
+}
+
+/// Deletes the entries below `low`, provided that the entry `because` exists.
+async fn delete_entries(connection: &Connection, table: &str, low: u64, because: EntryId) -> Result<(), DriverError> {
+    // A lost deletion is harmless, whereas a slow commit would time out the next read on this connection. Both
+    // statements go in one message, which makes them one transaction. Unlike `set_config`, `set` needs no privilege.
+    let number = because.number;
+    let writer: String = because.writer.iter().map(|byte| format!("{byte:02x}")).collect();
+    let statements = format!(
+        "set local synchronous_commit = off; delete from {table} where number < {low} \
+         and exists (select from {table} where number = {number} and writer = E'\\\\x{writer}')"
+    );
+    let results = connection.client.simple_query(&statements).await;
+
+    // Row-level security, for example, skips rows without an error.
+    match results.map_err(|error| driver_error(&error))?.last() {
+        Some(SimpleQueryMessage::CommandComplete(0)) => {
+            Err(DriverError::Unknown(format!("DELETE removed no rows from {table}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn timed_out() -> DriverError {
+    DriverError::Unknown("PostgreSQL has not responded in time".to_owned())
 }
 
 fn driver_error(error: &tokio_postgres::Error) -> DriverError {

@@ -12,11 +12,16 @@ ETCDCTL = SERVERS / "bin/etcdctl"
 
 
 @contextlib.contextmanager
-def running_etcd(data: Path, *options: str, url: str | None = None) -> Iterator[str]:
+def running_etcd(
+    data: Path,
+    *options: str,
+    url: str | None = None,
+    program: str | Path = SERVERS / "bin/etcd",
+) -> Iterator[str]:
     """Runs a single member, which listens on `url` or on a free port. Returns the value for `--store`."""
     url = url or f"http://127.0.0.1:{free_port()}"
     with Child(
-        SERVERS / "bin/etcd",
+        program,
         f"--data-dir={data}",
         f"--listen-client-urls={url}",
         f"--advertise-client-urls={url}",

@@ -40,7 +40,7 @@ def running_postgres(data: Path, *options: str) -> Iterator[int]:
     command = [*without_root(), POSTGRES / "postgres", "-D", data, "-k", data]
     command += ["-h127.0.0.1", f"-p{port}"]
     with Child(*command, *options, env=ENVIRONMENT) as server:
-        server.expect("ready to accept connections")
+        server.expect("ready to accept (read-only )?connections")
         yield port
 
 
@@ -53,5 +53,8 @@ def empty_postgres(*options: str) -> Iterator[str]:
             yield f"postgres://postgres@127.0.0.1:{port}/postgres"
 
 
-def psql(url: str, script: str) -> None:
-    run(POSTGRES / "psql", "-vON_ERROR_STOP=1", url, stdin=script, env=ENVIRONMENT)
+def psql(url: str, script: str) -> str:
+    """Returns the selected rows without headers."""
+    options = ["-qAt", "-vON_ERROR_STOP=1"]
+    done = run(POSTGRES / "psql", *options, url, stdin=script, env=ENVIRONMENT)
+    return done.stdout.strip()

@@ -34,7 +34,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no active server"
           description: >-
-            Clients cannot acquire, renew or release locks. The database is probably unreachable, or its storage is slow. With PostgreSQL or
+            Clients cannot acquire, renew or release locks. The database is probably unreachable, full or slow. With PostgreSQL or
             etcd, the active server steps down when no commit completes for 2 s.
       # A single server is a standby, too, while it starts or lacks its database. So a standby only counts beside an active server.
       - alert: TicketlockStandbyLost
@@ -91,6 +91,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} failed to reload its access file or TLS certificate"
           description: "The previous version is still in use, so removed access tokens still work. Check the log for the file and the error."
+      - alert: TicketlockMaintenanceFailed
+        expr: max by (job, instance) (ticketlock_warning{kind="maintenance_failed"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A background task keeps failing on {{ $labels.instance }}"
+          description: >-
+            Left alone, this can cause an outage: if etcd is not compacted, for example, it fills up and all locking stops. Check /readyz
+            or `ticketlock health` for the task and the fix.
       - alert: TicketlockGrantsPaused
         expr: max by (job, instance) (ticketlock_grants_paused_seconds) > 0
         labels:
@@ -308,4 +318,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is dropping log lines"
-          description: "The log collector is not reading stderr fast enough. Locks are not affected."
+          description: "The log collector is not reading stderr fast enough, or writing to stderr fails. Locks are not affected."

@@ -1,0 +1,228 @@
+//! Compacts etcd's revision history, which would otherwise grow until the cluster reaches its space quota.
+//!
+//! Compaction is cluster-wide, and other applications need recent revisions to resume their watches. So it normally
+//! targets the revision of [`RETENTION`] ago. It only targets the current revision when this journal's own history
+//! exceeds [`HISTORY_BYTES_MAX`], or while the cluster is nearly full.
+//!
+//! The size of that history is stored in etcd, as part of an append. Otherwise, servers that restart more often than
+//! every [`RETENTION`] would never compact.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ticketlock_core::types::Time;
+use ticketlock_etcd::{Client, Error, RequestOp, TxnResponse};
+
+use super::HEADER_BYTES_MAX;
+use super::requests::{is_permission_denied, put_key, read_key};
+use crate::store::maintenance::{Maintenance, MaintenanceTask};
+use crate::sync::{Handle, Mutex};
+use crate::system::clock::Clock;
+
+const RETENTION: Duration = Duration::from_secs(5 * 60);
+const HISTORY_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The limit while the reserve is gone.
+const HISTORY_BYTES_MAX_IF_FULL: u64 = 256 * 1024;
+/// The stored size is rounded up to a multiple of this, so that few appends have to update it.
+const STORED_STEP_BYTES: u64 = 64 * 1024;
+/// What etcd stores for each version of a key, besides the key and the value.
+const VERSION_OVERHEAD_BYTES: usize = 48;
+/// Larger values waste no more space in etcd's partly filled pages than a value of this size.
+const PADDED_BYTES_MAX: usize = 8 * 1024;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_IF_DENIED: Duration = Duration::from_secs(10);
+
+/// Estimates how much an entry adds to etcd's database until the next compaction: the entry itself, the copy of its
+/// header, and the tombstone that trimming leaves.
+pub(super) fn history_bytes(key: &[u8], entry: &[u8]) -> u64 {
+    let values = entry.len() + entry.len().min(HEADER_BYTES_MAX);
+    let bytes = values + 3 * (key.len() + VERSION_OVERHEAD_BYTES);
+    let padding = bytes.min(PADDED_BYTES_MAX) / 4;
+    (bytes + padding) as u64
+}
+
+/// Runs the compactions for one journal.
+pub(super) struct Compactor {
+    /// The key that stores the size of the history, as a decimal number.
+    key: Vec<u8>,
+    clock: Clock,
+    maintenance: Maintenance,
+    history: Arc<Mutex<History>>,
+}
+
+impl Compactor {
+    pub(super) fn new(prefix: &str, maintenance: Maintenance) -> Self {
+        Self {
+            key: format!("{prefix}history-bytes").into(),
+            clock: Clock::new(),
+            maintenance,
+            history: Arc::default(),
+        }
+    }
+
+    /// Call this when another server has written to the journal, and may have compacted it.
+    pub(super) fn reload(&self) {
+        let mut history = self.history.lock();
+        history.stored_bytes = None;
+        history.sample = None;
+    }
+
+    /// Returns the operation that has to come last in the transaction of an append that adds this much history.
+    pub(super) fn operation(&self, added_bytes: u64) -> Option<RequestOp> {
+        let history = self.history.lock();
+        let Some(stored_bytes) = history.stored_bytes else {
+            return Some(read_key(self.key.clone()));
+        };
+        let bytes = rounded(history.bytes + added_bytes);
+        (bytes != stored_bytes).then(|| put_key(self.key.clone(), bytes.to_string().into()))
+    }
+
+    /// Counts a successful append, and starts a compaction in the background if one is due.
+    pub(super) fn after_append(&self, client: Client, response: &TxnResponse, added_bytes: u64, has_reserve: bool) {
+        let mut history = self.history.lock();
+        if history.stored_bytes.is_some() {
+            history.bytes += added_bytes;
+            history.stored_bytes = Some(rounded(history.bytes));
+        } else if let Some(stored_bytes) = stored_bytes_in(response) {
+            history.bytes = stored_bytes.saturating_add(added_bytes);
+            history.stored_bytes = Some(stored_bytes);
+        }
+
+        let Some(target) = history.start_compaction(response.revision(), has_reserve, self.clock.now()) else {
+            return;
+        };
+        drop(history);
+
+        let history = Arc::clone(&self.history);
+        let maintenance = self.maintenance.clone();
+        let clock = self.clock;
+        Handle::current().spawn(async move {
+            let compacted = client.compact_unless_done(target.revision).await;
+            record_compaction(&maintenance, &compacted);
+            let mut history = history.lock();
+            match compacted {
+                Ok(()) => history.finish_compaction(target),
+                Err(error) if is_permission_denied(&error) => {
+                    history.next_attempt = clock.now().after(RETRY_DELAY_IF_DENIED);
+                }
+                Err(_) => history.next_attempt = clock.now().after(RETRY_DELAY),
+            }
+        });
+    }
+}
+
+/// Raises or ends the warning that compaction fails.
+pub(super) fn record_compaction(maintenance: &Maintenance, result: &Result<(), Error>) {
+    let task = MaintenanceTask::EtcdCompaction;
+    match result {
+        Err(error) if is_permission_denied(error) => maintenance.record_permanent_failure(task, error),
+        _ => maintenance.record(task, result.clone()),
+    }
+}
+
+fn rounded(bytes: u64) -> u64 {
+    bytes.next_multiple_of(STORED_STEP_BYTES)
+}
+
+/// Returns the size that an append has read, or `None` if the response is that of a retry or a hedge, without the read.
+fn stored_bytes_in(response: &TxnResponse) -> Option<u64> {
+    let last = response.responses.len().checked_sub(1).filter(|_| response.succeeded)?;
+    let stored = response
+        .first(last)
+        .map(|stored| String::from_utf8_lossy(&stored.value));
+    let bytes: u64 = stored.and_then(|text| text.parse().ok()).unwrap_or(0);
+    Some(bytes.min(HISTORY_BYTES_MAX))
+}
+
+/// Decides when to compact, and to which revision.
+#[derive(Default)]
+struct History {
+    /// The estimated size of what this journal has written since the last compacted revision.
+    bytes: u64,
+    /// The value of `bytes` in etcd, or `None` until it has been read.
+    stored_bytes: Option<u64>,
+    /// The first revision seen since the last compaction. It is the next target once it is old enough.
+    sample: Option<Sample>,
+    /// `NEVER` while a compaction is running.
+    next_attempt: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sample {
+    revision: i64,
+    /// [`History::bytes`] at this revision.
+    bytes: u64,
+    seen_at: Time,
+}
+
+impl History {
+    /// Returns the target of a compaction that is due. `revision` is the current one.
+    fn start_compaction(&mut self, revision: i64, has_reserve: bool, now: Time) -> Option<Sample> {
+        let current = Sample {
+            revision,
+            bytes: self.bytes,
+            seen_at: now,
+        };
+        let sample = *self.sample.get_or_insert(current);
+        if now < self.next_attempt {
+            return None;
+        }
+
+        let bytes_max = if has_reserve {
+            HISTORY_BYTES_MAX
+        } else {
+            HISTORY_BYTES_MAX_IF_FULL
+        };
+        let target = if self.bytes >= bytes_max {
+            current
+        } else if now.since(sample.seen_at) >= RETENTION {
+            sample
+        } else {
+            return None;
+        };
+        self.next_attempt = Time::NEVER;
+        Some(target)
+    }
+
+    fn finish_compaction(&mut self, target: Sample) {
+        self.bytes = self.bytes.saturating_sub(target.bytes);
+        self.sample = None;
+        self.next_attempt = Time::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Appends one entry per second for an hour. Returns the second of each compaction, and that of its target.
+    fn compactions(entry_bytes: u64, has_reserve: bool) -> Vec<(i64, i64)> {
+        let mut history = History::default();
+        let mut compactions = Vec::new();
+        for second in 0..3_600_i64 {
+            let now = Time::default().after(Duration::from_secs(second.unsigned_abs()));
+            history.bytes += entry_bytes;
+            if let Some(target) = history.start_compaction(second, has_reserve, now) {
+                assert_eq!(history.start_compaction(second, has_reserve, now), None);
+                history.finish_compaction(target);
+                compactions.push((second, target.revision));
+            }
+        }
+        compactions
+    }
+
+    /// Goal: under light load, every compaction keeps the last five minutes, although the total exceeds the limit.
+    #[test]
+    fn five_minutes_of_history_are_kept() {
+        let compactions = compactions(20_000, true);
+        assert_eq!(compactions.len(), 11);
+        assert!(compactions.iter().all(|(second, target)| second - target == 300));
+    }
+
+    /// Goal: the size limit, which is lower without the reserve, takes precedence over the retention.
+    #[test]
+    fn a_large_history_is_compacted_to_the_current_revision() {
+        assert_eq!(compactions(1024 * 1024, true).first(), Some(&(15, 15)));
+        assert_eq!(compactions(64 * 1024, false).first(), Some(&(3, 3)));
+    }
+}

@@ -1,0 +1,141 @@
+//! Tracks background tasks that no request waits for, and whose continued failure would lead to an outage or to a
+//! wrong report. The server raises the `maintenance_failed` warning for each task that keeps failing.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use crate::sync::Mutex;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MaintenanceTask {
+    EtcdCompaction,
+    JournalTrim,
+    ReplicationCheck,
+    AuditLog,
+    PartitionAssignment,
+    JobRecordTransfer,
+    DefinitionTransfer,
+}
+
+impl MaintenanceTask {
+    /// How many consecutive failures raise the warning. Tasks that run often may fail throughout a short outage.
+    fn failures_max(self) -> u32 {
+        match self {
+            Self::AuditLog => 1,
+            Self::JournalTrim => 3,
+            Self::EtcdCompaction | Self::ReplicationCheck | Self::JobRecordTransfer => 10,
+            Self::PartitionAssignment | Self::DefinitionTransfer => 20,
+        }
+    }
+
+    /// Says what is failing, what that leads to, and how to fix it.
+    pub(crate) fn warning(self) -> &'static str {
+        match self {
+            Self::EtcdCompaction => {
+                "Compacting etcd failed, and all locking stops once etcd reaches its space quota. Preferably, enable \
+                 etcd's auto-compaction and add compact=off to the store URL; the quota must then exceed the write rate \
+                 times the retention. Otherwise, grant the etcd user the root role."
+            }
+            Self::JournalTrim => {
+                "Deleting old journal entries failed, so the database will eventually fill up. Check that the database \
+                 user may delete them, and that no other transaction locks them."
+            }
+            Self::ReplicationCheck => {
+                "Checking PostgreSQL's replication failed, so the reported durability may be out of date. Check that \
+                 the server can open new connections and read pg_stat_replication."
+            }
+            Self::AuditLog => {
+                "The audit log is not writable, so operator actions such as revoke and backup are rejected. Check its \
+                 permissions and the free disk space."
+            }
+            Self::PartitionAssignment => {
+                "Reading or updating the partition assignment failed, so prefix moves cannot finish. Check the \
+                 database and its user's privileges."
+            }
+            Self::JobRecordTransfer => {
+                "Copying the job records of a moved prefix failed, so its jobs with once or sequence cannot start. \
+                 Check that this server can read the previous partition's journal."
+            }
+            Self::DefinitionTransfer => {
+                "Copying the freezes and pools of a moved prefix failed, so it may accept no new locks. Check that \
+                 this server can read the previous partition's journal."
+            }
+        }
+    }
+}
+
+/// The latest results of a set of background tasks. Clones share them.
+#[derive(Clone, Default)]
+pub struct Maintenance {
+    failures: Arc<Mutex<BTreeMap<MaintenanceTask, Failures>>>,
+}
+
+struct Failures {
+    consecutive: u32,
+    latest_error: String,
+}
+
+impl Maintenance {
+    /// Records the result of one attempt. A success ends the task's warning.
+    pub(crate) fn record(&self, task: MaintenanceTask, result: Result<(), impl Display>) {
+        match result {
+            Ok(()) => drop(self.failures.lock().remove(&task)),
+            Err(error) => self.add_failures(task, 1, &error),
+        }
+    }
+
+    /// Raises the warning at once, because retries will fail in the same way, as with a missing privilege.
+    pub(crate) fn record_permanent_failure(&self, task: MaintenanceTask, error: impl Display) {
+        self.add_failures(task, task.failures_max(), &error);
+    }
+
+    fn add_failures(&self, task: MaintenanceTask, count: u32, error: &dyn Display) {
+        tracing::debug!(?task, %error, "background task failed");
+        let mut failures = self.failures.lock();
+        let earlier = failures.get(&task).map_or(0, |earlier| earlier.consecutive);
+        let latest = Failures {
+            consecutive: earlier.saturating_add(count),
+            latest_error: error.to_string(),
+        };
+        failures.insert(task, latest);
+    }
+
+    /// Ends all warnings, because another server runs these tasks now.
+    pub(crate) fn clear(&self) {
+        self.failures.lock().clear();
+    }
+
+    /// Returns the tasks that need a warning, each with its latest error.
+    pub(crate) fn failing(&self) -> Vec<(MaintenanceTask, String)> {
+        let failures = self.failures.lock();
+        failures
+            .iter()
+            .filter(|(task, failures)| failures.consecutive >= task.failures_max())
+            .map(|(task, failures)| (*task, failures.latest_error.clone()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MaintenanceTask::JournalTrim;
+    use super::*;
+
+    /// Goal: only consecutive or permanent failures raise a warning, and a success ends it.
+    #[test]
+    fn occasional_failures_raise_no_warning() {
+        let maintenance = Maintenance::default();
+        for result in [Err("a"), Err("b"), Ok(()), Err("c"), Err("d")] {
+            maintenance.record(JournalTrim, result);
+            assert_eq!(maintenance.failing(), []);
+        }
+        maintenance.record(JournalTrim, Err("e"));
+        assert_eq!(maintenance.failing(), [(JournalTrim, "e".to_owned())]);
+
+        maintenance.record(JournalTrim, Ok::<(), &str>(()));
+        assert_eq!(maintenance.failing(), []);
+        maintenance.record_permanent_failure(JournalTrim, "denied");
+        assert_eq!(maintenance.failing(), [(JournalTrim, "denied".to_owned())]);
+    }
+}

@@ -1,0 +1,86 @@
+"""Goal: the server compacts etcd without needlessly erasing other applications' history, and explains a full cluster.
+
+current_etcd.py has the tests for versions in which only root may compact.
+"""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+from support.pauses import wait_for
+
+from faults.etcd_scene import MIB, EtcdScene
+from faults.probes import churn, fetch, is_ready, post, readyz
+
+QUOTA = "etcd has reached its space quota"
+
+
+class CompactionTest(EtcdScene):
+    def setUp(self):
+        self.start_etcd(has_auth=False)
+
+    def test_the_first_writes_keep_the_history_of_other_applications(self):
+        put = json.dumps({"key": "b3RoZXI=", "value": "MQ=="})
+        with ThreadPoolExecutor(16) as pool:
+            list(
+                pool.map(
+                    lambda _: fetch(self.address, "/v3/kv/put", put), range(10_100)
+                )
+            )
+        self.assertGreater(self.revision(), 10_000)
+
+        churn(self.serve_active(), pairs=50)
+        self.assertFalse(self.is_compacted(2))
+
+    def test_frequent_restarts_do_not_prevent_compaction(self):
+        """Each process writes about a fifth of the size limit."""
+        for restarts in range(8):
+            server = self.serve_active()
+            churn(server, pairs=400)
+            server.stop()
+            if self.is_compacted(2):
+                self.assertGreater(restarts, 1)
+                return
+        self.fail(f"not compacted at {self.database_bytes() / MIB} MiB")
+
+
+class FullClusterTest(EtcdScene):
+    def fill(self):
+        for number in range(100):
+            put = self.etcdctl("put", f"other/{number}", stdin="x" * MIB, status=None)
+            if "space exceeded" in put.stderr:
+                return
+        self.fail("etcd has no quota")
+
+    def check_outage_and_recovery(self, user, parameters):
+        self.start_etcd(f"--quota-backend-bytes={16 * MIB}")
+        servers = [self.serve_active(user, parameters), self.serve(user, parameters)]
+        self.fill()
+
+        request = {"key": "k", "owner": "test", "ttl": "60s"}
+        for server in servers:
+            server.expect(QUOTA)
+            wait_for("the quota in /readyz", lambda it=server: QUOTA in readyz(it))
+            wait_for(
+                "the quota in the error",
+                lambda it=server: QUOTA in json.dumps(post(it, "try-lock", request)),
+            )
+            self.assertEqual(post(server, "try-lock", request)["title"], "NOT_ACTIVE")
+        reserve = self.etcdctl("get", "--keys-only", "ticketlock/reserve/3")
+        self.assertIn("reserve", reserve.stdout)
+
+        self.etcdctl("del", "--prefix", "other/")
+        self.etcdctl("compact", "--physical", str(self.revision()))
+        self.etcdctl("defrag")
+        self.etcdctl("alarm", "disarm")
+        active = wait_for(
+            "an active server", lambda: next(filter(is_ready, servers), None)
+        )
+        self.assertIn("granted", post(active, "try-lock", request))
+        for server in servers:
+            wait_for("the end of the report", lambda it=server: QUOTA not in readyz(it))
+
+    def test_a_user_without_the_root_role(self):
+        self.check_outage_and_recovery("app", "")
+
+    def test_compaction_is_off(self):
+        self.check_outage_and_recovery("root", "?compact=off")
