@@ -12,6 +12,10 @@ use crate::types::refusal::{Obstacle, RefusedReason};
 
 pub(crate) const NO_RESPONSE: &str = "the server did not respond in time";
 
+/// The metadata entry of a `DRAINING` or `NOT_ACTIVE` error whose request may have taken effect.
+const OUTCOME: &str = "outcome";
+const UNKNOWN: &str = "unknown";
+
 /// An error returned by the client.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -192,10 +196,11 @@ impl Error {
                 | FailureKind::Unauthenticated
                 | FailureKind::PermissionDenied
                 | FailureKind::Unimplemented => true,
-                // The server reports these reasons before it applies a change. In contrast, after STORE_UNAVAILABLE the
-                // change may have been committed.
+                // The server reports these reasons before it applies a change, unless the metadata says otherwise. In
+                // contrast, after STORE_UNAVAILABLE the change may always have been committed.
                 FailureKind::Unavailable => {
-                    matches!(failure.reason.as_str(), "DRAINING" | "NOT_ACTIVE" | "STORE_FULL")
+                    let is_outcome_unknown = failure.metadata.get(OUTCOME).is_some_and(|it| it == UNKNOWN);
+                    !is_outcome_unknown && matches!(failure.reason.as_str(), "DRAINING" | "NOT_ACTIVE" | "STORE_FULL")
                 }
                 _ => false,
             },
@@ -275,6 +280,16 @@ impl Error {
     /// The server is about to stop, or another one is active now.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self, Self::Failed(failure) if matches!(failure.reason.as_str(), "DRAINING" | "NOT_ACTIVE"))
+    }
+
+    /// Marks the rejection of a retry whose earlier attempt may have taken effect, as the server marks its own errors.
+    pub(crate) fn with_unknown_outcome(mut self) -> Self {
+        if self.is_leaving()
+            && let Self::Failed(failure) = &mut self
+        {
+            failure.metadata.insert(OUTCOME.to_owned(), UNKNOWN.to_owned());
+        }
+        self
     }
 
     /// The server ended a stream that should have stayed open.

@@ -7,3 +7,4 @@ mod followers;
 mod partitions;
 mod postgres;
 mod standby;
+mod unknown_outcomes;

@@ -108,6 +108,7 @@ impl ClientState {
     {
         self.limit_lookup(self.connections.find_first_server()).await?;
         let mut retries = 0;
+        let mut may_have_side_effects = false;
         loop {
             let (channel, generation) = self.connections.unary_channel()?;
             let message = self.with_timeout(request.clone());
@@ -115,8 +116,10 @@ impl ClientState {
             let limit = self.call_timeout + self.call_timeout / 4;
             let error = match answer_within(limit, call(channel, message)).await {
                 Ok(answer) => return Ok(answer),
+                Err(error) if may_have_side_effects => error.with_unknown_outcome(),
                 Err(error) => error,
             };
+            may_have_side_effects = !error.has_no_side_effects();
 
             // If the search for a server fails, return the error of the call, because the server may have processed the
             // request.
