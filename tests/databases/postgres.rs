@@ -102,6 +102,43 @@ async fn a_blocked_or_interrupted_append_is_repeatable() {
     assert_eq!(driver.append(one, b"one", zero).await, Ok(()));
 }
 
+/// A server that loses the race for an entry must not attempt its insert. PostgreSQL would flush the failed insert to the
+/// WAL, which on slow storage makes the winner's next commit late, and starts a failover loop.
+#[tokio::test]
+async fn the_loser_of_a_race_attempts_no_insert() {
+    let database = Database::start(DatabaseKind::Postgres, None);
+    let (winner, mut newest) = new_journal(&url(&database)).await;
+    let control = connect(&database).await;
+    database.psql(
+        "create sequence attempts; \
+         create function count_and_delay() returns trigger language plpgsql as \
+         $$ begin perform nextval('attempts'); perform pg_sleep(0.5); return new; end $$; \
+         create trigger attempt before insert on journal for each row execute function count_and_delay()",
+    );
+    let attempts = async || {
+        let count = "select last_value - (not is_called)::int from attempts";
+        control.query_one(count, &[]).await.expect("counted").get::<_, i64>(0)
+    };
+
+    // On a busy machine, the loser's wait for the winner can time out, so this allows several rounds.
+    let is_quiet_round = async || {
+        let (after, before) = (newest, attempts().await);
+        newest = next(after, 1);
+        let loser = PostgresDriver::new(&url(&database)).expect("a valid URL");
+        let lose = async {
+            wait_until_async("the winner inserts", async || attempts().await > before).await;
+            loser.append(next(after, 2), b"loser", after).await
+        };
+        let (won, lost) = tokio::join!(winner.append(newest, b"winner", after), lose);
+        assert_ne!(won.is_ok(), lost.is_ok());
+        if lost.is_ok() {
+            newest = next(after, 2);
+        }
+        attempts().await == before + 1
+    };
+    wait_until_async("only the winner attempts an insert", is_quiet_round).await;
+}
+
 /// If the wait for a replica is cancelled, the database reports a success with a warning. The entry may be lost with this database.
 /// The database speaks German if it has translations, and hides warnings by default.
 #[tokio::test]

@@ -14,13 +14,16 @@ from pathlib import Path
 from processes import Child, Server, binary, free_port
 from support.cases import TestCase
 from support.commands import run
-from support.pauses import wait_for
+from support.pauses import pause, wait_for
 from support.postgres import (
     ENVIRONMENT,
     SERVERS,
     create_postgres_data,
+    psql,
     running_postgres,
 )
+
+from faults.probes import metric, post
 
 STEPPED_DOWN = "this server is not active any more"
 
@@ -155,3 +158,47 @@ class SlowPostgresTest(TestCase):
         with self.slow_commits(2.2):
             self.assertIn("storage is too slow", server.expect(f"{STEPPED_DOWN}.*")[0])
             wait_for("the slow-commit warning", has_warning)
+
+    def test_one_late_commit_causes_no_failover_loop(self):
+        """Two servers must not race after a late commit: the loser's insert would make the winner's next commit late."""
+        servers = [self.serve(), self.serve()]
+        lock(servers[0], "before")
+
+        def takeovers():
+            return sum(metric(it, "ticketlock_takeovers_total") for it in servers)
+
+        with self.slow_commits(1.3):
+            before = takeovers()
+            psql(self.store, delay_one_insert(seconds=1))
+            wait_for("a server takes over", lambda: takeovers() > before)
+            # A loop has a failover every few seconds.
+            pause(20)
+            self.assertLessEqual(takeovers() - before, 2)
+            self.assertTrue(any(metric(it, "ticketlock_ready") for it in servers))
+
+    def test_one_hanging_insert_does_not_block_other_connections(self):
+        servers = [self.serve(), self.serve()]
+        lock(servers[0], "before")
+
+        psql(self.store, delay_one_insert(seconds=600))
+        hanging = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"
+        wait_for("the insert hangs", lambda: psql(self.store, hanging) == "1")
+        request = {"key": "after", "owner": "test", "ttl": "60s"}
+        wait_for(
+            "a server grants a lock",
+            lambda: any("granted" in post(it, "try-lock", request) for it in servers),
+        )
+        self.assertEqual(psql(self.store, hanging), "1")
+        psql(self.store, hanging.replace("count(*)", "pg_terminate_backend(pid)"))
+
+
+def delay_one_insert(seconds):
+    return f"""
+        create sequence inserts;
+        create function delay() returns trigger language plpgsql as $$
+        begin
+            if nextval('inserts') = 1 then perform pg_sleep({seconds}); end if;
+            return new;
+        end $$;
+        create trigger delay before insert on journal for each row execute function delay();
+    """
