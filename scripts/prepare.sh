@@ -91,23 +91,31 @@ servers() {
     postgresql-15 postgresql-client-15 etcd-server etcd-client
 }
 
-# Unpacks the etcd of Debian 13, because Debian 12 and conda-forge only have 3.4. The system's package lists stay as they are.
-newer_etcd() {
-  if [ -d "$tools/etcd-3.5" ]; then return; fi
-  apt_update
-  local new mirror
-  new=$(realpath "$tools")/etcd-3.5.new
-  mirror=$(apt-get indextargets --format "\$(REPO_URI)" 'Origin: Debian' 'Codename: bookworm' | sed -n 1p)
-  rm -rf "$new"
-  mkdir -p "$new/lists/partial"
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >"$new/sources.list"
+# current_etcd VERSION: builds this etcd from its Go module, because Debian and conda-forge only have older ones.
+current_etcd() {
+  local folder
+  folder=$(realpath "$tools")/etcd-${1%.*}
+  if grep -qsxF "$1" "$folder/version"; then return; fi
+  rm -rf "$folder"
+  mkdir -p "$folder/source"
+  cat >"$folder/source/main.go" <<'END'
+package main
 
-  local apt=(apt-get -q -o Dir::Etc::SourceList="$new/sources.list" -o Dir::Etc::SourceParts=-
-    -o Dir::State::Lists="$new/lists" -o Dir::Cache="$new")
-  "${apt[@]}" update
-  (cd "$new" && "${apt[@]}" download etcd-server && dpkg-deb -x etcd-server_*.deb .)
-  mv "$new/usr" "$tools/etcd-3.5"
-  rm -r "$new"
+import (
+	"os"
+
+	"go.etcd.io/etcd/server/v3/etcdmain"
+)
+
+func main() { etcdmain.Main(os.Args) }
+END
+  (
+    cd "$folder/source"
+    go mod init etcd
+    go get "go.etcd.io/etcd/server/v3/etcdmain@v$1"
+    CGO_ENABLED=0 go build -buildvcs=false -o ../bin/etcd .
+  )
+  echo "$1" >"$folder/version"
 }
 
 # offline_packages NAMES…: makes a copy of the minimal Debian system that can install these packages without a network.
@@ -375,7 +383,9 @@ case $goal in
     servers
     ;;
   databases)
-    newer_etcd
+    go_toolchain
+    current_etcd 3.5.33
+    current_etcd 3.6.17
     unpack pgbouncer 'pgbouncer|lib' pgbouncer
     ;;
   stubs)

@@ -250,6 +250,11 @@ SUITES = {
         python=["*/stub_examples/whole_table.py", "*/stub_examples/busy_machine.py"],
     ),
     "pgbouncer": Suite(needs=["databases"], python=["*/faults/pgbouncer.py"]),
+    "current-etcd": Suite(
+        needs=["databases"],
+        python=["*/faults/current_etcd.py"],
+        variables={"ETCD_BIN": TOOLS / "etcd-3.5/bin/etcd"},
+    ),
     "pipelines": Suite(
         needs=["pipelines"],
         python=[

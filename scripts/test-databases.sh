@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # test-databases.sh [SERVER…]: runs the tests of databases on other servers than `make test` does.
-# A server is etcd-3.5, pgbouncer, or PACKAGE=VERSION from conda-forge.
+# A server is etcd-3.5, etcd-3.6, pgbouncer, or PACKAGE=VERSION from conda-forge.
 # Needs micromamba, and what `make test-programs` installs and builds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,8 +23,14 @@ test_conda() {
   test_folder "$folder" --test failovers "${@:2}"
 }
 
+# test_etcd FOLDER: runs the usual tests, and those that need a version in which only root may compact.
+test_etcd() {
+  test_folder "$1" etcd || return
+  ETCD_BIN=$1/bin/etcd scripts/run_tests.py --suite current-etcd
+}
+
 scripts/prepare.sh databases
-[ $# -gt 0 ] || set -- postgresql=18 mysql-server=8.4 mysql-server=9 valkey-server=9 redis-server=8 redis-server=6.2 etcd-3.5 pgbouncer
+[ $# -gt 0 ] || set -- postgresql=18 mysql-server=8.4 mysql-server=9 valkey-server=9 redis-server=8 redis-server=6.2 etcd-3.5 etcd-3.6 pgbouncer
 failed=()
 for server in "$@"; do
   echo "test-databases: $server"
@@ -32,10 +38,10 @@ for server in "$@"; do
     postgresql=*) test_conda "$server" --test long postgres ;;
     mysql-server=*) test_conda "$server" --test system mysql ;;
     redis-server=* | valkey-server=*) test_conda "$server" redis ;;
-    etcd-3.5) test_folder "$target/tools/etcd-3.5" etcd ;;
+    etcd-3.[56]) test_etcd "$target/tools/$server" ;;
     pgbouncer) scripts/run_tests.py --suite pgbouncer ;;
     *)
-      echo "test-databases: $server is not etcd-3.5, pgbouncer, or postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2
+      echo "test-databases: $server is not etcd-3.5, etcd-3.6, pgbouncer, or postgresql, mysql-server, redis-server or valkey-server with =VERSION" >&2
       exit 1
       ;;
   esac || failed+=("$server")
