@@ -96,7 +96,8 @@ impl Client {
 
     /// Acquires the lock on `key` only if it is available and has no waiters. Never queues.
     ///
-    /// The lock survives disconnects until its lease expires, and the guard renews the lease automatically.
+    /// The lock survives disconnects until its lease expires, and the guard renews the lease automatically. Keep the
+    /// [`Guard`] in a variable: `let _ =` and `.is_ok()` release the lock immediately.
     ///
     /// ```no_run
     /// # async fn f(client: ticketlock_client::Client) -> Result<(), ticketlock_client::Error> {

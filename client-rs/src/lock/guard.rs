@@ -14,6 +14,10 @@ use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, 
 /// A held lock. The client renews its lease in the background, and releases it in the background when the guard is
 /// dropped.
 ///
+/// Bind the guard to a named variable such as `_guard`. Both `let _ = client.try_lock(key).await?` and
+/// `if client.try_lock(key).await.is_ok()` drop it immediately, without a compiler warning, so the code that follows
+/// runs without the lock.
+///
 /// Like any lease-based lock, it can be lost while the guard exists. Check [`is_held`](Self::is_held) or await
 /// [`lost`](Self::lost), and pass the [`fencing_token`](Self::fencing_token) to the protected resource.
 #[must_use = "dropping the guard gives the lock back"]
