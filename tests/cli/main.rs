@@ -31,6 +31,7 @@ mod record;
 mod restart;
 mod revoke;
 mod running;
+mod self_signed;
 mod setup;
 mod store;
 mod texts;

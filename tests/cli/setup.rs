@@ -28,7 +28,7 @@ impl Site {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
@@ -75,7 +75,7 @@ const FILES: [&str; 7] = [
     "ticketlock.toml",
 ];
 
-fn output_of(command: &mut Command, code: i32) -> String {
+pub fn output_of(command: &mut Command, code: i32) -> String {
     let output = command.output().expect("the process runs");
     assert_eq!(exit_code(&output), code, "{command:?}: {output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
@@ -369,6 +369,24 @@ fn a_certificate_can_come_from_elsewhere() {
 
     Certified::self_signed(&["127.0.0.1"]).write(site.path("server.pem"), site.path("server.key"));
     assert_has(&site.run("init --renew", 1), &["was not made by `init`"]);
+    let line = site.invite("ann").to_line();
+    let _server = site.serve(&address);
+    run_invited(&line, "lock a -- true", 0);
+}
+
+#[test]
+fn a_self_signed_certificate_can_be_marked_as_a_ca() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let site = Site::new(&address);
+    let install = |certified: Certified| certified.write(site.path("server.pem"), site.path("server.key"));
+
+    install(Certified::authority_with(&["127.0.0.1"], |parameters| {
+        parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    }));
+    assert_has(&site.run("invite ann --operator", 1), &["serverAuth"]);
+
+    install(Certified::authority(&["127.0.0.1"]));
+    site.invite(&format!("ann --operator --ca {}", site.path("server.pem").display()));
     let line = site.invite("ann").to_line();
     let _server = site.serve(&address);
     run_invited(&line, "lock a -- true", 0);

@@ -4,8 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig};
+use ticketlock_input::trust::ServerTrust;
 use ticketlock_input::{pem, shown_path};
 use tokio_rustls::TlsConnector;
 
@@ -31,6 +33,8 @@ use crate::platform::Io;
 pub struct ClientTls {
     ca_file: Option<PathBuf>,
     ca_certificates: Vec<CertificateDer<'static>>,
+    /// True if the system's root CAs are trusted even though other CAs are configured.
+    keeps_system_roots: bool,
     identity: Option<IdentityFiles>,
 }
 
@@ -61,7 +65,7 @@ impl ClientTls {
         Self::default()
     }
 
-    /// Trusts only the CAs in this PEM file.
+    /// Trusts only the CAs in this PEM file. It can also contain the server's own self-signed certificate.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca_file = Some(path.into());
@@ -73,6 +77,14 @@ impl ClientTls {
     #[must_use]
     pub fn ca_certificates(mut self, certificates: impl IntoIterator<Item = Vec<u8>>) -> Self {
         self.ca_certificates = certificates.into_iter().map(CertificateDer::from).collect();
+        self
+    }
+
+    /// Trusts the system's root CAs in addition to the configured ones. Only for the CLI's `TICKETLOCK_EXTRA_CA`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keep_system_roots(mut self) -> Self {
+        self.keeps_system_roots = true;
         self
     }
 
@@ -92,6 +104,7 @@ impl ClientTls {
         Self {
             ca_file: self.ca_file.or(default_ca_file),
             ca_certificates: self.ca_certificates,
+            keeps_system_roots: self.keeps_system_roots,
             identity: self.identity.or(defaults.identity),
         }
     }
@@ -105,21 +118,14 @@ impl ClientTls {
         reason = "the alternative, aws-lc, cannot be built without additional programs"
     )]
     fn read(&self) -> io::Result<ClientConfig> {
-        let roots = match &self.ca_file {
-            Some(path) => read_authorities(path).map_err(|error| in_setting(&error, "ca or TICKETLOCK_CA"))?,
-            None if self.ca_certificates.is_empty() => system_authorities(),
-            None => {
-                let mut roots = RootCertStore::empty();
-                for certificate in &self.ca_certificates {
-                    roots.add(certificate.clone()).map_err(io::Error::other)?;
-                }
-                roots
-            }
-        };
         // Explicit, because the process may have no default, or another one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let trust = Arc::new(self.read_trust(&provider)?);
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
-        let config = config.map_err(io::Error::other)?.with_root_certificates(roots);
+        let config = config
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(trust);
         let Some(files) = &self.identity else {
             return Ok(config.with_no_client_auth());
         };
@@ -128,24 +134,38 @@ impl ClientTls {
             .map_err(|error| in_setting(&error, "cert and cert key, or TICKETLOCK_CERT and TICKETLOCK_CERT_KEY"))?;
         config.with_client_auth_cert(chain, key).map_err(io::Error::other)
     }
+
+    fn read_trust(&self, provider: &CryptoProvider) -> io::Result<ServerTrust> {
+        let mut trust = ServerTrust::new(provider);
+        if let Some(path) = &self.ca_file {
+            add_ca_file(&mut trust, path).map_err(|error| in_setting(&error, "ca or TICKETLOCK_CA"))?;
+        } else {
+            for certificate in &self.ca_certificates {
+                trust.add_configured(certificate.clone()).map_err(io::Error::other)?;
+            }
+        }
+
+        let is_configured = self.ca_file.is_some() || !self.ca_certificates.is_empty();
+        if !is_configured || self.keeps_system_roots {
+            trust.add_system_roots(rustls_native_certs::load_native_certs().certs);
+        }
+        Ok(trust)
+    }
 }
 
-fn read_authorities(path: &Path) -> io::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(pem::certificates(path)?);
-    if roots.is_empty() {
+/// Skips damaged certificates, unless the file has no others.
+fn add_ca_file(trust: &mut ServerTrust, path: &Path) -> io::Result<()> {
+    let mut has_usable = false;
+    for certificate in pem::certificates(path)? {
+        has_usable |= trust.add_configured(certificate).is_ok();
+    }
+    if !has_usable {
         return Err(io::Error::other(format!(
             "{}: all certificates are damaged",
             shown_path(path)
         )));
     }
-    Ok(roots)
-}
-
-fn system_authorities() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
+    Ok(())
 }
 
 /// Adds the setting to an error about a file, whose name can be hidden or can come from an inherited variable.
@@ -227,6 +247,12 @@ impl Encryption {
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 format!("{error}. Check the clocks of this machine and of the server")
+            }
+            // rustls does not export the type of this cause.
+            CertificateError::Other(cause) if self.own.is_none() && cause.to_string().contains("CaUsedAsEndEntity") => {
+                "invalid peer certificate: CaUsedAsEndEntity. The server's certificate is marked as a CA, as self-signed \
+                 ones often are. To trust it, pass exactly that certificate in ca or TICKETLOCK_CA"
+                    .to_owned()
             }
             _ => return error,
         };

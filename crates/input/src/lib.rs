@@ -15,6 +15,9 @@ pub mod lookup;
 pub mod pem;
 mod secrets;
 mod text;
+#[cfg(feature = "trust")]
+#[doc(hidden)]
+pub mod trust;
 
 pub use secrets::{is_name, shown_path, without_secrets, without_values};
 pub use text::{BYTES_MAX, decode, line_at, read, read_password, read_text};

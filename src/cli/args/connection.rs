@@ -137,8 +137,8 @@ impl CredentialArgs {
             tls = tls.ca_file(ca);
         } else if let Some(invitation) = invitation::from_variable() {
             tls = tls.ca_certificates(invitation.authorities());
-        } else if let Some(authorities) = authorities_with_extra() {
-            tls = tls.ca_certificates(authorities);
+        } else if let Some(authorities) = extra_authorities() {
+            tls = tls.ca_certificates(authorities).keep_system_roots();
         }
         if let (Some(certificate), Some(key)) = (&self.cert, &self.cert_key) {
             tls = tls.certificate(certificate, key);
@@ -147,12 +147,11 @@ impl CredentialArgs {
     }
 }
 
-/// Returns the authorities of the system together with those in the file of [`EXTRA_CA_VARIABLE`], if that has any.
-fn authorities_with_extra() -> Option<Vec<Vec<u8>>> {
+/// Returns the certificates in the file of [`EXTRA_CA_VARIABLE`], if it has any.
+fn extra_authorities() -> Option<Vec<Vec<u8>>> {
     let path = PathBuf::from(std::env::var_os(EXTRA_CA_VARIABLE)?);
     let mut authorities = pem::certificates(&path).ok()?;
-    authorities.extend(rustls_native_certs::load_native_certs().certs);
-    // The client refuses a list with an unusable certificate, which some systems have.
+    // The client refuses a list with an unusable certificate.
     authorities.retain(|authority| RootCertStore::empty().add(authority.clone()).is_ok());
     Some(authorities.iter().map(|authority| authority.to_vec()).collect())
 }

@@ -9,13 +9,13 @@ use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, NameConstraints, SerialNumber,
 };
-use rustls::RootCertStore;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use ticketlock::clock::unix_seconds;
 use ticketlock_client::platform::{OsRandom, Random as _};
+use ticketlock_input::trust::ServerTrust;
 use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{self, SubjectAltName};
@@ -143,19 +143,28 @@ pub fn is_expiring(chain: &[Certificate]) -> bool {
         .is_some_and(|fields| fields.validity.not_after.to_unix_duration() < soon)
 }
 
-/// True if a client that trusts these authorities accepts the chain now.
+/// True if a client that is configured with these CA certificates accepts the chain now.
 pub fn is_trusted(chain: &[Certificate], authorities: &[Certificate]) -> bool {
+    let mut trust = ServerTrust::new(&crypto_provider());
+    for authority in authorities {
+        // Clients skip damaged certificates, too.
+        let _ = trust.add_configured(authority.clone());
+    }
+    accepts(&trust, chain)
+}
+
+/// True if a client with this machine's trust store accepts the chain now.
+pub fn is_trusted_by_system(chain: &[Certificate]) -> bool {
+    let mut trust = ServerTrust::new(&crypto_provider());
+    trust.add_system_roots(rustls_native_certs::load_native_certs().certs);
+    accepts(&trust, chain)
+}
+
+fn accepts(trust: &ServerTrust, chain: &[Certificate]) -> bool {
     let Some((first, intermediates)) = chain.split_first() else {
         return false;
     };
-    let Ok(parsed) = ParsedCertificate::try_from(first) else {
-        return false;
-    };
-
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.iter().cloned());
-    let algorithms = crypto_provider().signature_verification_algorithms;
-    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms.all).is_ok()
+    trust.verify_chain(first, intermediates, UnixTime::now()).is_ok()
 }
 
 pub fn is_valid_for(chain: &[Certificate], host: &str) -> bool {

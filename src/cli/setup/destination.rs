@@ -129,9 +129,9 @@ fn find_authorities(
         return Ok(found);
     }
     ensure!(
-        args.ca.is_none() && is_trusted(chain, &rustls_native_certs::load_native_certs().certs),
+        args.ca.is_none() && certificates::is_trusted_by_system(chain),
         "clients would not accept {}; name the authority that has signed it with --ca FILE. \
-         A self-signed certificate needs CA:FALSE",
+         The certificate must allow serverAuth, and needs CA:FALSE unless it is self-signed",
         path.display()
     );
     Ok(Vec::new())

@@ -51,6 +51,7 @@ SERVER_OPTIONS = {
     "tls": "--tls-cert server.pem --tls-key server.key",
     "access": "--tls-cert server.pem --tls-key server.key --access access.toml",
     "mutual": "--tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem",
+    "self_signed": "--tls-cert self_signed.pem --tls-key self_signed.key",
     "expired": "--tls-cert expired.pem --tls-key expired.key",
     "future": "--tls-cert future.pem --tls-key future.key",
 }
@@ -82,6 +83,8 @@ def write_credentials(folder: Path) -> str:
             issuer=folder / "ca.pem",
             prefix=clocks.get(name, ()),
         )
+    files = [folder / "self_signed.pem", folder / "self_signed.key"]
+    create_certificate(*files, hosts="DNS:locks.test", is_authority=True)
 
     (folder / "access.toml").write_text(
         '[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n'

@@ -16,17 +16,31 @@ pub struct Certified {
 impl Certified {
     /// Creates a self-signed certificate for these host names and addresses.
     pub fn self_signed(hosts: &[&str]) -> Self {
-        Self::create(hosts, IsCa::NoCa, None)
+        Self::create(parameters_for(hosts, IsCa::NoCa), None)
     }
 
     /// As [`self_signed`](Self::self_signed), but marks the certificate as that of an authority.
     pub fn authority(hosts: &[&str]) -> Self {
-        Self::create(hosts, IsCa::Ca(BasicConstraints::Unconstrained), None)
+        Self::authority_with(hosts, |_| {})
+    }
+
+    /// As [`authority`](Self::authority), after `change` has edited the parameters.
+    pub fn authority_with(hosts: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut parameters = parameters_for(hosts, IsCa::Ca(BasicConstraints::Unconstrained));
+        change(&mut parameters);
+        Self::create(parameters, None)
     }
 
     /// Creates a certificate that this authority signs.
     pub fn issue(&self, hosts: &[&str]) -> Self {
-        Self::create(hosts, IsCa::NoCa, Some(self))
+        Self::create(parameters_for(hosts, IsCa::NoCa), Some(self))
+    }
+
+    /// Returns a self-signed CA certificate with the same key and subject, but with another serial number.
+    pub fn reissued(&self, hosts: &[&str]) -> String {
+        let mut parameters = parameters_for(hosts, IsCa::Ca(BasicConstraints::Unconstrained));
+        parameters.serial_number = Some(1.into());
+        parameters.self_signed(self.issuer.key()).expect("signed").pem()
     }
 
     /// Writes both files. Only its owner can read the key, because PostgreSQL refuses it otherwise.
@@ -36,11 +50,7 @@ impl Certified {
         fs::set_permissions(key, Permissions::from_mode(0o600)).expect("private");
     }
 
-    fn create(hosts: &[&str], is_ca: IsCa, authority: Option<&Self>) -> Self {
-        let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut parameters = CertificateParams::new(hosts).expect("valid names");
-        parameters.is_ca = is_ca;
-
+    fn create(parameters: CertificateParams, authority: Option<&Self>) -> Self {
         let key = KeyPair::generate().expect("a key");
         let certificate = match authority {
             Some(authority) => parameters.signed_by(&key, &authority.issuer),
@@ -52,4 +62,11 @@ impl Certified {
             issuer: Issuer::new(parameters, key),
         }
     }
+}
+
+fn parameters_for(hosts: &[&str], is_ca: IsCa) -> CertificateParams {
+    let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
+    let mut parameters = CertificateParams::new(hosts).expect("valid names");
+    parameters.is_ca = is_ca;
+    parameters
 }
