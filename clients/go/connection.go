@@ -347,6 +347,8 @@ func (c *connection) read(l *link) error {
 	stream, err := server.Session(c.settings.withHeaders(l.streamCtx, token))
 	if err != nil && !isTLS(l.endpoint) && !l.peer.hasSettings.Load() {
 		return fmt.Errorf("%s: %s; %s", route.authority, status.Convert(err).Message(), useHTTPS)
+	} else if err != nil && l.peer.hasHandshake.Load() && !l.peer.hasSettings.Load() {
+		return fmt.Errorf("%s: %s; %s", route.authority, status.Convert(err).Message(), seeServerLog)
 	} else if err != nil {
 		return err
 	}

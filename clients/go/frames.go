@@ -24,6 +24,8 @@ const (
 
 // peer is what the server or proxy has said on the sockets of a link.
 type peer struct {
+	// The client has completed a handshake with it. Without TLS, that step is empty.
+	hasHandshake atomic.Bool
 	// It has sent its settings, so it speaks HTTP/2.
 	hasSettings atomic.Bool
 	// A socket can only have one stream at a time.
@@ -62,6 +64,7 @@ func (s watchedSecurity) ClientHandshake(ctx context.Context, authority string, 
 	if err != nil {
 		return nil, nil, withHandshakeRemedy(err)
 	}
+	s.peer.hasHandshake.Store(true)
 	return &watchedSocket{Conn: socket, peer: s.peer}, info, nil
 }
 

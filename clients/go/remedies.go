@@ -13,6 +13,8 @@ import (
 
 const (
 	useHTTPS = "if the server uses TLS, use https in the endpoint"
+	// With TLS 1.3, a server rejects a client certificate after the client has completed its handshake.
+	seeServerLog = `if the server uses mutual TLS, search its log for "client certificate rejected"`
 	// Released servers only tell by these words that a call had no access token.
 	anonymousSuffix = "clients without a token are anonymous"
 )

@@ -4,6 +4,7 @@
 
 mod background_sync;
 mod cancellations;
+mod client_certificates;
 mod colleagues;
 mod configuration;
 mod counter;

@@ -229,10 +229,12 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     } else if let Some(problem) = transport.tls.find_expired() {
         format!("{error}. {problem}")
     } else if transport.tls.has_certificate() {
-        error.to_string()
-    } else {
         // Usually, the connection is closed without a reason.
-        format!("{error}. The server may require a certificate of the client")
+        format!("{error}. If the server uses mutual TLS, search its log for \"client certificate rejected\"")
+    } else {
+        format!(
+            "{error}. The server may require a client certificate; search its log for \"client certificate rejected\""
+        )
     };
     Problem {
         message,

@@ -1,6 +1,9 @@
 // Says what to change after the usual mistakes with TLS and access tokens.
 
 export const USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+/** With TLS 1.3, a server rejects a client certificate after the client has completed its handshake. */
+export const SEE_SERVER_LOG =
+  'if the server uses mutual TLS, search its log for "client certificate rejected"';
 
 /** Released servers only tell by these words that a call had no access token. */
 const ANONYMOUS = "clients without a token are anonymous";

@@ -31,7 +31,7 @@ import {
   Unavailable,
   type TicketlockError,
 } from "./errors.js";
-import { handshakeRemedy, USE_HTTPS } from "./remedies.js";
+import { handshakeRemedy, SEE_SERVER_LOG, USE_HTTPS } from "./remedies.js";
 import { USER_AGENT } from "./settings.js";
 import { authorityOf, describe, Dialer, type Network } from "./sockets.js";
 import { Writer } from "./wire.js";
@@ -390,7 +390,7 @@ export class Transport {
       return undefined;
     }
     if (this.endpoint.protocol === "https:") {
-      return handshakeRemedy(error);
+      return this.http2 ? SEE_SERVER_LOG : handshakeRemedy(error);
     }
     return this.http2 ? USE_HTTPS : undefined;
   }

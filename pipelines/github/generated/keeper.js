@@ -571,6 +571,7 @@ import { inspect } from "node:util";
 
 // ../../clients/typescript/src/remedies.ts
 var USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+var SEE_SERVER_LOG = 'if the server uses mutual TLS, search its log for "client certificate rejected"';
 var ANONYMOUS = "clients without a token are anonymous";
 function handshakeRemedy({
   code
@@ -1958,7 +1959,7 @@ var Transport = class {
       return void 0;
     }
     if (this.endpoint.protocol === "https:") {
-      return handshakeRemedy(error);
+      return this.http2 ? SEE_SERVER_LOG : handshakeRemedy(error);
     }
     return this.http2 ? USE_HTTPS : void 0;
   }

@@ -7,5 +7,6 @@ pub(super) mod deadline;
 mod listen;
 mod plain_http;
 pub(super) mod proxy_headers;
+mod rejection_log;
 pub(super) mod session_body_limit;
 pub mod tls;

@@ -24,6 +24,7 @@ use x509_cert::der::Decode as _;
 
 use super::connection::{RequestConnection, TrackedIo};
 use super::plain_http;
+use super::rejection_log::RejectionLog;
 use crate::config::TlsFiles;
 use crate::service::Clock;
 use crate::sync::Mutex;
@@ -52,6 +53,7 @@ pub struct Tls {
     watched: WatchedFiles,
     current: Mutex<LoadedFiles>,
     reload_problem: Mutex<Option<String>>,
+    rejections: RejectionLog,
 }
 
 /// The content of valid files.
@@ -75,6 +77,7 @@ impl Tls {
             files,
             watched,
             reload_problem: Mutex::default(),
+            rejections: RejectionLog::default(),
         })
     }
 
@@ -125,9 +128,11 @@ impl Tls {
         let mut accepted = Err(io::ErrorKind::TimedOut.into());
         let accept = async { accepted = handshake(acceptor, io).await };
         clock.run_until(clock.now().after(HANDSHAKE_TIMEOUT), accept).await;
-        accepted
-            .inspect_err(|error| tracing::debug!(%error, client = %client.address(), "TLS handshake failed"))
-            .ok()
+        if let Err(error) = &accepted {
+            tracing::debug!(%error, client = %client.address(), "TLS handshake failed");
+            self.rejections.record(error, client.address(), clock.now());
+        }
+        accepted.ok()
     }
 }
 

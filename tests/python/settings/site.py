@@ -85,6 +85,8 @@ def write_credentials(folder: Path) -> str:
         )
     files = [folder / "self_signed.pem", folder / "self_signed.key"]
     create_certificate(*files, hosts="DNS:locks.test", is_authority=True)
+    files = [folder / "stranger.pem", folder / "stranger.key"]
+    create_certificate(*files, issuer=folder / "earlier/ca.pem")
 
     (folder / "access.toml").write_text(
         '[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n'

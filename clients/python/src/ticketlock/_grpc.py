@@ -74,6 +74,11 @@ class Channel:
         self._authority = endpoint.netloc.rpartition("@")[2]
         self._tls = _Tls(tls, str(endpoint.hostname)) if tls else None
 
+    @property
+    def has_tls_handshake(self) -> bool:
+        """Whether the client has completed its part of a TLS handshake."""
+        return self._tls is not None and self._tls.is_verified
+
     def start(self, name: str, headers: dict[str, str]) -> int:
         """Starts a call, and returns its stream."""
         path, response_type = _api.method(name)
@@ -184,7 +189,7 @@ class _Tls:
         )
         # Data that waits for the end of the handshake.
         self._unsent = b""
-        self._is_verified = False
+        self.is_verified = False
 
     def encrypt(self, data: bytes) -> bytes:
         self._unsent += data
@@ -212,9 +217,9 @@ class _Tls:
         macOS and Windows, the package truststore turns off the check of OpenSSL, and
         only checks the certificate in that method.
         """
-        if not self._is_verified:
+        if not self.is_verified:
             self._tls.do_handshake()
-            self._is_verified = True
+            self.is_verified = True
 
 
 def _read_status(headers: dict[str, str]) -> Error | None:

@@ -160,6 +160,8 @@ class Link:
         """Only a peer that was reached, but has never spoken HTTP/2, needs one."""
         if not self.channel or self._has_worked:
             return None
+        if self.channel.has_tls_handshake and not self._has_timed_out:
+            return _remedies.SEE_SERVER_LOG
         if isinstance(cause, ssl.SSLError):
             return _remedies.for_handshake(cause)
         return _remedies.USE_HTTPS if self.endpoint.scheme == "http" else None

@@ -5,6 +5,11 @@ from __future__ import annotations
 import ssl
 
 USE_HTTPS = "if the server uses TLS, use https in the endpoint"
+# With TLS 1.3, a server rejects a client certificate after the client has completed its
+# handshake.
+SEE_SERVER_LOG = (
+    'if the server uses mutual TLS, search its log for "client certificate rejected"'
+)
 
 # Results of OpenSSL's check of a certificate, from x509_vfy.h.
 _NOT_YET_VALID = 9

@@ -2,9 +2,11 @@ package io.ticketlock;
 
 import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2Exception;
 import io.grpc.netty.shaded.io.netty.handler.ssl.NotSslRecordException;
+import java.io.IOException;
 import java.security.cert.CertPathBuilderException;
 import java.security.cert.CertPathValidatorException;
 import java.security.cert.CertPathValidatorException.BasicReason;
+import java.security.cert.CertificateException;
 import java.security.cert.CertificateExpiredException;
 import java.security.cert.CertificateNotYetValidException;
 import java.security.cert.PKIXReason;
@@ -13,6 +15,8 @@ import java.security.cert.PKIXReason;
 final class Remedies {
   private static final String USE_HTTPS = "if the server uses TLS, use https in the endpoint";
   private static final String USE_HTTP = "if the server has no TLS, use http in the endpoint";
+  private static final String SEE_SERVER_LOG =
+      "if the server uses mutual TLS, search its log for \"client certificate rejected\"";
 
   /** Released servers only tell by these words that a call had no access token. */
   private static final String ANONYMOUS = "clients without a token are anonymous";
@@ -50,7 +54,22 @@ final class Remedies {
         return error.withRemedy(remedy);
       }
     }
-    return endpoint.isEncrypted() ? error : error.withRemedy(USE_HTTPS);
+    if (!endpoint.isEncrypted()) {
+      return error.withRemedy(USE_HTTPS);
+    }
+    return isEndedByPeer(error) ? error.withRemedy(SEE_SERVER_LOG) : error;
+  }
+
+  /** True after a TLS alert or a reset, but not if this client has rejected the server. */
+  private static boolean isEndedByPeer(TicketlockException error) {
+    boolean hasIoError = false;
+    for (Throwable cause = error.getCause(); cause != null; cause = cause.getCause()) {
+      if (cause instanceof CertificateException) {
+        return false;
+      }
+      hasIoError |= cause instanceof IOException;
+    }
+    return hasIoError;
   }
 
   /** Returns null if the cause has no known remedy. */
