@@ -1,9 +1,10 @@
 //! Parses the access file, and warns about entries that probably do not mean what their author wants.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
 use serde::Deserialize;
-use ticketlock_input::{line_at, without_values};
+use ticketlock_input::{find_invisible, find_paste_mistake, line_at, without_values};
 use toml::{Spanned, Value};
 
 use super::{ANONYMOUS, AccessRules, Allowed, EVERYBODY, Rule, Token, digest};
@@ -33,9 +34,13 @@ struct TokenEntry {
 /// Parses the file, and passes doubtful entries to `warn`. Messages name lines and never quote them,
 /// because people paste tokens into this file.
 pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, String> {
-    let at = |span: std::ops::Range<usize>, problem: &str| format!("line {}: {problem}", line_at(text, span.start));
-    let file: AccessFile =
-        toml::from_str(text).map_err(|error| at(error.span().unwrap_or_default(), &without_values(error.message())))?;
+    let at = |span: Range<usize>, problem: &str| format!("line {}: {problem}", line_at(text, span.start));
+    let rejected = |span: Range<usize>, problem: &str| match find_paste_mistake(text, span.clone()) {
+        Some(mistake) => format!("line {}: {}", mistake.line, mistake.problem),
+        None => at(span, problem),
+    };
+    let file: AccessFile = toml::from_str(text)
+        .map_err(|error| rejected(error.span().unwrap_or_default(), &without_values(error.message())))?;
 
     let mut tokens = HashMap::new();
     for TokenEntry {
@@ -50,10 +55,10 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let problem =
                 "sha256 must have 64 hexadecimal digits: the hash that `ticketlock invite` adds, not the token itself";
-            return Err(at(sha256.span(), problem));
+            return Err(rejected(sha256.span(), problem));
         }
         let expires = match expires {
-            Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| at(stated.span(), INVALID_EXPIRY))?),
+            Some(stated) => Some(parse_time(stated.get_ref()).ok_or_else(|| rejected(stated.span(), INVALID_EXPIRY))?),
             None => None,
         };
 
@@ -119,7 +124,11 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
                 "no token has exactly the identity of this rule, so it allows nothing",
             );
         }
-        if identity.trim() != identity || prefix.trim() != prefix {
+        if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {
+            let problem =
+                format!("the identity or prefix of this rule contains {name}; retype it unless that is intended");
+            warn(rule, &problem);
+        } else if identity.trim() != identity || prefix.trim() != prefix {
             warn(
                 rule,
                 "the spaces around the identity or the prefix of this rule are a part of it",

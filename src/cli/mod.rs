@@ -86,8 +86,15 @@ pub fn main() -> ExitCode {
     }
 
     let remedy = volume::find_remedy(&args.command);
+    let endpoint_notes = settings.explain_default_endpoint();
     block_on(run_in_partition(args.command, settings)).unwrap_or_else(|error| {
+        let needs_endpoint_notes = failed_at_default_endpoint(&error);
         let code = report_error(error);
+        if needs_endpoint_notes {
+            for note in &endpoint_notes {
+                print_message(note);
+            }
+        }
         if let Some(remedy) = remedy {
             print_message(&remedy);
         }
@@ -177,6 +184,13 @@ fn report_error(error: anyhow::Error) -> ExitCode {
     }
     print_message(&format!("{error:#}{}", hint_for(&error)));
     exit::code_of_error(&error)
+}
+
+fn failed_at_default_endpoint(error: &anyhow::Error) -> bool {
+    let Some(Error::Connect(failures)) = error.downcast_ref() else {
+        return false;
+    };
+    failures.iter().any(|failure| failure.endpoint == DEFAULT_ENDPOINT)
 }
 
 /// Tells new users how to start a server, if none runs at the default address.

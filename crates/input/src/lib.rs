@@ -11,6 +11,7 @@
 #[cfg(feature = "lookup")]
 #[doc(hidden)]
 pub mod lookup;
+mod pasted;
 #[cfg(feature = "pem")]
 pub mod pem;
 mod secrets;
@@ -19,6 +20,8 @@ mod text;
 #[doc(hidden)]
 pub mod trust;
 
+#[doc(hidden)]
+pub use pasted::{PasteMistake, find_invisible, find_paste_mistake};
 pub use secrets::{is_name, shown_path, without_secrets, without_values};
 pub use text::{BYTES_MAX, decode, line_at, read, read_password, read_text};
 

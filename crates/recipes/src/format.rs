@@ -55,7 +55,14 @@ mod parsers {
             let parsed =
                 toml::Deserializer::parse(text).and_then(|toml| T::deserialize(Deserializer::new(toml, track)));
             parsed.map_err(|error| {
-                let line = ticketlock_input::line_at(text, error.span().unwrap_or_default().start);
+                let span = error.span().unwrap_or_default();
+                if let Some(mistake) = ticketlock_input::find_paste_mistake(text, span.clone()) {
+                    return ParseError {
+                        line: mistake.line as u64,
+                        message: mistake.problem,
+                    };
+                }
+                let line = ticketlock_input::line_at(text, span.start);
                 ParseError {
                     line: line as u64,
                     message: error.message().to_owned(),

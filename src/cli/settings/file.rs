@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Command};
-use ticketlock_input::{is_name, line_at, read_text, shown_path, without_values};
+use ticketlock_input::{find_paste_mistake, is_name, line_at, read_text, shown_path, without_values};
 use toml::de::{DeTable, DeValue};
 
 use super::value::{accept, has_type, is_setting};
@@ -30,12 +30,17 @@ pub fn apply(
 
     let place = |start: usize| format!("{name}, line {}", line_at(&text, start));
     let (table, errors) = DeTable::parse_recoverable(&text);
+    if let Some(error) = errors.first()
+        && let Some(mistake) = find_paste_mistake(&text, error.span().unwrap_or_default())
+    {
+        // One such mistake causes several errors, which would only distract from it.
+        problems.push(format!("{name}, line {}: {}", mistake.line, mistake.problem));
+        return sources;
+    }
     for error in errors.iter().take(PROBLEMS_MAX) {
         let source = place(error.span().unwrap_or_default().start);
         let problem = without_values(error.message());
-        problems.push(format!(
-            "{source}: {problem}. Put texts in straight quotes, and use ordinary spaces"
-        ));
+        problems.push(format!("{source}: {problem}. Put texts in straight quotes"));
     }
     if !errors.is_empty() {
         // Report nothing of its content, because a file that is not TOML can be a key or a password.

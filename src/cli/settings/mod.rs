@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
-use ticketlock_input::{MONTHS, has_months, read_text, without_secrets};
+use ticketlock_input::{MONTHS, has_months, read_text, shown_path, without_secrets};
 
 use super::args::connection::client_files;
 use super::args::mix_ups::with_tip;
@@ -38,6 +38,8 @@ pub struct Settings {
     values: Vec<OptionValue>,
     /// For the name of an option, the option, variable, or file and line that has set it.
     sources: BTreeMap<String, String>,
+    /// The `client.toml` and the configuration file that were applied.
+    files: Vec<PathBuf>,
 }
 
 #[derive(PartialEq)]
@@ -139,11 +141,17 @@ impl Settings {
             };
             command = command.mut_arg("config", without_variable);
             command = command.mut_subcommand(name, |mut subcommand| {
-                let Self { problems, sources, .. } = &mut settings;
+                let Self {
+                    problems,
+                    sources,
+                    files,
+                    ..
+                } = &mut settings;
                 match defaults {
                     Defaults::BuiltIn => {}
                     Defaults::ClientFile(path) => {
                         *sources = file::apply(&mut subcommand, &known, path, problems);
+                        files.push(path.to_owned());
                         environment::prefer_token(&mut subcommand);
                     }
                     Defaults::Endpoints(urls) => {
@@ -161,7 +169,10 @@ impl Settings {
                     Some(path) if path.as_os_str().is_empty() => {
                         problems.push(format!("{FILE_VARIABLE}: {}", environment::EMPTY))
                     }
-                    Some(path) => sources.extend(file::apply(&mut subcommand, &known, &path, problems)),
+                    Some(path) => {
+                        sources.extend(file::apply(&mut subcommand, &known, &path, problems));
+                        files.push(path);
+                    }
                     None => {}
                 }
                 subcommand = settings.check_image_store(subcommand, given);
@@ -279,6 +290,14 @@ impl Settings {
         !self.sources.contains_key(name)
     }
 
+    /// If the default endpoint applies although files were read, describes each of them.
+    pub fn explain_default_endpoint(&self) -> Vec<String> {
+        if !self.is_default("endpoint") {
+            return Vec::new();
+        }
+        self.files.iter().map(|file| describe_missing_endpoint(file)).collect()
+    }
+
     /// Returns the option, the variable, or the file and line that has set an option.
     pub fn source<'a>(&'a self, name: &'a str) -> &'a str {
         self.sources.get(name).map_or(name, String::as_str)
@@ -315,6 +334,18 @@ impl Settings {
         let changed = self.values.iter().filter(|entry| !earlier.values.contains(entry));
         let names = changed.filter_map(|entry| entry.option.get_long());
         names.map(str::to_owned).collect()
+    }
+}
+
+fn describe_missing_endpoint(file: &Path) -> String {
+    let name = shown_path(file);
+    let mut later_files = client_files().skip_while(|other| other != file).skip(1);
+    match later_files.find(|other| other.exists()) {
+        Some(hidden) => format!(
+            "{name} sets no endpoint and hides {}; add endpoint = \"URL\" to it, or delete it",
+            hidden.display()
+        ),
+        None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to it"),
     }
 }
 

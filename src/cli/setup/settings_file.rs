@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use ticketlock::config::toml_text::{with_lines, without_spans};
-use ticketlock_input::{line_at, without_values};
+use ticketlock_input::{find_paste_mistake, line_at, without_values};
 use toml::de::DeTable;
 
 use super::files::{self, Ownership};
@@ -25,7 +25,11 @@ impl SettingsFile {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let kept = files::read(path)?.unwrap_or_default();
         if let Err(error) = DeTable::parse(&kept) {
-            let line = line_at(&kept, error.span().unwrap_or_default().start);
+            let span = error.span().unwrap_or_default();
+            if let Some(mistake) = find_paste_mistake(&kept, span.clone()) {
+                bail!("{}, line {}: {}", path.display(), mistake.line, mistake.problem);
+            }
+            let line = line_at(&kept, span.start);
             bail!(
                 "{}, line {line}: {}; correct that first",
                 path.display(),

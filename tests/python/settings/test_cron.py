@@ -19,23 +19,40 @@ job c --min-hold 1m; job a --config /dev/null; job a --endpoint http://127.0.0.3
 echo 'endpont = "http://127.0.0.2:1"' >/etc/ticketlock/client.toml
 job a
 """
+# Runs in its own network, where no server listens. The inner namespace makes the user someone other than root.
+EMPTY_FILES = """
+ip link set lo up; mount -t tmpfs etc /etc; mkdir -p /etc/ticketlock .config/ticketlock
+job() { HOME=$PWD unshare --map-user=1000 "$0" "$@" 2>&1 || echo "exit $?"; }
+job ls
+touch /etc/ticketlock/client.toml; job lock a --no-wait -- true
+echo 'endpoint = "http://127.0.0.2:1"' >/etc/ticketlock/client.toml; job ls
+echo '# endpoint = "http://127.0.0.3:1"' >.config/ticketlock/client.toml; job ls
+rm /etc/ticketlock/client.toml .config/ticketlock/client.toml; touch own.toml; job health --config own.toml
+"""
 
 
 class CronTest(UserFilesTest):
+    def run_isolated(self, script: str) -> list[str]:
+        """Returns the output lines of a script that has its own network and mounts."""
+        command = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec"]
+        command += [script, binary("TICKETLOCK_BIN")]
+        variables = {"PATH": "/usr/bin:/bin:/usr/sbin", "TICKETLOCK_TOKEN": self.token}
+        return run(*command, cwd=self.folder, env=variables).stdout.splitlines()
+
+    def test_a_connection_error_names_the_file_without_an_endpoint(self) -> None:
+        host_file = "/etc/ticketlock/client.toml"
+        user_file = f"{self.folder}/.config/ticketlock/client.toml"
+        expected = [".1:8476", "exit 69"]
+        expected += [".1:8476", f"{host_file} sets no endpoint;", "exit 69"]
+        expected += [".2:1", "exit 69"]
+        expected += [".1:8476", f"{user_file} sets no endpoint and hides {host_file}"]
+        expected += ["exit 69", ".1:8476", "own.toml sets no endpoint;", "exit 69"]
+        for part, line in zip(expected, self.run_isolated(EMPTY_FILES), strict=True):
+            self.assertIn(part, line)
+
     def test_the_file_of_the_host_names_the_server(self) -> None:
         self.file(self.access, "access")
-        command = [
-            "unshare",
-            "--map-root-user",
-            "--net",
-            "--mount",
-            "sh",
-            "-ec",
-            HOST,
-            binary("TICKETLOCK_BIN"),
-        ]
-        variables = {"PATH": "/usr/bin:/bin:/usr/sbin", "TICKETLOCK_TOKEN": self.token}
-        lines = run(*command, cwd=self.folder, env=variables).stdout.splitlines()
+        lines = self.run_isolated(HOST)
         expected = [".1:8476", "no endpoint is set", ".1:8476", ".2:1", ".2:1", ".3:1"]
         expected += [
             "anonymous",

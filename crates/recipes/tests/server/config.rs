@@ -127,6 +127,27 @@ fn errors_name_the_line_and_the_field() {
     }
 }
 
+#[test]
+fn paste_mistakes_in_toml_are_named() {
+    for (text, expected) in [
+        (
+            "```toml\nowner = 'o'\n```\n",
+            "line 1: this line is a Markdown code fence",
+        ),
+        (
+            "[redis]\ndb =\u{a0}2\n",
+            "line 2: column 5 has a no-break space (U+00A0)",
+        ),
+        (
+            "default_ttl = '30s\u{200b}'",
+            "line 1: default_ttl: the quoted text has a zero-width space",
+        ),
+    ] {
+        let error = format::from_toml::<LockerConfig>(text).expect_err(text).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
 /// A template whose variable is not set leaves such a field.
 #[test]
 fn an_empty_field_does_not_select_the_default_store() {
