@@ -7,6 +7,7 @@ import contextlib
 import json
 import signal
 import tempfile
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,7 +15,7 @@ from pathlib import Path
 from processes import Child, Server, binary, free_port
 from support.cases import TestCase
 from support.commands import run
-from support.pauses import pause, wait_for
+from support.pauses import wait_for
 from support.postgres import (
     ENVIRONMENT,
     SERVERS,
@@ -167,14 +168,20 @@ class SlowPostgresTest(TestCase):
         def takeovers():
             return sum(metric(it, "ticketlock_takeovers_total") for it in servers)
 
-        with self.slow_commits(1.3):
+        with self.slow_commits(1.5):
             before = takeovers()
             psql(self.store, delay_one_insert(seconds=1))
             wait_for("a server takes over", lambda: takeovers() > before)
-            # A loop has a failover every few seconds.
-            pause(20)
-            self.assertLessEqual(takeovers() - before, 2)
-            self.assertTrue(any(metric(it, "ticketlock_ready") for it in servers))
+
+            # In a loop, each server steps down two seconds after it has taken over.
+            first_seen = {}
+
+            def stays_active():
+                now = time.monotonic()
+                is_ready = any(metric(it, "ticketlock_ready") for it in servers)
+                return now - first_seen.setdefault(takeovers(), now) > 8 and is_ready
+
+            wait_for("a server stays active", stays_active, timeout_seconds=60)
 
     def test_one_hanging_insert_does_not_block_other_connections(self):
         servers = [self.serve(), self.serve()]
