@@ -37,6 +37,12 @@ impl Reloader {
         Ok(())
     }
 
+    /// Reloads the database's password and certificates. The error says why they cannot be used.
+    #[doc(hidden)]
+    pub async fn reload_credentials(&self) -> Result<(), String> {
+        self.service.reload_credentials().await
+    }
+
     /// Lets the server warn that its settings could not be read again. `None` ends the warning.
     #[doc(hidden)]
     pub fn set_problem(&self, problem: Option<String>) {

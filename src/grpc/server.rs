@@ -35,6 +35,7 @@ use crate::service::{Clock, HistoryEvent, IdSource, Service, ServiceError};
 use crate::store::maintenance::MaintenanceTask;
 use crate::store::{BoxFuture, Store};
 use crate::sync::watch;
+use crate::system::watched_files::CHECK_INTERVAL;
 use crate::telemetry::Telemetry;
 use crate::telemetry::warning_log::WarningLog;
 
@@ -446,11 +447,20 @@ impl Server {
             }
         };
 
+        let reload_credentials = async {
+            loop {
+                clock.sleep(CHECK_INTERVAL).await;
+                // The service reports an error as a warning.
+                let _ = self.service.reload_credentials().await;
+            }
+        };
+
         tokio::join!(
             health_checks,
             connections.close_silent(),
             reload_certificate,
             reload_access,
+            reload_credentials,
             report_access,
             self.follow_warnings(audit_log),
             self.maintain_statistics()

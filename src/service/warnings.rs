@@ -9,6 +9,8 @@ use crate::system::clock::{rfc3339, unix_seconds};
 
 /// The server warns this long before its certificate expires.
 const CERTIFICATE_NOTICE_SECONDS: u64 = 14 * 24 * 60 * 60;
+/// The name of the reload problem with the files for the database.
+const CREDENTIALS: &str = "database credentials";
 const RENEW: &str = "Renew it with `ticketlock init --renew`, or replace the files if they are your own.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,19 +125,39 @@ impl Service {
         };
     }
 
+    /// Reloads the database's password and certificates, and begins or ends the warning about them.
+    pub(crate) async fn reload_credentials(&self) -> Result<(), String> {
+        let reloaded = self.store().reload_credentials().await;
+        self.set_reload_problem(CREDENTIALS, reloaded.clone().err());
+        reloaded
+    }
+
     fn reload_warning(&self) -> Option<Warning> {
         let problems = self.shards.context.reload_problems.lock().clone();
         if problems.is_empty() {
             return None;
         }
-        let (files, reasons): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
-        Some(Warning {
-            kind: WarningKind::ReloadFailed,
-            message: format!(
+        let (mut files, reasons): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
+
+        let mut sentences = Vec::new();
+        if files.contains(&CREDENTIALS) {
+            files.retain(|file| *file != CREDENTIALS);
+            sentences.push(
+                "This server cannot use the current contents of its database credential files, so it may fail to \
+                 reconnect or restart. Fix the files, or finish the rotation in the database."
+                    .to_owned(),
+            );
+        }
+        if !files.is_empty() {
+            sentences.push(format!(
                 "This server could not reload its {}, so the earlier content still applies. Correct the content or \
                  the permissions, and reload the server.",
                 files.join(" and its ")
-            ),
+            ));
+        }
+        Some(Warning {
+            kind: WarningKind::ReloadFailed,
+            message: sentences.join(" "),
             reason: Some(reasons.join("; ")),
         })
     }

@@ -3,6 +3,7 @@
 //! A store receives changes, commits them, and reports the result. It does not depend on gRPC, streams or tasks. All
 //! stores must pass the same tests, `tests/support/src/store_contract.rs`.
 
+mod credentials;
 pub mod etcd;
 pub mod file;
 pub mod journal;
@@ -21,6 +22,8 @@ use ticketlock_core::types::TicketId;
 
 use crate::sync::watch;
 
+#[doc(hidden)]
+pub use credentials::SharedCredentials;
 pub use journal::JournalStore;
 pub use memory::MemoryStore;
 pub(crate) use shard_records::shrink_if_sparse;
@@ -102,6 +105,13 @@ pub trait Store: Send + Sync + 'static {
     #[doc(hidden)]
     fn condition(&self) -> StoreCondition {
         StoreCondition::default()
+    }
+
+    /// Reloads the files with the database's password and certificates, and tests changed ones with a login. The error
+    /// says why they cannot be used.
+    #[doc(hidden)]
+    fn reload_credentials(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Tells the store the digest of this server's access file, so that a standby can warn if that of the active server

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::clock::Clock;
 
 /// The interval at which the files are read.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Files, with the content that was seen last.
 #[derive(Clone)]

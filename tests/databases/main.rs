@@ -2,6 +2,7 @@
 
 mod access;
 mod contract;
+mod credentials;
 mod etcd;
 mod followers;
 mod partitions;

@@ -11,6 +11,7 @@ mod hedging;
 mod maintenance;
 mod member;
 mod messages;
+mod verifier;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,6 +23,7 @@ use http::uri::PathAndQuery;
 use member::{Cluster, Member, host_name};
 pub use messages::*;
 use prost::Message;
+use ticketlock_input::credentials::{Credentials, Password, PasswordBytes};
 use ticketlock_input::lookup::{KnownStore, LOOKUP_TIMEOUT};
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
@@ -30,6 +32,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
+use verifier::CaFileVerifier;
 
 /// The usual timeout for connecting, and for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -89,6 +92,14 @@ pub struct Config {
     pub response_timeout: Option<Duration>,
 }
 
+impl Config {
+    /// Returns credentials with this configuration's password and no files.
+    fn fixed_credentials(&self) -> Arc<Credentials> {
+        let password = self.user.as_ref().map(|(_, password)| password.clone().into_bytes());
+        Arc::new(Credentials::new(Password::fixed(password), None))
+    }
+}
+
 /// The settings of an encrypted connection.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
@@ -121,21 +132,30 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] if an endpoint is not `HOST:PORT`, or there are no endpoints.
     pub fn new(config: Config) -> Result<Self, Error> {
-        Self::build(config, None)
+        let credentials = config.fixed_credentials();
+        Self::with_credentials(config, credentials, None)
     }
 
     /// As [`new`](Self::new), but if DNS is slow or fails, the client uses a remembered address that shows this store.
     /// It waits at least 2.5 s for a response, so a shorter timeout only applies to connecting and to hedging.
     #[doc(hidden)]
     pub fn for_store(config: Config, store: Arc<KnownStore>) -> Result<Self, Error> {
-        Self::build(config, Some(store))
+        let credentials = config.fixed_credentials();
+        Self::with_credentials(config, credentials, Some(store))
     }
 
-    fn build(config: Config, store: Option<Arc<KnownStore>>) -> Result<Self, Error> {
+    /// As [`new`](Self::new), or as [`for_store`](Self::for_store) if there is a store. The password comes from
+    /// `credentials` instead of `config`, and so do the CAs if `credentials` has any.
+    #[doc(hidden)]
+    pub fn with_credentials(
+        config: Config,
+        credentials: Arc<Credentials>,
+        store: Option<Arc<KnownStore>>,
+    ) -> Result<Self, Error> {
         let timeout = config.response_timeout.unwrap_or(RESPONSE_TIMEOUT);
         let mut endpoints = Vec::new();
         for address in &config.endpoints {
-            endpoints.push(parse_endpoint(address, config.tls.as_ref(), timeout)?);
+            endpoints.push(parse_endpoint(address, config.tls.as_ref(), &credentials, timeout)?);
         }
         if endpoints.is_empty() {
             return Err(Error::Refused("there must be at least one endpoint".to_owned()));
@@ -148,7 +168,8 @@ impl Client {
         let cluster = Arc::new(Cluster {
             timeout,
             response_timeout,
-            user: config.user,
+            user: config.user.map(|(name, _)| name),
+            credentials,
             store,
             names: endpoints.iter().filter_map(host_name).collect(),
         });
@@ -439,33 +460,49 @@ impl Client {
 
     /// Returns the authentication token, and requests a new one if necessary.
     async fn token(&self) -> Result<Option<MetadataValue<Ascii>>, Error> {
-        let Some((name, password)) = self.shared.cluster.user.clone() else {
+        let Some(name) = &self.shared.cluster.user else {
             return Ok(None);
         };
         let known = self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if known.is_some() {
             return Ok(known);
         }
-        let request = AuthenticateRequest { name, password };
-        let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
-        let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
+
         let number = self.member_number();
-        let mut member = self
-            .member(number)
-            .await
-            .map_err(|status| self.member_error(number, status))?;
-        let token = match with_timeout(
-            self.shared.cluster.response_timeout,
-            member.unary(Request::new(request), path, codec),
-        )
-        .await
-        {
-            Ok(response) => response.into_inner().token.parse().ok(),
-            Err(status) if status.message().contains("authentication is not enabled") => None,
-            Err(status) => return Err(self.member_error(number, status)),
-        };
+        let attempt = |password| self.authenticate(number, name, password);
+        let is_rejection = |status: &Status| status.message().contains("authentication failed");
+        let token = self
+            .shared
+            .cluster
+            .credentials
+            .password
+            .log_in(attempt, is_rejection)
+            .await;
+        let token = token.map_err(|status| self.member_error(number, status))?;
         self.set_token(token.clone());
         Ok(token)
+    }
+
+    /// Requests a token from a member. Returns `None` if the cluster does not require authentication.
+    async fn authenticate(
+        &self,
+        number: usize,
+        name: &str,
+        password: PasswordBytes,
+    ) -> Result<Option<MetadataValue<Ascii>>, Status> {
+        let request = AuthenticateRequest {
+            name: name.to_owned(),
+            password: String::from_utf8_lossy(&password.unwrap_or_default()).into_owned(),
+        };
+        let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
+        let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
+        let mut member = self.member(number).await?;
+        let call = member.unary(Request::new(request), path, codec);
+        match with_timeout(self.shared.cluster.response_timeout, call).await {
+            Ok(response) => Ok(response.into_inner().token.parse().ok()),
+            Err(status) if status.message().contains("authentication is not enabled") => Ok(None),
+            Err(status) => Err(status),
+        }
     }
 
     fn set_token(&self, token: Option<MetadataValue<Ascii>>) {
@@ -474,7 +511,12 @@ impl Client {
 }
 
 /// Checks the address of a member, and applies the settings.
-fn parse_endpoint(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result<Endpoint, Error> {
+fn parse_endpoint(
+    address: &str,
+    tls: Option<&Tls>,
+    credentials: &Arc<Credentials>,
+    timeout: Duration,
+) -> Result<Endpoint, Error> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     if address.starts_with("https://") && tls.is_none() {
         return Err(Error::Refused(
@@ -494,13 +536,16 @@ fn parse_endpoint(address: &str, tls: Option<&Tls>, timeout: Duration) -> Result
         return Err(invalid());
     }
     if let Some(tls) = tls {
-        let roots = match &tls.ca_certificates {
-            Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
-            None => ClientTlsConfig::new().with_native_roots(),
+        let config = ClientTlsConfig::new();
+        let encrypted = if credentials.authorities.is_some() {
+            let verifier = CaFileVerifier::new(Arc::clone(credentials));
+            endpoint.tls_config_with_verifier(config, Arc::new(verifier))
+        } else if let Some(pem) = &tls.ca_certificates {
+            endpoint.tls_config(config.ca_certificate(Certificate::from_pem(pem)))
+        } else {
+            endpoint.tls_config(config.with_native_roots())
         };
-        endpoint = endpoint
-            .tls_config(roots)
-            .map_err(|error| Error::Refused(error_with_causes(&error)))?;
+        endpoint = encrypted.map_err(|error| Error::Refused(error_with_causes(&error)))?;
     }
     Ok(endpoint
         .http2_keep_alive_interval(PING_INTERVAL)

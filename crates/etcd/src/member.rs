@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
 use hyper_util::client::legacy::connect::HttpConnector;
+use ticketlock_input::credentials::Credentials;
 use ticketlock_input::lookup::{HostName, KnownStore, LookupError, RememberedAddress};
 use tonic::transport::{Channel, Endpoint};
 
@@ -17,7 +18,9 @@ pub(crate) struct Cluster {
     /// The timeout for connecting, and the delay before a request is hedged.
     pub timeout: Duration,
     pub response_timeout: Duration,
-    pub user: Option<(String, String)>,
+    /// The user name, if the client authenticates.
+    pub user: Option<String>,
+    pub credentials: Arc<Credentials>,
     /// Without this, remembered addresses are not used.
     pub store: Option<Arc<KnownStore>>,
     pub names: Vec<Arc<HostName>>,

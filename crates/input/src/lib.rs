@@ -8,6 +8,9 @@
 
 #![warn(missing_docs)]
 
+#[cfg(feature = "credentials")]
+#[doc(hidden)]
+pub mod credentials;
 #[cfg(feature = "lookup")]
 #[doc(hidden)]
 pub mod lookup;

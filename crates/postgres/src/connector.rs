@@ -2,30 +2,32 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use ticketlock_input::credentials::{Credentials, PasswordBytes};
 use ticketlock_input::lookup::{KnownStore, Lookup, RememberedAddress};
-use ticketlock_input::read_password;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
+use crate::credentials::load_credentials;
 use crate::error::{ConnectError, InvalidSetting, invalid};
 use crate::race::first_success;
 use crate::settings::{Host, Settings};
+use crate::tls::Tls;
 
 /// Opens connections to a database with one or more hosts.
 #[non_exhaustive]
 pub struct Connector {
     /// The settings that all hosts have in common.
     config: Config,
-    tls: MakeRustlsConnect,
+    credentials: Arc<Credentials>,
+    tls: Tls,
     hosts: Vec<Host>,
     /// The number of the host of the latest connection. It is tried first, also if a former primary has returned.
     latest: AtomicUsize,
@@ -55,13 +57,19 @@ impl Connection {
 }
 
 impl Connector {
-    /// Checks the settings, and reads the files that they name.
+    /// Checks the settings, and reads the files that they name. Regular files are read again for each connection.
     ///
     /// # Errors
     /// If a value is not supported, or a file cannot be used.
     pub fn new(settings: &Settings) -> Result<Self, InvalidSetting> {
+        Self::with_credentials(settings, Arc::new(load_credentials(settings, None)?))
+    }
+
+    /// As [`new`](Self::new), with the result of [`load_credentials`] for the same settings.
+    #[doc(hidden)]
+    pub fn with_credentials(settings: &Settings, credentials: Arc<Credentials>) -> Result<Self, InvalidSetting> {
         let hosts = settings.hosts()?;
-        let (mode, tls) = crate::tls::configure(settings)?;
+        let tls = Tls::new(settings, &credentials)?;
         let mut config = Config::new();
         if let Some(user) = settings.text("user") {
             config.user(user);
@@ -75,12 +83,6 @@ impl Connector {
         if let Some(name) = settings.text("application_name") {
             config.application_name(name);
         }
-        if let Some(path) = settings.get("password_file") {
-            let password = read_password(path.as_ref()).map_err(|error| invalid(format!("password_file={error}")))?;
-            config.password(password.trim_ascii_end());
-        } else if let Some(password) = settings.get("password") {
-            config.password(password.as_encoded_bytes());
-        }
         settings.choice("gssencmode", &["disable", "prefer"])?;
         // Locks need the primary, whichever of these the URL asks for.
         settings.choice(
@@ -88,7 +90,7 @@ impl Connector {
             &["read-write", "primary", "any", "prefer-standby", "read-only"],
         )?;
         if settings.choice("sslnegotiation", &["postgres", "direct"])? == "direct" {
-            if mode == SslMode::Prefer {
+            if tls.mode == SslMode::Prefer {
                 return Err(invalid(
                     "sslnegotiation=direct needs sslmode=verify-full, verify-ca or require",
                 ));
@@ -101,7 +103,7 @@ impl Connector {
             _ => ChannelBinding::Require,
         };
         config
-            .ssl_mode(mode)
+            .ssl_mode(tls.mode)
             .channel_binding(binding)
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
             .tcp_user_timeout(Duration::from_secs(4))
@@ -111,6 +113,7 @@ impl Connector {
         let latest = AtomicUsize::new(0);
         Ok(Self {
             config,
+            credentials,
             tls,
             hosts,
             latest,
@@ -241,16 +244,39 @@ impl Connector {
         address: Option<IpAddr>,
         setup: &str,
     ) -> Result<Connection, ConnectError> {
+        let attempt = |password| self.connect_with_password(host, address, password);
+        let is_rejection = |error: &ConnectError| error.is_login_rejected;
+        let mut connection = self.credentials.password.log_in(attempt, is_rejection).await?;
+
+        connection.client.batch_execute(setup).await?;
+        // Discard the notices of the login and of the setup.
+        while connection.messages.try_recv().is_ok() {}
+        Ok(connection)
+    }
+
+    async fn connect_with_password(
+        &self,
+        host: &Host,
+        address: Option<IpAddr>,
+        password: PasswordBytes,
+    ) -> Result<Connection, ConnectError> {
+        let tls = self
+            .tls
+            .configure(&self.credentials)
+            .map_err(ConnectError::unavailable)?;
         let mut config = self.config.clone();
+        if let Some(password) = password {
+            config.password(password);
+        }
         config.host(&host.name).port(host.port);
         match address {
             Some(address) => config.hostaddr(address),
             None => config.ssl_mode(SslMode::Disable),
         };
-        let (client, mut connection) = match config.connect(self.tls.clone()).await {
+        let (client, mut connection) = match config.connect(tls.clone()).await {
             // As in psql: the handshake can fail, and `pg_hba.conf` can refuse TLS.
             Err(error) if config.get_ssl_mode() == SslMode::Prefer && may_work_without_tls(&error) => {
-                let plain = config.ssl_mode(SslMode::Disable).connect(self.tls.clone()).await;
+                let plain = config.ssl_mode(SslMode::Disable).connect(tls).await;
                 let error = ConnectError::from(error);
                 let plain = plain.map_err(|second| ConnectError::join(vec![error.clone(), second.into()]))?;
                 warn_about_plain_connection(&host.label, &error);
@@ -258,16 +284,13 @@ impl Connector {
             }
             connected => connected?,
         };
-        let (sender, mut messages) = mpsc::unbounded_channel();
+        let (sender, messages) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
                 // An error means that the caller does not need the messages.
                 let _ = sender.send(message);
             }
         });
-        client.batch_execute(setup).await?;
-        // Discard the notices of the login and of the setup.
-        while messages.try_recv().is_ok() {}
         let host = host.label.clone();
         Ok(Connection {
             client,

@@ -24,6 +24,8 @@ pub struct ConnectError {
     /// The least permanent of the problems of all hosts.
     pub kind: ConnectErrorKind,
     pub(crate) problem: String,
+    /// True if another password may succeed.
+    pub(crate) is_login_rejected: bool,
 }
 
 /// The causes of a [`ConnectError`], from the least to the most permanent.
@@ -43,6 +45,7 @@ impl ConnectError {
         Self {
             kind: ConnectErrorKind::Unavailable,
             problem: problem.to_string(),
+            is_login_rejected: false,
         }
     }
 
@@ -50,10 +53,12 @@ impl ConnectError {
     pub(crate) fn join(mut errors: Vec<Self>) -> Self {
         errors.dedup_by(|one, other| one.problem == other.problem);
         let kind = errors.iter().map(|error| error.kind).min();
+        let is_login_rejected = errors.iter().any(|error| error.is_login_rejected);
         let problems: Vec<_> = errors.into_iter().map(|error| error.problem).collect();
         Self {
             kind: kind.unwrap_or(ConnectErrorKind::Unavailable),
             problem: problems.join("; "),
+            is_login_rejected,
         }
     }
 }
@@ -93,7 +98,13 @@ impl From<tokio_postgres::Error> for ConnectError {
             _ => "",
         };
         let problem = describe(&error) + advice;
-        Self { kind, problem }
+        // PgBouncer reports a wrong password as a protocol violation.
+        let is_login_rejected = is_in(&["28", "08P01"]);
+        Self {
+            kind,
+            problem,
+            is_login_rejected,
+        }
     }
 }
 

@@ -11,12 +11,15 @@
 #![warn(missing_docs)]
 
 mod connector;
+mod credentials;
 mod error;
 mod race;
 mod settings;
 mod tls;
 
 pub use connector::{Connection, Connector};
+#[doc(hidden)]
+pub use credentials::load_credentials;
 pub use error::{ConnectError, ConnectErrorKind, InvalidSetting, describe};
 pub use settings::Settings;
 use tokio_postgres::Client;

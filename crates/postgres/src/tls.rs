@@ -7,65 +7,127 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use ticketlock_input::pem;
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    WantsVerifier,
+};
+use ticketlock_input::credentials::{Credentials, Password, load_authorities, load_identity, parse_authorities};
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::error::{InvalidSetting, invalid};
 use crate::settings::Settings;
 
-/// Returns whether TLS is required, and its configuration. Unlike in psql, `require` checks the certificate.
-pub(crate) fn configure(settings: &Settings) -> Result<(SslMode, MakeRustlsConnect), InvalidSetting> {
-    let name = settings.choice(
-        "sslmode",
-        &["prefer", "disable", "allow", "require", "verify-ca", "verify-full"],
-    )?;
-    let mode = match name {
-        "disable" => SslMode::Disable,
-        "allow" | "prefer" => SslMode::Prefer,
-        // Everybody can get a certificate of a public authority for some name.
-        "verify-ca" if settings.authority_file().is_none() => {
-            return Err(invalid(
-                "sslmode=verify-ca needs sslrootcert=FILE; for a public authority, use verify-full",
-            ));
+/// Creates the TLS configuration for each connection from the current contents of the files.
+pub(crate) struct Tls {
+    pub mode: SslMode,
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    /// Set if certificates are verified, but there is no CA file.
+    system_authorities: Option<Arc<Authorities>>,
+    checks_name: bool,
+    sends_name: bool,
+}
+
+impl Tls {
+    /// Checks the settings, and that `credentials` can be used with them.
+    pub(crate) fn new(settings: &Settings, credentials: &Credentials) -> Result<Self, InvalidSetting> {
+        let mode = ssl_mode(settings)?;
+        let versions = match settings.choice("ssl_min_protocol_version", &["TLSv1.2", "TLSv1.3", "TLSv1.1", "TLSv1"])? {
+            "TLSv1.3" => &[&rustls::version::TLS13],
+            _ => rustls::DEFAULT_VERSIONS,
+        };
+        let builder = ClientConfig::builder_with_provider(crypto_provider()).with_protocol_versions(versions);
+        let builder = builder.map_err(|error| invalid(format!("ssl_min_protocol_version: {error}")))?;
+        let mut system_authorities = None;
+        if mode == SslMode::Require && credentials.authorities.is_none() {
+            system_authorities = Some(Authorities::new(rustls_native_certs::load_native_certs().certs)?);
         }
-        _ => SslMode::Require,
-    };
-    let provider = crypto_provider();
-    let authorities = if mode == SslMode::Require {
-        Some(Authorities::read(settings)?)
-    } else {
-        None
-    };
-    let verifier = Verifier {
-        authorities,
-        checks_name: name != "verify-ca",
-        algorithms: provider.signature_verification_algorithms,
-    };
-    let versions = match settings.choice("ssl_min_protocol_version", &["TLSv1.2", "TLSv1.3", "TLSv1.1", "TLSv1"])? {
-        "TLSv1.3" => &[&rustls::version::TLS13],
-        _ => rustls::DEFAULT_VERSIONS,
-    };
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| invalid(format!("ssl_min_protocol_version: {error}")))?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = if mode != SslMode::Disable
+
+        let tls = Self {
+            mode,
+            builder,
+            system_authorities,
+            checks_name: settings.text("sslmode").as_deref() != Some("verify-ca"),
+            sends_name: settings.choice("sslsni", &["1", "0"])? == "1",
+        };
+        tls.configure(credentials)?;
+        Ok(tls)
+    }
+
+    /// Reloads the files, and returns the configuration for a new connection.
+    pub(crate) fn configure(&self, credentials: &Credentials) -> Result<MakeRustlsConnect, InvalidSetting> {
+        let authorities = match &credentials.authorities {
+            Some(file) => Some(Authorities::new(parse_authorities(&file.latest()))?),
+            None => self.system_authorities.clone(),
+        };
+        let verifier = Verifier {
+            authorities,
+            checks_name: self.checks_name,
+            algorithms: self.builder.crypto_provider().signature_verification_algorithms,
+        };
+        let builder = self
+            .builder
+            .clone()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+
+        let mut config = match &credentials.identity {
+            Some(files) => {
+                let (chain, key) = &*files.latest();
+                let config = builder.with_client_auth_cert(chain.clone(), key.clone_key());
+                config.map_err(invalid_identity)?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.enable_sni = self.sends_name;
+        // PostgreSQL requires this with `sslnegotiation=direct`.
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+        Ok(MakeRustlsConnect::new(config))
+    }
+}
+
+/// Returns `password` together with the TLS files that `sslmode` uses.
+pub(crate) fn load_files(settings: &Settings, password: Password) -> Result<Credentials, InvalidSetting> {
+    let mode = ssl_mode(settings)?;
+    let mut credentials = Credentials::new(password, None);
+    if mode == SslMode::Require
+        && let Some(file) = settings.authority_file()
+    {
+        let authorities = load_authorities("sslrootcert", file.as_ref());
+        credentials.authorities = Some(authorities.map_err(|error| invalid(format!("sslrootcert={error}")))?);
+    }
+    if mode != SslMode::Disable
         && let Some(chain) = settings.get("sslcert")
     {
         let key = settings
             .get("sslkey")
             .ok_or_else(|| invalid("sslcert needs sslkey=FILE"))?;
-        let config = pem::identity(chain.as_ref(), key.as_ref(), &provider)
-            .and_then(|(chain, key)| builder.with_client_auth_cert(chain, key).map_err(std::io::Error::other));
-        config.map_err(|error| invalid(format!("sslcert and sslkey cannot be used: {error}")))?
-    } else {
-        builder.with_no_client_auth()
-    };
-    config.enable_sni = settings.choice("sslsni", &["1", "0"])? == "1";
-    // PostgreSQL requires this with `sslnegotiation=direct`.
-    config.alpn_protocols = vec![b"postgresql".to_vec()];
-    Ok((mode, MakeRustlsConnect::new(config)))
+        let provider = Arc::unwrap_or_clone(crypto_provider());
+        let identity = load_identity("sslcert and sslkey", chain.as_ref(), key.as_ref(), provider);
+        credentials.identity = Some(identity.map_err(invalid_identity)?);
+    }
+    Ok(credentials)
+}
+
+fn invalid_identity(error: impl std::fmt::Display) -> InvalidSetting {
+    invalid(format!("sslcert and sslkey cannot be used: {error}"))
+}
+
+/// Returns whether TLS is required. Unlike in psql, `require` checks the certificate.
+fn ssl_mode(settings: &Settings) -> Result<SslMode, InvalidSetting> {
+    let name = settings.choice(
+        "sslmode",
+        &["prefer", "disable", "allow", "require", "verify-ca", "verify-full"],
+    )?;
+    match name {
+        "disable" => Ok(SslMode::Disable),
+        "allow" | "prefer" => Ok(SslMode::Prefer),
+        // Everybody can get a certificate of a public authority for some name.
+        "verify-ca" if settings.authority_file().is_none() => Err(invalid(
+            "sslmode=verify-ca needs sslrootcert=FILE; for a public authority, use verify-full",
+        )),
+        _ => Ok(SslMode::Require),
+    }
 }
 
 /// Returns `ring`, unless the application has selected another provider.
@@ -82,11 +144,7 @@ struct Authorities {
 }
 
 impl Authorities {
-    fn read(settings: &Settings) -> Result<Self, InvalidSetting> {
-        let certificates = match settings.authority_file() {
-            Some(file) => pem::certificates(file.as_ref()).map_err(|error| invalid(format!("sslrootcert={error}")))?,
-            None => rustls_native_certs::load_native_certs().certs,
-        };
+    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Arc<Self>, InvalidSetting> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
@@ -94,14 +152,14 @@ impl Authorities {
                 "sslmode: no certificate authority was found; name one with sslrootcert=FILE or SSL_CERT_FILE",
             ));
         }
-        Ok(Self { roots, certificates })
+        Ok(Arc::new(Self { roots, certificates }))
     }
 }
 
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts every certificate, for the modes that also accept a connection without TLS.
-    authorities: Option<Authorities>,
+    authorities: Option<Arc<Authorities>>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -115,7 +173,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(Authorities { roots, certificates }) = &self.authorities {
+        if let Some(Authorities { roots, certificates }) = self.authorities.as_deref() {
             let parsed = ParsedCertificate::try_from(certificate)?;
             match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, self.algorithms.all) {
                 // `openssl req -x509` marks a self-signed certificate as an authority, which rustls does not accept from a server.

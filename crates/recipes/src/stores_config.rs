@@ -5,6 +5,11 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 #[cfg(feature = "database")]
+use ticketlock_input::credentials::{Password, PasswordBytes};
+#[cfg(any(feature = "redis", feature = "mysql", feature = "etcd"))]
+use ticketlock_input::credentials::{Reloadable, load_authorities};
+
+#[cfg(feature = "database")]
 use crate::config_error::ConfigError;
 
 /// The connection settings of the stores. Only the section of the selected backend is used.
@@ -183,19 +188,17 @@ impl Default for EtcdConfig {
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct TlsConfig {
     /// A file with the accepted certificate authorities in PEM format. Default: those of the operating system; for MySQL, the
-    /// list of Mozilla.
+    /// list of Mozilla. A regular file is reloaded when it changes.
     pub ca_file: Option<PathBuf>,
 }
 
 impl TlsConfig {
-    /// Reads the content of `ca_file`.
+    /// Loads `ca_file`.
     #[cfg(any(feature = "redis", feature = "mysql", feature = "etcd"))]
-    pub(crate) fn ca_certificates(&self, section: &str) -> Result<Option<Vec<u8>>, ConfigError> {
-        let Some(path) = &self.ca_file else { return Ok(None) };
-        match ticketlock_input::pem::certificates_as_text(path) {
-            Ok(text) => Ok(Some(text)),
-            Err(error) => Err(ConfigError::field(format!("{section}.tls.ca_file"), error.to_string())),
-        }
+    pub(crate) fn load(&self, section: &str) -> Result<Option<Reloadable<Vec<u8>>>, ConfigError> {
+        let field = format!("{section}.tls.ca_file");
+        let loaded = self.ca_file.as_deref().map(|path| load_authorities(&field, path));
+        loaded.transpose().map_err(|problem| ConfigError::field(field, problem))
     }
 }
 
@@ -213,7 +216,8 @@ pub enum Secret {
     None,
     /// The text of the password.
     Text(String),
-    /// A file whose first line is the password.
+    /// A file whose first line is the password. A regular file is reloaded when it changes, and the last accepted password is used
+    /// until the database accepts the new one.
     File(PathBuf),
     /// The name of an environment variable.
     Env(String),
@@ -261,27 +265,30 @@ impl fmt::Debug for Secret {
 }
 
 impl Secret {
-    /// Reads the password from its source.
+    /// Loads the password from its source.
     #[cfg(feature = "database")]
-    pub(crate) fn read(&self, section: &str) -> Result<Option<String>, ConfigError> {
-        let invalid = |problem| ConfigError::field(format!("{section}.password"), problem);
+    pub(crate) fn load(&self, section: &str) -> Result<Password, ConfigError> {
+        let field = format!("{section}.password");
+        let invalid = |problem| ConfigError::field(&field, problem);
         match self {
-            Self::None => Ok(None),
-            Self::Text(text) => Ok(Some(text.clone())),
-            Self::File(file) => {
-                let bytes = ticketlock_input::read_password(file).map_err(|error| invalid(error.to_string()))?;
-                let text = String::from_utf8(bytes)
-                    .map_err(|_| invalid(format!("{}: not a text in UTF-8", file.display())))?;
-                Ok(text.lines().next().map(str::to_owned))
-            }
+            Self::None => Ok(Password::fixed(None)),
+            Self::Text(text) => Ok(Password::fixed(Some(text.clone().into()))),
+            Self::File(file) => Password::load(&field, file, read_first_line).map_err(invalid),
             Self::Env(name) => match std::env::var(name) {
-                Ok(text) => Ok(Some(text)),
+                Ok(text) => Ok(Password::fixed(Some(text.into()))),
                 // The text of this error contains the value.
                 Err(std::env::VarError::NotUnicode(_)) => Err(invalid(format!("{name}: the value is not UTF-8"))),
                 Err(error) => Err(invalid(format!("{name}: {error}"))),
             },
         }
     }
+}
+
+#[cfg(feature = "database")]
+fn read_first_line(file: &std::path::Path) -> Result<PasswordBytes, String> {
+    let bytes = ticketlock_input::read_password(file).map_err(|error| error.to_string())?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not a text in UTF-8", file.display()))?;
+    Ok(text.lines().next().map(Vec::from))
 }
 
 /// Returns an address, or `***` if it may contain a password.

@@ -20,7 +20,7 @@ use ticketlock::grpc::{Reloader, Server};
 use ticketlock::limits::Limits;
 use ticketlock::service::{Clock, IdSource, unix_seconds};
 use ticketlock::store::journal::DriverError;
-use ticketlock::store::{BoxFuture, MemoryStore, Store, etcd, file, postgres};
+use ticketlock::store::{BoxFuture, MemoryStore, SharedCredentials, Store, etcd, file, postgres};
 use ticketlock::telemetry::logging::{self, FilterHandle, LogFormat};
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_input::without_secrets;
@@ -111,7 +111,8 @@ async fn serve(
         .clone()
         .unwrap_or_else(|| default_address(&grpc, config.tls.is_some()));
     let is_new = matches!(&args.store, StoreUrl::File(dir) if !file::exists(dir));
-    let open = async || open_store(args, address.clone(), &ids, config.shards).await;
+    let credentials = SharedCredentials::default();
+    let open = async || open_store(args, credentials.clone(), address.clone(), &ids, config.shards).await;
     let (store, store_failure) = tokio::select! {
         biased;
         opened = wait_for_store(open, args.wait_for_store.unwrap_or_default()) => opened?,
@@ -231,10 +232,16 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
     match result {
         Ok(changed) => {
             let (applied, after_restart): (Vec<_>, Vec<_>) = changed.into_iter().partition(|name| is_reloadable(name));
-            tracing::info!(
-                changed_since_start = applied.join(", "),
-                "the configuration was read again"
-            );
+            let changed_since_start = applied.join(", ");
+            // A problem with the database must not keep an operator from changing limits or revoking tokens.
+            match reloader.reload_credentials().await {
+                Ok(()) => tracing::info!(changed_since_start, "the configuration was read again"),
+                Err(error) => tracing::error!(
+                    changed_since_start,
+                    error,
+                    "reloaded the configuration, but the database credential files cannot be used"
+                ),
+            }
             if !after_restart.is_empty() {
                 tracing::warn!(
                     settings = after_restart.join(", "),
@@ -461,6 +468,7 @@ fn raise_file_limit() -> u32 {
 /// Opens the store. The returned future completes with an error message when the store has failed permanently.
 async fn open_store(
     args: &ServeArgs,
+    credentials: SharedCredentials,
     address: String,
     ids: &IdSource,
     shards: ShardCount,
@@ -480,12 +488,12 @@ async fn open_store(
             Ok((Arc::new(store), failed))
         }
         StoreUrl::Postgres(url) => {
-            let store = postgres::open(url, address, shards, Clock::new(), ids).await?;
+            let store = postgres::open_with(url, credentials, address, shards, Clock::new(), ids).await?;
             let failed = Box::pin(store.failed());
             Ok((Arc::new(store), failed))
         }
         StoreUrl::Etcd(url) => {
-            let store = etcd::open(url, address, shards, Clock::new(), ids).await?;
+            let store = etcd::open_with(url, credentials, address, shards, Clock::new(), ids).await?;
             let failed = Box::pin(store.failed());
             Ok((Arc::new(store), failed))
         }

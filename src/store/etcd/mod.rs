@@ -21,8 +21,10 @@ use ticketlock_core::sharding::ShardCount;
 use ticketlock_etcd::{
     Client, Config, DeleteRangeRequest, KeyValue, MemberStatus, Operation, RangeRequest, RequestOp, TxnRequest,
 };
+use ticketlock_input::credentials::Credentials;
 use ticketlock_input::lookup::KnownStore;
 
+use crate::store::SharedCredentials;
 use crate::store::journal::{
     ASSIGNMENT_MARK, Database, DriverError, EntryHeader, EntryId, JournalContent, JournalDriver, JournalStore,
     Journals, Partition, StoreIdentity, first_entry,
@@ -60,9 +62,22 @@ pub async fn open(
     clock: Clock,
     ids: &IdSource,
 ) -> Result<JournalStore, DriverError> {
-    let driver = EtcdDriver::new(url)?;
+    open_with(url, SharedCredentials::default(), address, shards, clock, ids).await
+}
+
+/// As [`open`], for a caller that retries: all attempts share the credentials.
+#[doc(hidden)]
+pub async fn open_with(
+    url: &str,
+    credentials: SharedCredentials,
+    address: String,
+    shards: ShardCount,
+    clock: Clock,
+    ids: &IdSource,
+) -> Result<JournalStore, DriverError> {
+    let driver = EtcdDriver::of(url, &credentials, None, None)?;
     let durability = driver.check_cluster().await?;
-    let database = Database(Prefixes::new(url, &driver));
+    let database = Database(Prefixes::new(url, credentials, &driver));
     let partition = Some(database.partition_for_server(ids).await?);
 
     driver
@@ -74,7 +89,11 @@ pub async fn open(
 
     // The connections belong to the runtime in which they are first used, and the journal has its own.
     *driver.client.lock() = None;
-    JournalStore::start_partition(partition, driver, ("etcd", durability), address, shards, clock, ids).await
+    let properties = ("etcd", durability);
+    let mut store = JournalStore::start_partition(partition, driver, properties, address, shards, clock, ids).await?;
+    let Database(prefixes) = database;
+    store.credential_check = Some(prefixes.into_credential_check()?);
+    Ok(store)
 }
 
 /// Prepares the use of the assignment of keys in a cluster, for the partition that the URL names.
@@ -89,7 +108,9 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    Ok(Database(Prefixes::new(url, &EtcdDriver::new(url)?)))
+    let credentials = SharedCredentials::default();
+    let driver = EtcdDriver::of(url, &credentials, None, None)?;
+    Ok(Database(Prefixes::new(url, credentials, &driver)))
 }
 
 /// Reads the store in a cluster.
@@ -114,6 +135,7 @@ struct Appended {
 /// Stores the journal under the keys that begin with a prefix.
 pub struct EtcdDriver {
     config: Config,
+    credentials: Arc<Credentials>,
     /// Identifies the cluster by the journal that the URL names, also for the drivers of its other journals.
     store: Arc<KnownStore>,
     prefix: String,
@@ -130,13 +152,18 @@ pub struct EtcdDriver {
 impl EtcdDriver {
     /// Prepares the use of the cluster at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
-        Self::of(url, None, None)
+        Self::of(url, &SharedCredentials::default(), None, None)
     }
 
     /// `partition` replaces the one in the URL.
-    fn of(url: &str, partition: Option<&str>, store: Option<Arc<KnownStore>>) -> Result<Self, DriverError> {
+    fn of(
+        url: &str,
+        credentials: &SharedCredentials,
+        partition: Option<&str>,
+        store: Option<Arc<KnownStore>>,
+    ) -> Result<Self, DriverError> {
         let invalid = |problem| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
-        let url = ClusterUrl::parse(url).map_err(invalid)?;
+        let url = ClusterUrl::parse(url, credentials).map_err(invalid)?;
         let partition = partition.unwrap_or(&url.partition).to_owned();
         let prefix = match partition.as_str() {
             "" | DEFAULT_PARTITION => url.prefix,
@@ -150,6 +177,7 @@ impl EtcdDriver {
         Ok(Self {
             reserve: Reserve::new(
                 &url.config,
+                &url.credentials,
                 Arc::clone(&store),
                 &prefix,
                 url.compacts,
@@ -157,6 +185,7 @@ impl EtcdDriver {
             ),
             compactor: url.compacts.then(|| Compactor::new(&prefix, maintenance.clone())),
             config: url.config,
+            credentials: url.credentials,
             store,
             prefix,
             partition,
@@ -172,7 +201,8 @@ impl EtcdDriver {
         match &*client {
             Some(client) => Ok(client.clone()),
             None => {
-                let created = Client::for_store(self.config.clone(), Arc::clone(&self.store));
+                let store = Some(Arc::clone(&self.store));
+                let created = Client::with_credentials(self.config.clone(), Arc::clone(&self.credentials), store);
                 let created = created.map_err(|error| driver_error(&error))?;
                 Ok(client.insert(created).clone())
             }

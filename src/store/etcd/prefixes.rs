@@ -6,24 +6,39 @@ use ticketlock_core::partition::DEFAULT_PARTITION;
 use ticketlock_input::lookup::KnownStore;
 
 use super::EtcdDriver;
+use crate::store::credentials::{CredentialCheck, SharedCredentials};
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, Journals, Partition};
 
 /// The journals in a cluster.
 #[derive(Clone)]
 pub(super) struct Prefixes {
     url: String,
+    credentials: SharedCredentials,
     partition: String,
     store: Arc<KnownStore>,
 }
 
 impl Prefixes {
     /// `driver` is that of the journal which the URL names.
-    pub(super) fn new(url: &str, driver: &EtcdDriver) -> Self {
+    pub(super) fn new(url: &str, credentials: SharedCredentials, driver: &EtcdDriver) -> Self {
         Self {
             url: url.to_owned(),
+            credentials,
             partition: driver.partition.clone(),
             store: Arc::clone(&driver.store),
         }
+    }
+
+    pub(super) fn into_credential_check(self) -> Result<CredentialCheck, DriverError> {
+        let credentials = self.driver(&self.partition)?.credentials;
+        Ok(CredentialCheck::new(credentials, move || {
+            // A new driver has neither a connection nor a token.
+            let driver = self.driver(&self.partition);
+            async move {
+                let read = async { driver?.read_newest().await };
+                read.await.map(drop).map_err(|error| error.to_string())
+            }
+        }))
     }
 }
 
@@ -35,12 +50,12 @@ impl Journals for Prefixes {
     }
 
     fn driver(&self, name: &str) -> Result<EtcdDriver, DriverError> {
-        EtcdDriver::of(&self.url, Some(name), Some(Arc::clone(&self.store)))
+        EtcdDriver::of(&self.url, &self.credentials, Some(name), Some(Arc::clone(&self.store)))
     }
 
     async fn create(&self, name: &str, first_entry: &[u8]) -> Result<bool, DriverError> {
         // This driver knows no store, so it never creates one at a remembered address.
-        let driver = EtcdDriver::of(&self.url, Some(name), None)?;
+        let driver = EtcdDriver::of(&self.url, &self.credentials, Some(name), None)?;
         // A server has checked the cluster before it creates the assignment.
         if name != ASSIGNMENT_MARK {
             driver.check_cluster().await?;

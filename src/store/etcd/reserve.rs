@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ticketlock_etcd::{Client, Config, DeleteRangeRequest, Error, Operation, TxnRequest};
+use ticketlock_input::credentials::Credentials;
 use ticketlock_input::lookup::KnownStore;
 
 use super::compaction::record_compaction;
@@ -24,6 +25,7 @@ const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Reserve {
     config: Config,
+    credentials: Arc<Credentials>,
     store: Arc<KnownStore>,
     /// The start of its keys.
     keys: String,
@@ -46,6 +48,7 @@ struct ReserveState {
 impl Reserve {
     pub(super) fn new(
         config: &Config,
+        credentials: &Arc<Credentials>,
         store: Arc<KnownStore>,
         prefix: &str,
         frees_space: bool,
@@ -56,6 +59,7 @@ impl Reserve {
                 response_timeout: Some(FREE_SPACE_TIMEOUT),
                 ..config.clone()
             },
+            credentials: Arc::clone(credentials),
             store,
             keys: format!("{prefix}reserve/"),
             frees_space,
@@ -177,7 +181,9 @@ impl Reserve {
                 let client = match reserve.state.client.get() {
                     Some(client) => client.clone(),
                     None => {
-                        let client = Client::for_store(reserve.config.clone(), Arc::clone(&reserve.store))?;
+                        let credentials = Arc::clone(&reserve.credentials);
+                        let store = Some(Arc::clone(&reserve.store));
+                        let client = Client::with_credentials(reserve.config.clone(), credentials, store)?;
                         reserve.state.client.get_or_init(|| client).clone()
                     }
                 };

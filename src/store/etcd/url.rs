@@ -1,8 +1,13 @@
 //! Parses the URL of an etcd store. Errors quote nothing that can be a part of the password.
 
-use ticketlock_etcd::{Config, Tls};
-use ticketlock_input::{pem, read_password};
+use std::path::Path;
+use std::sync::Arc;
 
+use ticketlock_etcd::{Config, Tls};
+use ticketlock_input::credentials::{Credentials, Password, PasswordBytes, load_authorities};
+use ticketlock_input::read_password;
+
+use crate::store::SharedCredentials;
 use crate::store::journal::Partition;
 
 const PARAMETERS: [&str; 6] = [
@@ -16,7 +21,9 @@ const PARAMETERS: [&str; 6] = [
 
 /// The cluster that a URL describes.
 pub(super) struct ClusterUrl {
+    /// Everything except the password and the CAs.
     pub(super) config: Config,
+    pub(super) credentials: Arc<Credentials>,
     pub(super) prefix: String,
     /// Empty if there are no partitions.
     pub(super) partition: String,
@@ -24,17 +31,18 @@ pub(super) struct ClusterUrl {
 }
 
 impl ClusterUrl {
-    pub(super) fn parse(url: &str) -> Result<Self, String> {
+    pub(super) fn parse(url: &str, shared: &SharedCredentials) -> Result<Self, String> {
         let url = url.strip_prefix("etcd://").unwrap_or(url);
         let (address, parameters) = split_parameters(url);
         let address = address.trim_end_matches('/');
         let (user, endpoints) = address.rsplit_once('@').unwrap_or(("", address));
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
 
-        let mut password = password.to_owned();
+        let mut password_file = None;
+        let mut ca_file = None;
         let mut prefix = "ticketlock/".to_owned();
         let mut compacts = true;
-        let mut tls: Option<Tls> = None;
+        let mut has_tls = false;
         let mut partition = String::new();
         for (parameter, number) in parameters.split('&').filter(|text| !text.is_empty()).zip(1..) {
             match parameter.split_once('=').unwrap_or((parameter, "")) {
@@ -43,18 +51,9 @@ impl ClusterUrl {
                     Partition::check_name(name)?;
                     name.clone_into(&mut partition);
                 }
-                ("password_file", path) => {
-                    let bytes = read_password(path.as_ref()).map_err(|error| format!("password_file={error}"))?;
-                    let text = String::from_utf8(bytes).map_err(|_| format!("{parameter}: not a text in UTF-8"))?;
-                    text.trim_end().clone_into(&mut password);
-                }
-                ("tls", "on") => {
-                    tls.get_or_insert_default();
-                }
-                ("ca_file", path) => {
-                    let text = pem::certificates_as_text(path.as_ref()).map_err(|error| format!("ca_file={error}"))?;
-                    tls.get_or_insert_default().ca_certificates = Some(text);
-                }
+                ("password_file", path) => password_file = Some(Path::new(path)),
+                ("tls", "on") => has_tls = true,
+                ("ca_file", path) => ca_file = Some(Path::new(path)),
                 ("compact", "off") => compacts = false,
                 _ => {
                     return Err(format!(
@@ -65,22 +64,44 @@ impl ClusterUrl {
             }
         }
 
+        let credentials = shared.get_or_load(|| {
+            let mut password = Password::fixed(Some(password.into()));
+            if let Some(path) = password_file {
+                let loaded = Password::load("password_file", path, read_password_file);
+                let loaded = loaded.map_err(|error| format!("password_file={error}"))?;
+                // Without a user there is no login that could accept a new password.
+                if !name.is_empty() {
+                    password = loaded;
+                }
+            }
+            let authorities = ca_file.map(|path| load_authorities("ca_file", path)).transpose();
+            let authorities = authorities.map_err(|error| format!("ca_file={error}"))?;
+            Ok::<_, String>(Credentials::new(password, authorities))
+        })?;
+
         let config = Config {
             endpoints: endpoints
                 .split(',')
                 .map(|endpoint| endpoint.trim().to_owned())
                 .collect(),
-            user: (!name.is_empty()).then(|| (name.to_owned(), password)),
-            tls,
+            user: (!name.is_empty()).then(|| (name.to_owned(), String::new())),
+            tls: (has_tls || ca_file.is_some()).then(Tls::default),
             response_timeout: Some(super::HEDGE_DELAY),
         };
         Ok(Self {
             config,
+            credentials,
             prefix,
             partition,
             compacts,
         })
     }
+}
+
+fn read_password_file(path: &Path) -> Result<PasswordBytes, String> {
+    let bytes = read_password(path).map_err(|error| error.to_string())?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not a text in UTF-8", path.display()))?;
+    Ok(Some(text.trim_end().into()))
 }
 
 /// Splits a URL at the `?` before its parameters. That need not be the first one: a password can contain `?`, and the

@@ -48,6 +48,7 @@ use super::{
     AcquiredShard, BoxFuture, CommitCallback, CommitLimits, HistoryQuery, PastTicket, Role, Store, StoreError,
     StoreUsage,
 };
+use crate::store::credentials::CredentialCheck;
 use crate::store::maintenance::Maintenance;
 use crate::store::types::{ExplainedTicket, StoreCondition, without_causes};
 use crate::sync::thread::{self, JoinHandle};
@@ -86,6 +87,8 @@ pub struct JournalStore {
     lost_lease_max: Option<Duration>,
     partition: Option<Arc<Partition>>,
     free_bytes: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    /// `None` if the store is not a database.
+    pub(super) credential_check: Option<CredentialCheck>,
     writer: Option<JoinHandle<()>>,
 }
 
@@ -175,6 +178,7 @@ impl JournalStore {
             lost_lease_max,
             partition,
             free_bytes: Box::new(move || driver.upgrade()?.free_bytes()),
+            credential_check: None,
             writer,
         })
     }
@@ -378,6 +382,13 @@ impl Store for JournalStore {
     fn set_access_digest(&self, digest: u64) {
         if self.is_shared {
             *self.inbox.access_digest.lock() = Some(digest);
+        }
+    }
+
+    fn reload_credentials(&self) -> BoxFuture<'_, Result<(), String>> {
+        match &self.credential_check {
+            Some(check) => Box::pin(check.run()),
+            None => Box::pin(std::future::ready(Ok(()))),
         }
     }
 

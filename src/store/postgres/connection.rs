@@ -4,12 +4,14 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use ticketlock_core::partition::DEFAULT_PARTITION;
+use ticketlock_input::credentials::Credentials;
 use ticketlock_input::lookup::KnownStore;
-use ticketlock_postgres::{ConnectError, ConnectErrorKind, Connection, Connector, Settings};
+use ticketlock_postgres::{ConnectError, ConnectErrorKind, Connection, Connector, Settings, load_credentials};
 use tokio_postgres::AsyncMessage;
 use tokio_postgres::error::Severity;
 
 use super::{HEADER_BYTES_MAX, START_TIMEOUT};
+use crate::store::credentials::{CredentialCheck, SharedCredentials};
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Partition};
 
 /// The settings of each connection. Locks of other sessions must not delay the journal, and [`has_warning`] needs the
@@ -20,6 +22,7 @@ const SESSION: &str = "set synchronous_commit = on; set lock_timeout = '1s'; set
 /// The database that a URL describes.
 pub(super) struct DatabaseUrl {
     connector: Connector,
+    credentials: Arc<Credentials>,
     /// Identifies the database by the journal that the URL names, also for the drivers of its other journals.
     pub(super) store: Arc<KnownStore>,
     /// The start of the table's name, which can include a schema. It allows several journals in one database.
@@ -31,7 +34,7 @@ pub(super) struct DatabaseUrl {
 }
 
 impl DatabaseUrl {
-    pub(super) fn parse(url: &str) -> Result<Self, DriverError> {
+    pub(super) fn parse(url: &str, shared: &SharedCredentials) -> Result<Self, DriverError> {
         let mut settings = Settings::parse(url, &["prefix", "partition"]).map_err(invalid_url)?;
         settings.read_environment();
         settings.set_default("application_name", "ticketlock");
@@ -52,7 +55,10 @@ impl DatabaseUrl {
             Partition::check_name(name).map_err(invalid_url)?;
         }
 
-        let connector = Connector::new(&settings).map_err(invalid_url)?;
+        let credentials = shared
+            .get_or_load(|| load_credentials(&settings, None))
+            .map_err(invalid_url)?;
+        let connector = Connector::with_credentials(&settings, Arc::clone(&credentials)).map_err(invalid_url)?;
         // A URL is parsed for each table, and for each attempt to open the store.
         static WARNED: Once = Once::new();
         if let Some(warning) = settings.warning() {
@@ -64,6 +70,7 @@ impl DatabaseUrl {
         let newest = format!("select substring(data for {HEADER_BYTES_MAX}) from {table} order by number desc limit 1");
         Ok(Self {
             connector,
+            credentials,
             store: Arc::new(KnownStore::new(newest, EntryHeader::store_id_in)),
             prefix,
             partition,
@@ -85,6 +92,17 @@ impl DatabaseUrl {
     pub(super) async fn connect_by_lookup(&self) -> Result<Connection, DriverError> {
         let connected = self.connector.connect(SESSION, START_TIMEOUT);
         connected.await.map_err(|error| connect_error(&error))
+    }
+
+    pub(super) fn into_credential_check(self) -> CredentialCheck {
+        let database = Arc::new(self);
+        CredentialCheck::new(Arc::clone(&database.credentials), move || {
+            let database = Arc::clone(&database);
+            async move {
+                let connected = database.connect(START_TIMEOUT).await;
+                connected.map(drop).map_err(|error| error.to_string())
+            }
+        })
     }
 }
 

@@ -21,7 +21,7 @@ use crate::store::journal::{
     StoreIdentity, first_entry,
 };
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
-use crate::store::{Role, Store as _};
+use crate::store::{Role, SharedCredentials, Store as _};
 use crate::sync::{AtomicBool, Handle, Mutex, Ordering, watch};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
@@ -58,7 +58,20 @@ pub async fn open(
     clock: Clock,
     ids: &IdSource,
 ) -> Result<JournalStore, DriverError> {
-    let database = Database(Tables::new(url)?);
+    open_with(url, SharedCredentials::default(), address, shards, clock, ids).await
+}
+
+/// As [`open`], for a caller that retries: all attempts share the credentials.
+#[doc(hidden)]
+pub async fn open_with(
+    url: &str,
+    credentials: SharedCredentials,
+    address: String,
+    shards: ShardCount,
+    clock: Clock,
+    ids: &IdSource,
+) -> Result<JournalStore, DriverError> {
+    let database = Database(Tables::new(url, credentials)?);
     let Database(tables) = &database;
     let new_driver = || tables.driver(tables.partition());
     let driver = new_driver()?;
@@ -70,8 +83,10 @@ pub async fn open(
     let mut observer = new_driver()?;
     observer.maintenance = driver.maintenance();
     let properties = ("postgres", observer.durability().await?);
-    let store = JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
+    let mut store =
+        JournalStore::start_partition(Some(partition), driver, properties, address, shards, clock, ids).await?;
     Handle::current().spawn(observer.follow_durability(Arc::downgrade(&store.durability), clock));
+    store.credential_check = Some(new_driver()?.database.into_credential_check());
     if let Some(role) = store.role() {
         let obstacle = Arc::downgrade(&store.write_obstacle);
         Handle::current().spawn(new_driver()?.follow_write_access(obstacle, role, clock));
@@ -91,7 +106,7 @@ pub async fn create(url: &str, first_entry: &[u8]) -> Result<(), DriverError> {
 
 #[doc(hidden)]
 pub fn database(url: &str) -> Result<Database<impl Journals + use<>>, DriverError> {
-    Ok(Database(Tables::new(url)?))
+    Ok(Database(Tables::new(url, SharedCredentials::default())?))
 }
 
 /// Reads the store in a database. A server may use it at the same time.
@@ -127,12 +142,12 @@ pub struct PostgresDriver {
 impl PostgresDriver {
     /// Prepares the use of the database at this URL. Connections are opened when they are needed.
     pub fn new(url: &str) -> Result<Self, DriverError> {
-        Self::of(url, None)
+        Self::of(url, &SharedCredentials::default(), None)
     }
 
     /// `partition` replaces the one in the URL.
-    fn of(url: &str, partition: Option<&str>) -> Result<Self, DriverError> {
-        let mut database = DatabaseUrl::parse(url)?;
+    fn of(url: &str, credentials: &SharedCredentials, partition: Option<&str>) -> Result<Self, DriverError> {
+        let mut database = DatabaseUrl::parse(url, credentials)?;
         let is_named_by_url = partition.is_none_or(|partition| partition == database.partition);
         if let Some(partition) = partition {
             partition.clone_into(&mut database.partition);

@@ -7,12 +7,14 @@ use tokio_postgres::types::Type;
 
 use super::connection::DatabaseUrl;
 use super::{PostgresDriver, START_TIMEOUT, driver_error};
+use crate::store::SharedCredentials;
 use crate::store::journal::{ASSIGNMENT_MARK, DriverError, EntryHeader, Journals};
 
 /// The journals in a database.
 #[derive(Clone)]
 pub(super) struct Tables {
     url: String,
+    credentials: SharedCredentials,
     parsed: Arc<DatabaseUrl>,
 }
 
@@ -24,7 +26,7 @@ impl Journals for Tables {
     }
 
     fn driver(&self, name: &str) -> Result<PostgresDriver, DriverError> {
-        let mut driver = PostgresDriver::of(&self.url, Some(name))?;
+        let mut driver = PostgresDriver::of(&self.url, &self.credentials, Some(name))?;
         driver.database.store = Arc::clone(&self.parsed.store);
         Ok(driver)
     }
@@ -70,10 +72,11 @@ impl Journals for Tables {
 }
 
 impl Tables {
-    pub(super) fn new(url: &str) -> Result<Self, DriverError> {
+    pub(super) fn new(url: &str, credentials: SharedCredentials) -> Result<Self, DriverError> {
         Ok(Self {
             url: url.to_owned(),
-            parsed: Arc::new(DatabaseUrl::parse(url)?),
+            parsed: Arc::new(DatabaseUrl::parse(url, &credentials)?),
+            credentials,
         })
     }
 

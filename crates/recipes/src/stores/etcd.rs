@@ -8,6 +8,7 @@ use ticketlock_etcd::{
     ASCEND, BY_CREATE_REVISION, COMPARE_CREATE, Client, Compare, Config, DESCEND, Error, KeyValue, Operation,
     PutRequest, RangeRequest, RequestOp, Tls, TxnRequest, TxnResponse,
 };
+use ticketlock_input::credentials::Credentials;
 use tokio::runtime::Handle;
 
 use super::background;
@@ -66,19 +67,17 @@ impl EtcdStore {
     }
 
     async fn from_config(config: &EtcdConfig, prefix: &str) -> Result<Self, ConfigError> {
-        let password = config.password.read("etcd")?.unwrap_or_default();
-        let tls = match &config.tls {
-            Some(tls) => Some(Tls {
-                ca_certificates: tls.ca_certificates("etcd")?,
-            }),
-            None => None,
-        };
-        let client = Client::new(Config {
+        let mut credentials = Credentials::new(config.password.load("etcd")?, None);
+        if let Some(tls) = &config.tls {
+            credentials.authorities = tls.load("etcd")?;
+        }
+        let settings = Config {
             endpoints: config.endpoints.clone(),
-            user: config.username.clone().map(|name| (name, password)),
-            tls,
+            user: config.username.clone().map(|name| (name, String::new())),
+            tls: config.tls.is_some().then(Tls::default),
             response_timeout: None,
-        });
+        };
+        let client = Client::with_credentials(settings, background::watch(credentials), None);
         let client = client.map_err(|error| ConfigError::field("etcd.endpoints", error.to_string()))?;
         let name = format!("etcd at {}", config.endpoints.join(", "));
         let store = Self {

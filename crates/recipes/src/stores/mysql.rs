@@ -117,9 +117,9 @@ impl MySqlStore {
     }
 
     async fn from_config(config: &SqlConfig, prefix: &str) -> Result<Self, ConfigError> {
-        let (address, options) = mysql_pool::options(config)?;
+        let (address, login) = mysql_pool::login(config)?;
         let build = |has_galera| {
-            let pool = ReplaceablePool::new(options.clone(), has_galera);
+            let pool = ReplaceablePool::new(login.clone(), has_galera);
             Self::build(format!("mysql at {address}"), pool, &config.table_name, prefix)
         };
         // The first pool only finds out if the server supports Galera, whose sessions need another setting.
@@ -163,12 +163,11 @@ impl MySqlStore {
         statements: impl FnOnce(&mut Conn) -> Statements<'_, T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let name = &self.shared.name;
-        let pool = self.shared.pool.current();
-        let Ok(connection) = timeout(RESPONSE_TIMEOUT, pool.get_conn()).await else {
+        let Ok(connected) = timeout(RESPONSE_TIMEOUT, self.shared.pool.connection()).await else {
             let problem = format!("no connection within {RESPONSE_TIMEOUT:?}");
             return Err(StoreError::not_executed(name, problem));
         };
-        let mut connection = connection.map_err(|error| self.error(error, false))?;
+        let (pool, mut connection) = connected.map_err(|error| self.error(error, false))?;
         let shared = Arc::clone(&self.shared);
         let running = tokio::spawn(async move {
             let response = timeout(RESPONSE_TIMEOUT, statements(&mut connection)).await;

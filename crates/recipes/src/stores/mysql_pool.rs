@@ -1,10 +1,12 @@
-//! The connections to MySQL or MariaDB, which are replaced after a failover.
+//! The connections to MySQL or MariaDB, which are replaced after a failover or a change of the credentials.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use mysql_async::{Opts, OptsBuilder, Pool, PoolConstraints, PoolOpts, SslOpts};
+use mysql_async::{Conn, Error, Opts, OptsBuilder, Pool, PoolConstraints, PoolOpts, SslOpts};
+use ticketlock_input::credentials::{Credentials, PasswordBytes};
 
-use super::connection::RESPONSE_TIMEOUT;
+use super::connection::{RESPONSE_TIMEOUT, load_credentials, password_text};
 use crate::config_error::ConfigError;
 use crate::stores_config::{SqlConfig, host_and_port};
 
@@ -17,50 +19,158 @@ const SESSION: [&str; 2] = [
 ];
 /// Lets a node of a Galera cluster apply the changes of the others before it reads or writes.
 const GALERA_SESSION: &str = "set wsrep_sync_wait = 7";
+/// The errors for a password that the server rejects.
+const ACCESS_DENIED: [u16; 2] = [1045, 1698];
 
 pub(super) struct ReplaceablePool {
-    current: Mutex<Arc<Pool>>,
+    current: Mutex<Arc<Generation>>,
+    /// `None` if the pool belongs to the application.
+    login: Option<Login>,
+    /// The value of [`Credentials::changes`] for which a new pool was last tried.
+    tried_changes: AtomicU64,
+    /// Held while a new pool is tried, so that concurrent callers do not each create one.
+    logging_in: tokio::sync::Mutex<()>,
+}
+
+/// A pool. Its password and CAs cannot change, so new credentials need a new pool.
+pub(super) struct Generation {
+    pool: Pool,
     /// `None` if the pool belongs to the application.
     options: Option<Opts>,
 }
 
-impl ReplaceablePool {
-    pub fn of_application(pool: Pool) -> Self {
-        Self {
-            current: Mutex::new(Arc::new(pool)),
-            options: None,
-        }
+impl Generation {
+    fn new(options: Opts) -> Arc<Self> {
+        Arc::new(Self {
+            pool: Pool::new(options.clone()),
+            options: Some(options),
+        })
     }
 
-    pub fn new(options: OptsBuilder, has_galera: bool) -> Self {
+    async fn connection(self: Arc<Self>) -> Result<(Arc<Self>, Conn), Error> {
+        let connection = self.pool.get_conn().await?;
+        Ok((self, connection))
+    }
+}
+
+impl ReplaceablePool {
+    pub fn of_application(pool: Pool) -> Self {
+        Self::with(Arc::new(Generation { pool, options: None }), None)
+    }
+
+    pub fn new(mut login: Login, has_galera: bool) -> Self {
         let mut setup = SESSION.to_vec();
         if has_galera {
             setup.push(GALERA_SESSION);
         }
-        let options = Opts::from(options.setup(setup));
+        login.options = login.options.setup(setup);
+        let first = Generation::new(login.options_with(login.credentials.password.loaded()));
+        Self::with(first, Some(login))
+    }
+
+    fn with(first: Arc<Generation>, login: Option<Login>) -> Self {
         Self {
-            current: Mutex::new(Arc::new(Pool::new(options.clone()))),
-            options: Some(options),
+            current: Mutex::new(first),
+            login,
+            tried_changes: AtomicU64::new(0),
+            logging_in: tokio::sync::Mutex::default(),
         }
     }
 
-    pub fn current(&self) -> Arc<Pool> {
+    /// Returns a connection and its pool. Changed credentials only replace the pool once they work, so a mistake in a file does not
+    /// cost the established connections.
+    pub async fn connection(&self) -> Result<(Arc<Generation>, Conn), Error> {
+        let Some(login) = &self.login else {
+            return self.current().connection().await;
+        };
+        let changes = login.credentials.changes();
+        if self.tried_changes.fetch_max(changes, Ordering::Relaxed) < changes
+            && let Ok(connected) = self.log_in(login, &self.current()).await
+        {
+            return Ok(connected);
+        }
+
+        let current = self.current();
+        let error = match Arc::clone(&current).connection().await {
+            Ok(connected) => return Ok(connected),
+            Err(error) => error,
+        };
+        // `reload` logs the problem.
+        let _ = login.credentials.reload();
+        if login.credentials.changes() == 0 {
+            return Err(error);
+        }
+        self.log_in(login, &current).await
+    }
+
+    /// Replaces `outdated` with a pool that can connect, unless another caller has replaced it already.
+    async fn log_in(&self, login: &Login, outdated: &Arc<Generation>) -> Result<(Arc<Generation>, Conn), Error> {
+        let only_caller = self.logging_in.lock().await;
+        let current = self.current();
+        if !Arc::ptr_eq(&current, outdated) {
+            drop(only_caller);
+            return current.connection().await;
+        }
+
+        let attempt = |password| Generation::new(login.options_with(password)).connection();
+        let is_rejection = |error: &Error| matches!(error, Error::Server(error) if ACCESS_DENIED.contains(&error.code));
+        let (generation, connection) = login.credentials.password.log_in(attempt, is_rejection).await?;
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&generation);
+        Ok((generation, connection))
+    }
+
+    fn current(&self) -> Arc<Generation> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Gives up all connections of a pool, because they lead to the same server as the one that has failed.
-    pub fn replace(&self, failed: &Arc<Pool>) {
+    pub fn replace(&self, failed: &Arc<Generation>) {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(options) = &self.options
+        if let Some(options) = &failed.options
             && Arc::ptr_eq(&current, failed)
         {
-            *current = Arc::new(Pool::new(options.clone()));
+            *current = Generation::new(options.clone());
         }
     }
 }
 
-/// Returns the address without its parameters, and the options for connections.
-pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigError> {
+/// What is needed to create a pool.
+#[derive(Clone)]
+pub(super) struct Login {
+    /// Everything except the password and TLS.
+    options: OptsBuilder,
+    credentials: Arc<Credentials>,
+    has_tls: bool,
+    /// False if the certificate of the server only has to be signed by the configured authority.
+    checks_name: bool,
+}
+
+impl Login {
+    fn options_with(&self, password: PasswordBytes) -> Opts {
+        let options = self.options.clone().pass(password_text(password));
+        options.ssl_opts(self.ssl_options()).into()
+    }
+
+    /// Returns the settings for TLS, or `None` for a connection without encryption.
+    fn ssl_options(&self) -> Option<SslOpts> {
+        let Some(authorities) = &self.credentials.authorities else {
+            return self.has_tls.then(SslOpts::default);
+        };
+        let ssl = SslOpts::default()
+            .with_root_certs(vec![authorities.latest().to_vec().into()])
+            .with_disable_built_in_roots(true);
+        // mysql_async recognises a wrong name by the word "NotValidForName" in the error, which rustls does not print. But rustls
+        // prints the expected name, in this error only, and after it has verified the chain.
+        let name = (!self.checks_name).then_some("NotValidForName.invalid");
+        Some(
+            ssl.with_danger_skip_domain_validation(!self.checks_name)
+                .with_danger_tls_hostname_override(name),
+        )
+    }
+}
+
+/// Returns the address without its parameters, and the settings for connections.
+pub(super) fn login(config: &SqlConfig) -> Result<(&str, Login), ConfigError> {
     let address = config.addr.as_deref().unwrap_or("127.0.0.1");
     let (address, parameters) = address.split_once('?').unwrap_or((address, ""));
     let options = if address.starts_with('/') {
@@ -92,38 +202,22 @@ pub(super) fn options(config: &SqlConfig) -> Result<(&str, OptsBuilder), ConfigE
     };
     let options = options
         .user(Some(config.user.as_deref().unwrap_or("root")))
-        .pass(config.password.read("mysql")?)
         .db_name(Some(&config.database))
         .tcp_keepalive(Some(RESPONSE_TIMEOUT * 4))
         // Resetting a session costs two round trips, and is not necessary because this store does not change its settings.
-        .pool_opts(PoolOpts::default().with_reset_connection(false).with_constraints(size))
-        .ssl_opts(ssl_options(config, checks_name)?);
-    Ok((address, options))
-}
+        .pool_opts(PoolOpts::default().with_reset_connection(false).with_constraints(size));
 
-/// Returns the settings for TLS, or `None` for a connection without encryption. Without `checks_name`, the certificate of the server
-/// only has to be signed by the configured authority.
-fn ssl_options(config: &SqlConfig, checks_name: bool) -> Result<Option<SslOpts>, ConfigError> {
-    let authorities = match &config.tls {
-        Some(tls) => super::connection::prepare_tls("mysql", tls)?,
-        None => None,
-    };
-    let Some(authorities) = authorities else {
-        if checks_name {
-            return Ok(config.tls.is_some().then(SslOpts::default));
-        }
+    let credentials = load_credentials("mysql", &config.password, config.tls.as_ref())?;
+    if !checks_name && credentials.authorities.is_none() {
         // Everybody can get a certificate of a public authority for some name.
         let problem = "ssl-mode=VERIFY_CA needs the authority of the server, such as ca.pem in its data directory";
         return Err(ConfigError::field("mysql.tls.ca_file", problem));
+    }
+    let login = Login {
+        options,
+        credentials,
+        has_tls: config.tls.is_some(),
+        checks_name,
     };
-    let ssl = SslOpts::default()
-        .with_root_certs(vec![authorities.into()])
-        .with_disable_built_in_roots(true);
-    // mysql_async recognises a wrong name by the word "NotValidForName" in the error, which rustls does not print. But rustls
-    // prints the expected name, in this error only, and after it has verified the chain.
-    let name = (!checks_name).then_some("NotValidForName.invalid");
-    Ok(Some(
-        ssl.with_danger_skip_domain_validation(!checks_name)
-            .with_danger_tls_hostname_override(name),
-    ))
+    Ok((address, login))
 }

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ticketlock_postgres::{ConnectErrorKind, Connection, Connector, InvalidSetting, Settings, warn_about_second_table};
+use ticketlock_postgres::{
+    ConnectErrorKind, Connection, Connector, InvalidSetting, Settings, load_credentials, warn_about_second_table,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_postgres::error::SqlState;
@@ -329,7 +331,8 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     }
     settings.set_default("user", config.user.as_deref().unwrap_or("postgres"));
     settings.set_default("dbname", &config.database);
-    settings.set_default("password", config.password.read("postgres")?.unwrap_or_default());
+    let password = config.password.load("postgres")?;
+    let url_has_password = settings.text("password").is_some();
     if let Some(tls) = &config.tls {
         settings.set_default("sslmode", "verify-full");
         settings.set_default("sslrootcert", tls.ca_file.clone().unwrap_or_default());
@@ -342,7 +345,12 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     if let Some(warning) = settings.warning() {
         tracing::warn!("{field}: {warning}");
     }
-    let mut connector = Connector::new(&settings).map_err(invalid)?;
+
+    // The field takes precedence over PGPASSWORD unless it is empty, but never over the URL.
+    let is_empty = password.loaded().unwrap_or_default().is_empty();
+    let is_overridden = url_has_password || (is_empty && settings.text("password").is_some());
+    let credentials = load_credentials(&settings, (!is_overridden).then_some(password)).map_err(invalid)?;
+    let mut connector = Connector::with_credentials(&settings, background::watch(credentials)).map_err(invalid)?;
     if config.tls.is_some() && !connector.requires_tls() {
         return Err(ConfigError::field(
             field,

@@ -335,8 +335,8 @@ impl LockStore for RedisStore {
             .as_ref()
             .is_none_or(|subscriber| subscriber.reader.is_finished())
         {
-            let client = self.link().await?.nodes.as_ref()?.client().ok()?;
-            let connecting = client.get_async_pubsub();
+            let login = self.link().await?.nodes.as_ref()?.login();
+            let connecting = login.connect(|client| async move { client.get_async_pubsub().await });
             let Ok(Ok(pubsub)) = tokio::time::timeout(RESPONSE_TIMEOUT, connecting).await else {
                 return None;
             };

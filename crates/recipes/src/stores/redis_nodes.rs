@@ -1,17 +1,19 @@
 //! Chooses the Redis server to connect to: the configured one, or in a cluster the node that has the locks now.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, InfoDict, IntoConnectionInfo as _, RedisConnectionInfo, RedisError,
-    RedisResult, TlsCertificates, Value,
+    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, InfoDict, IntoConnectionInfo as _, RedisConnectionInfo,
+    RedisError, RedisResult, TlsCertificates, Value,
 };
+use ticketlock_input::credentials::{Credentials, PasswordBytes};
 use tokio::task::JoinSet;
 
-use super::connection::RESPONSE_TIMEOUT;
+use super::connection::{RESPONSE_TIMEOUT, load_credentials, password_text};
 use crate::config_error::ConfigError;
 use crate::stores_config::{RedisConfig, host_and_port};
 
@@ -27,10 +29,66 @@ struct NodeAddress {
     port: u16,
 }
 
+/// Opens connections to one server.
+#[derive(Clone)]
+pub(super) struct NodeLogin {
+    node: NodeAddress,
+    /// The user and the database.
+    settings: RedisConnectionInfo,
+    has_tls: bool,
+    credentials: Arc<Credentials>,
+}
+
+impl NodeLogin {
+    /// Opens a connection with `open`, which runs again with an earlier password if Redis rejects the current one.
+    pub async fn connect<T, F>(&self, open: impl Fn(Client) -> F) -> RedisResult<T>
+    where
+        F: Future<Output = RedisResult<T>>,
+    {
+        let attempt = |password| {
+            let opening = self.client(password).map(&open);
+            async move { opening?.await }
+        };
+        let is_rejection = |error: &RedisError| error.kind() == ErrorKind::AuthenticationFailed;
+        self.credentials.password.log_in(attempt, is_rejection).await
+    }
+
+    fn client(&self, password: PasswordBytes) -> RedisResult<Client> {
+        let NodeAddress { host, port } = self.node.clone();
+        let address = if self.has_tls {
+            ConnectionAddr::TcpTls {
+                host,
+                port,
+                insecure: false,
+                tls_params: None,
+            }
+        } else {
+            ConnectionAddr::Tcp(host, port)
+        };
+        let tcp = TcpSettings::default().set_nodelay(true);
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        let tcp = tcp.set_user_timeout(RESPONSE_TIMEOUT);
+        let mut settings = self.settings.clone();
+        if let Some(password) = password_text(password) {
+            settings = settings.set_password(password);
+        }
+        let info = address.into_connection_info()?;
+        let info = info.set_redis_settings(settings).set_tcp_settings(tcp);
+        if !self.has_tls {
+            return Client::open(info);
+        }
+
+        let tls = TlsCertificates {
+            client_tls: None,
+            root_cert: self.credentials.authorities.as_ref().map(|file| file.latest().to_vec()),
+        };
+        Client::build_with_tls(info, tls)
+    }
+}
+
 pub(super) struct RedisNodes {
-    login: RedisConnectionInfo,
-    tls: Option<TlsCertificates>,
-    configured: NodeAddress,
+    /// The login for the configured server. Those for the other nodes only differ in their address.
+    login: NodeLogin,
     /// The server of the current or next connection.
     current: NodeAddress,
     /// The other nodes of a cluster, in the order in which they are tried.
@@ -51,59 +109,37 @@ impl RedisNodes {
                 "the only parameter is eviction=refuse",
             ));
         }
-        let mut login = RedisConnectionInfo::default().set_db(i64::from(config.db));
+        let mut settings = RedisConnectionInfo::default().set_db(i64::from(config.db));
         if let Some(username) = &config.username {
-            login = login.set_username(username);
+            settings = settings.set_username(username);
         }
-        if let Some(password) = config.password.read("redis")? {
-            login = login.set_password(password);
-        }
-        let tls = match &config.tls {
-            Some(tls) => Some(TlsCertificates {
-                client_tls: None,
-                root_cert: super::connection::prepare_tls("redis", tls)?,
-            }),
-            None => None,
+        let login = NodeLogin {
+            node: configured.clone(),
+            settings,
+            has_tls: config.tls.is_some(),
+            credentials: load_credentials("redis", &config.password, config.tls.as_ref())?,
         };
-        let nodes = Self {
+        login
+            .client(None)
+            .map_err(|error| ConfigError::field("redis", error.to_string()))?;
+        Ok(Self {
             login,
-            tls,
-            current: configured.clone(),
-            configured,
+            current: configured,
             others: VecDeque::new(),
             refuses_eviction: !parameter.is_empty(),
             policy: None,
-        };
-        nodes
-            .client()
-            .map_err(|error| ConfigError::field("redis", error.to_string()))?;
-        Ok(nodes)
+        })
     }
 
-    /// Returns a client for the current server.
-    pub fn client(&self) -> RedisResult<Client> {
-        self.client_for(self.current.clone())
+    /// Returns the login for the current server.
+    pub fn login(&self) -> NodeLogin {
+        self.login_for(self.current.clone())
     }
 
-    fn client_for(&self, node: NodeAddress) -> RedisResult<Client> {
-        let NodeAddress { host, port } = node;
-        let address = match self.tls {
-            None => ConnectionAddr::Tcp(host, port),
-            Some(_) => ConnectionAddr::TcpTls {
-                host,
-                port,
-                insecure: false,
-                tls_params: None,
-            },
-        };
-        let tcp = TcpSettings::default().set_nodelay(true);
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        let tcp = tcp.set_user_timeout(RESPONSE_TIMEOUT);
-        let info = address.into_connection_info()?;
-        let info = info.set_redis_settings(self.login.clone()).set_tcp_settings(tcp);
-        match self.tls.clone() {
-            None => Client::open(info),
-            Some(tls) => Client::build_with_tls(info, tls),
+    fn login_for(&self, node: NodeAddress) -> NodeLogin {
+        NodeLogin {
+            node,
+            ..self.login.clone()
         }
     }
 
@@ -121,13 +157,15 @@ impl RedisNodes {
     async fn connect_to_any(&mut self) -> RedisResult<MultiplexedConnection> {
         let mut attempts = JoinSet::new();
         for (node, number) in std::iter::once(&self.current).chain(&self.others).cloned().zip(0..) {
-            let client = self.client_for(node.clone())?;
+            let login = self.login_for(node.clone());
             attempts.spawn(async move {
                 tokio::time::sleep(HEAD_START * number).await;
-                let limits = AsyncConnectionConfig::new()
+                let limits = &AsyncConnectionConfig::new()
                     .set_connection_timeout(Some(RESPONSE_TIMEOUT))
                     .set_response_timeout(Some(RESPONSE_TIMEOUT));
-                (node, client.get_multiplexed_async_connection_with_config(&limits).await)
+                let open =
+                    |client: Client| async move { client.get_multiplexed_async_connection_with_config(limits).await };
+                (node, login.connect(open).await)
             });
         }
         let mut failure = std::io::Error::other("the runtime has stopped").into();
@@ -168,7 +206,7 @@ impl RedisNodes {
                 }
                 _ => None,
             });
-        let mut nodes: Vec<_> = nodes.take(NODES_MAX).chain([self.configured.clone()]).collect();
+        let mut nodes: Vec<_> = nodes.take(NODES_MAX).chain([self.login.node.clone()]).collect();
         // The nodes after the current one come first, so that repeated errors lead through all of them.
         nodes.sort_by_key(|node| (*node < self.current, node.clone()));
         nodes.dedup();

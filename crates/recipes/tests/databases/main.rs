@@ -7,6 +7,7 @@
 
 mod competition;
 mod connections;
+mod credentials;
 mod faults;
 mod guarantees;
 mod settings;
@@ -64,6 +65,9 @@ const CASES_WITH_OWN_SERVER: &[(&str, OwnServerCase)] = &cases![
     faults::a_wrong_password_is_refused_and_not_printed,
     faults::a_full_store_refuses_only_new_locks,
     faults::connections_are_encrypted,
+    credentials::the_password_can_be_rotated,
+    credentials::a_password_from_a_pipe_is_read_once,
+    credentials::the_ca_can_be_rotated,
 ];
 
 /// Returns the test cases with their own server that only concern one database.

@@ -89,8 +89,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} failed to reload its access file or TLS certificate"
-          description: "The previous version is still in use, so removed access tokens still work. Check the log for the file and the error."
+          summary: "{{ $labels.instance }} failed to reload its access file, TLS certificate or database credentials"
+          description: "Removed access tokens may still work, or the server may fail to reconnect to its database. Check the log for the file and the error."
       - alert: TicketlockMaintenanceFailed
         expr: max by (job, instance) (ticketlock_warning{kind="maintenance_failed"}) == 1
         for: 2m

@@ -2,6 +2,7 @@
 //!
 //! The servers are those of Debian, except for those in `$TICKETLOCK_TEST_SERVERS/bin`.
 
+pub mod app_user;
 pub mod setups;
 
 use std::fs;

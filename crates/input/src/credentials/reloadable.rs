@@ -1,0 +1,133 @@
+//! A value from files, which keeps its last good contents if a reload fails.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::shown_path;
+
+/// Reads the files again. Gets the value in use, and returns `None` if the files still contain it.
+type ReadChange<T> = Box<dyn Fn(&T) -> Result<Option<T>, String> + Send + Sync>;
+
+/// A value that follows the contents of its files.
+pub struct Reloadable<T> {
+    /// Names the files in messages.
+    setting: String,
+    /// `None` if the value never changes.
+    read_change: Option<ReadChange<T>>,
+    state: Mutex<Loaded<T>>,
+}
+
+struct Loaded<T> {
+    value: Arc<T>,
+    changes: u64,
+    /// Why the latest reload failed. It is kept so that each problem is logged once.
+    problem: Option<String>,
+}
+
+impl<T: PartialEq> Reloadable<T> {
+    /// Returns a value that has no file.
+    pub fn fixed(value: T) -> Self {
+        let loaded = Loaded {
+            value: Arc::new(value),
+            changes: 0,
+            problem: None,
+        };
+        Self {
+            setting: String::new(),
+            read_change: None,
+            state: Mutex::new(loaded),
+        }
+    }
+
+    /// Reads the first value. A different value only replaces it later if it also passes `check`.
+    pub(super) fn load<const N: usize>(
+        setting: &str,
+        paths: [&Path; N],
+        read: impl Fn([&Path; N]) -> Result<T, String> + Send + Sync + 'static,
+        check: impl Fn([&Path; N], &T) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Result<Self, String> {
+        let can_reload = paths.into_iter().all(can_read_twice);
+        let mut reloadable = Self::fixed(read(paths)?);
+        if !can_reload {
+            return Ok(reloadable);
+        }
+
+        // An application can change its working directory.
+        let paths = paths.map(|path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
+        let read_change = move |current: &T| {
+            let paths = paths.each_ref().map(PathBuf::as_path);
+            // Opening a named pipe would block until it has a writer.
+            if let Some(path) = paths.iter().find(|path| path.exists() && !path.is_file()) {
+                return Err(format!("{}: no longer a regular file", shown_path(path)));
+            }
+            let value = read(paths)?;
+            if value == *current {
+                return Ok(None);
+            }
+            check(paths, &value)?;
+            Ok(Some(value))
+        };
+        setting.clone_into(&mut reloadable.setting);
+        reloadable.read_change = Some(Box::new(read_change));
+        Ok(reloadable)
+    }
+
+    /// Reloads the files, and returns the last good value.
+    pub fn latest(&self) -> Arc<T> {
+        // `reload` logs the problem.
+        let _ = self.reload();
+        self.loaded()
+    }
+
+    /// Returns the last good value without reading the files.
+    pub fn loaded(&self) -> Arc<T> {
+        Arc::clone(&self.state().value)
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.state().changes
+    }
+
+    /// Reads the files again, and logs a change or a new problem.
+    pub(super) fn reload(&self) -> Result<(), String> {
+        let Some(read_change) = &self.read_change else {
+            return Ok(());
+        };
+        let setting = self.setting.as_str();
+
+        // Order: read under the mutex, so that a slow reader cannot store older contents over newer ones.
+        let mut state = self.state();
+        let change = read_change(&state.value);
+        let earlier_problem = std::mem::replace(&mut state.problem, change.as_ref().err().cloned());
+        match change {
+            Ok(None) => {}
+            Ok(Some(value)) => {
+                state.value = Arc::new(value);
+                state.changes += 1;
+                tracing::info!(setting, "reloaded database credentials");
+            }
+            Err(error) => {
+                if earlier_problem.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        setting,
+                        error,
+                        "failed to reload database credentials; keeping the current ones"
+                    );
+                }
+                return Err(format!("{setting}: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, Loaded<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns false for pipes and devices. On macOS, all readers of an inherited descriptor share one offset, even if it
+/// refers to a regular file.
+fn can_read_twice(path: &Path) -> bool {
+    let is_descriptor = path.starts_with("/dev/fd") || path == Path::new("/dev/stdin");
+    path.is_file() && !is_descriptor
+}
