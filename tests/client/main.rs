@@ -11,6 +11,7 @@ mod failed_commits;
 mod failures;
 mod followers;
 mod gateways;
+mod late_acknowledgments;
 mod logs;
 mod nested_runs;
 mod released;

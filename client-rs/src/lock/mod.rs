@@ -228,6 +228,10 @@ impl LockBuilder {
     /// It covers the time spent in the queue and waiting for an unresponsive or overloaded server. Unlike
     /// [`timeout`](Self::timeout), it does not limit the callback.
     ///
+    /// The call can overrun this timeout by 0.5 s while it waits for the server's response. A job that has its grant by
+    /// then, and has no `timeout`, waits up to one more [`connect_timeout`](crate::ClientBuilder::connect_timeout) for
+    /// the server to receive the grant acknowledgment.
+    ///
     /// It also limits retries when the server cannot write to its store (`STORE_UNAVAILABLE`). The first matching rule
     /// applies:
     ///
@@ -502,8 +506,34 @@ async fn wait_for_grant(handle: &LockHandle, waited: Duration) -> Result<Grant, 
     });
     tokio::select! {
         biased;
+        answer = handle.status.grant() => return answer,
+        () = timeout => {}
+    }
+
+    if handle.options.is_job() && handle.options.timeout.is_none() && handle.is_granted() {
+        return Box::pin(wait_for_acknowledgment(handle)).await;
+    }
+    Err(timeout_error(handle, limit))
+}
+
+/// Gives a job that was granted its lock in time one more connect timeout to acknowledge the grant.
+async fn wait_for_acknowledgment(handle: &LockHandle) -> Result<Grant, Error> {
+    let limit = handle.inner.transport.connect_timeout;
+    let answer = tokio::select! {
+        biased;
         answer = handle.status.grant() => answer,
-        () = timeout => Err(timeout_error(handle, limit)),
+        () = handle.inner.background.timer(limit) => Err(timeout_error(handle, limit)),
+    };
+    match answer {
+        // Callers requeue after these two errors, but the wait has expired.
+        Err(Error::NotAcquired {
+            reason: RefusedReason::NotAcked | RefusedReason::Disconnected,
+            ..
+        }) => Err(Error::NotAcquired {
+            reason: RefusedReason::WaitTimeout,
+            obstacle: None,
+        }),
+        answer => answer,
     }
 }
 

@@ -41,6 +41,12 @@ impl LockHandle {
         state.locks.get(&self.id).is_some_and(LockEntry::has_had_ticket)
     }
 
+    /// Returns true if the grant has arrived, even if the caller has not received it yet.
+    pub(crate) fn is_granted(&self) -> bool {
+        let state = &self.session.shared().state;
+        state.locks.get(&self.id).is_some_and(LockEntry::is_held)
+    }
+
     /// Lets the next unlock report that `max_hold` has ended the work.
     pub(crate) fn set_max_hold_reached(&self) {
         self.session.update(|state| {
