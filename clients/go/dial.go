@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// The minimum time for each address of a name. One that drops packets must leave time for the next.
+	// The minimum time for each address of a name. One that drops packets must leave time for the next. A remembered address gets no
+	// more than this while another endpoint resolves.
 	addressTimeout = 400 * time.Millisecond
 	// The time in which an optional proxy has to open its tunnel, unless the direct way has failed.
 	tunnelTimeout = time.Second
@@ -215,11 +216,17 @@ func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.
 	if err != nil {
 		return nil, err
 	}
-	c.update(l, func(time.Duration) { c.servers.sort(addresses) })
+	isLastResort := false
+	c.update(l, func(time.Duration) {
+		c.servers.sort(addresses)
+		isLastResort = l.requiredStore != nil && l.proxy == nil && c.hasResolvingAlternative(l.endpoint)
+	})
 	for i, address := range addresses {
 		c.update(l, func(time.Duration) { c.servers.onAttempt(address) })
 		var dialer net.Dialer
-		if i < len(addresses)-1 {
+		if isLastResort {
+			dialer.Timeout = addressTimeout
+		} else if i < len(addresses)-1 {
 			dialer.Timeout = later(addressTimeout, silenceMax/time.Duration(len(addresses)))
 		}
 		var socket net.Conn
@@ -233,6 +240,10 @@ func (c *connection) openSocket(ctx context.Context, l *link, peer string) (net.
 		})
 		c.update(l, l.onResponse)
 		return socket, nil
+	}
+	var netError net.Error
+	if isLastResort && errors.As(err, &netError) && netError.Timeout() {
+		c.update(l, func(time.Duration) { l.hasTimedOut = true })
 	}
 	return nil, err
 }

@@ -106,6 +106,19 @@ func (c *connection) lookUpOthers(current string, now time.Duration) {
 	}
 }
 
+// hasResolvingAlternative reports whether another endpoint is an IP address, or its latest lookup has succeeded. It needs the mutex.
+func (c *connection) hasResolvingAlternative(current string) bool {
+	for _, endpoint := range c.servers.endpoints {
+		_, authority, _ := strings.Cut(endpoint, "://")
+		host, _ := splitPort(authority)
+		name := c.names[host]
+		if endpoint != current && (parseAddress(host) != nil || name != nil && name.latest == name.answer) {
+			return true
+		}
+	}
+	return false
+}
+
 // resolve returns the addresses of HOST:PORT. Without an error, there is at least one.
 func (c *connection) resolve(ctx context.Context, l *link, peer string) ([]string, error) {
 	c.update(l, func(time.Duration) { l.requiredStore = nil })

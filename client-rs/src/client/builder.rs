@@ -86,6 +86,7 @@ impl Default for ClientBuilder {
                 headers: Arc::default(),
                 resolver: Resolver::System,
                 expected_store: Arc::default(),
+                endpoint_names: Arc::default(),
                 proxy: None,
                 user_agent: concat!("ticketlock-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             },

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{ConnectFailure, Error};
 use crate::net::channel::Channel;
-use crate::net::connector::{HTTPS, KnownServer, server, servers};
+use crate::net::connector::{HTTPS, KnownServer, names_of, server, servers};
 use crate::net::lookups::Lookups;
 use crate::net::options::TransportOptions;
 use crate::net::probe::{ASK_NEXT_AFTER, Answer, Problem, TRY_OTHER_WAY_AFTER, probe, probe_addresses};
@@ -181,6 +181,8 @@ impl ConnectionsState {
         }
 
         server.transport.expected_store.set(info.store_id.clone());
+        // The search may have added a server that a standby has named.
+        server.transport.endpoint_names.set(names_of(&self.servers));
         self.store = Some(KnownStore { id: info.store_id, url });
         self.is_first_release = info.version.starts_with("0.1.");
         self.is_local = !info.admin_socket.is_empty();
@@ -224,6 +226,7 @@ impl Connections {
     pub(crate) fn new(urls: &[String], transport: &TransportOptions, dial: Option<Dial>) -> Result<Self, Error> {
         let transport = TransportOptions {
             expected_store: Arc::default(),
+            endpoint_names: Arc::default(),
             ..transport.clone()
         };
         let state = ConnectionsState {
@@ -423,6 +426,7 @@ impl Connections {
     }
 
     fn start_lookups(&self, servers: &[KnownServer]) -> Arc<Lookups> {
+        self.transport.endpoint_names.set(names_of(servers));
         let lookups = Lookups::new(self.transport.resolver);
         for name in servers.iter().filter_map(KnownServer::name) {
             lookups.prepare(name);

@@ -1,16 +1,19 @@
 //! Opens the connections to endpoints: their URLs, settings and encryption.
 
+use std::future::pending;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use ticketlock_input::lookup::HostName;
 use ticketlock_proto::task_group::TaskGroup;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -25,6 +28,8 @@ use crate::platform::{Dial, Io};
 
 /// The HTTP/2 stack limits small unread frames. This limit grows with the window, and is never reached with this size.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// The TCP connect timeout for a remembered address while another endpoint resolves.
+const REMEMBERED_DIAL_TIMEOUT: Duration = Duration::from_millis(400);
 /// The start of the URL of an encrypted endpoint.
 pub(crate) const HTTPS: &str = "https://";
 
@@ -138,11 +143,33 @@ impl KnownServer {
         self.endpoint.clone().executor(TaskGroup::default())
     }
 
+    /// Opens one connection to the address in use.
+    fn open(&self, uri: &Uri) -> Connecting {
+        let name = self.name.clone();
+        let endpoints = Arc::clone(&self.transport.endpoint_names);
+        // The address of a removed container drops packets, and must not delay the failover to another endpoint.
+        let dial_deadline = async move {
+            if let Some(name) = name {
+                sleep(REMEMBERED_DIAL_TIMEOUT).await;
+                if name.is_unresolved() && endpoints.any_resolves() {
+                    return;
+                }
+            }
+            pending().await
+        };
+        self.connector.connect(uri, dial_deadline)
+    }
+
     /// Closes all connections to this server, so that their calls and streams continue elsewhere. A server that hangs
     /// does not close them.
     pub(crate) fn close_connections(&self) {
         self.connector.closing.send_replace(());
     }
+}
+
+/// Returns the [`name`](KnownServer::name) of each server.
+pub(crate) fn names_of(servers: &[KnownServer]) -> Vec<Option<Arc<HostName>>> {
+    servers.iter().map(|server| server.name().cloned()).collect()
 }
 
 /// Checks the URLs of all endpoints.
@@ -266,14 +293,14 @@ impl Service<Uri> for ChannelConnector {
     fn call(&mut self, uri: Uri) -> Connecting {
         let is_address_checked = std::mem::take(&mut self.is_address_checked);
         if is_address_checked || self.server.name().is_none() {
-            return self.server.connector.connect(&uri);
+            return self.server.open(&uri);
         }
 
         let server = self.server.clone();
         Box::pin(async move {
             let confirmed = confirm_address(&server, &server.transport).await;
             let confirmed = confirmed.map_err(|problem| io::Error::other(problem.message))?;
-            confirmed.connector.connect(&uri).await
+            confirmed.open(&uri).await
         })
     }
 }
@@ -301,7 +328,8 @@ impl Connector {
         self.proxy_route.as_ref().filter(|_| self.uses_proxy)
     }
 
-    fn connect(&self, uri: &Uri) -> Connecting {
+    /// Without a proxy, this fails if `dial_deadline` completes before the TCP handshake. It does not limit TLS.
+    fn connect(&self, uri: &Uri, dial_deadline: impl Future<Output = ()> + Send + 'static) -> Connecting {
         let host = uri.host().unwrap_or_default().to_owned();
         let address = self.address.map(|address| match address {
             IpAddr::V4(address) => address.to_string(),
@@ -317,7 +345,11 @@ impl Connector {
         Box::pin(async move {
             let dialed = match proxy_route {
                 Some(route) => route.connect(&dial, address).await?,
-                None => dial(address.unwrap_or_else(|| host.clone()), port).await?,
+                None => tokio::select! {
+                    biased;
+                    dialed = dial(address.unwrap_or_else(|| host.clone()), port) => dialed?,
+                    () = dial_deadline => return Err(io::ErrorKind::TimedOut.into()),
+                },
             };
 
             let io = match tls {
@@ -361,7 +393,7 @@ mod tests {
                 stream_limit: StreamLimit::unknown(),
                 closing: Arc::new(watch::Sender::new(())),
             };
-            let connecting = connector.connect(&Uri::from_static("http://localhost:1"));
+            let connecting = connector.connect(&Uri::from_static("http://localhost:1"), pending());
             let mut reading = Box::pin(async { connecting.await?.into_inner().read_u8().await });
             assert!(reading.as_mut().now_or_never().is_none());
 

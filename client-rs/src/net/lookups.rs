@@ -45,6 +45,24 @@ impl ExpectedStore {
     }
 }
 
+/// The hostnames of all endpoints, with `None` for an endpoint that needs no lookup.
+#[derive(Default)]
+pub(crate) struct EndpointNames(Mutex<Vec<Option<Arc<HostName>>>>);
+
+impl EndpointNames {
+    pub(crate) fn set(&self, names: Vec<Option<Arc<HostName>>>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = names;
+    }
+
+    /// Returns true if at least one endpoint does not depend on remembered addresses.
+    pub(crate) fn any_resolves(&self) -> bool {
+        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        names
+            .iter()
+            .any(|name| name.as_ref().is_none_or(|name| !name.is_unresolved()))
+    }
+}
+
 /// The addresses of a host name.
 pub(crate) enum Addresses {
     Fresh(Vec<IpAddr>),

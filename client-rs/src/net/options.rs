@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::codegen::http::HeaderMap;
 
-use crate::net::lookups::{ExpectedStore, Resolver};
+use crate::net::lookups::{EndpointNames, ExpectedStore, Resolver};
 use crate::net::proxy::ProxySettings;
 use crate::net::tls::Encryption;
 use crate::net::token::TokenSource;
@@ -33,6 +33,8 @@ pub(crate) struct TransportOptions {
     pub resolver: Resolver,
     /// The connections to each partition have their own.
     pub expected_store: Arc<ExpectedStore>,
+    /// Also separate for each partition.
+    pub endpoint_names: Arc<EndpointNames>,
     pub proxy: Option<Arc<ProxySettings>>,
     /// Sent with all calls, and to the proxy.
     pub user_agent: String,

@@ -3,6 +3,7 @@
 // Node.js cannot cancel a lookup, and does not exit before the system's resolver has ended it. So this module starts as few as it can.
 
 import { ADDRCONFIG, lookup, type LookupAddress } from "node:dns";
+import { isIP } from "node:net";
 
 import { afterRunning, clock } from "./clock.js";
 
@@ -46,6 +47,11 @@ class Name {
   private readonly onChange: (() => void)[] = [];
 
   constructor(readonly host: string) {}
+
+  /** True if the latest lookup has succeeded, and no newer one is slow. */
+  get resolves(): boolean {
+    return this.addresses.length > 0 && !this.failure && !this.running?.isSlow;
+  }
 
   /** Waits for a lookup. With `mayRemember`, returns the earlier addresses as soon as that lookup is slow or has failed. */
   async resolve(mayRemember: boolean): Promise<Resolution> {
@@ -171,6 +177,11 @@ export class Addresses {
     return (
       names.length > 0 && names.every((name) => name.addresses.length === 0)
     );
+  }
+
+  /** True for an IP address, and for a name that currently resolves. */
+  resolves(host: string): boolean {
+    return isIP(host) !== 0 || (this.names.get(host)?.resolves ?? false);
   }
 
   of(host: string): Name {

@@ -63,12 +63,13 @@ export class Servers {
     urls: string[],
     private readonly identity: Identity,
   ) {
+    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.network = {
+      hosts: this.endpoints.map((url) => hostAndPort(new URL(url)).host),
       addresses: new Addresses(),
       firstWays: new Map(),
       tls: identity.tls,
     };
-    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.current = this.endpoints[0]!;
   }
 

@@ -9,21 +9,26 @@ import {
 } from "node:http";
 import { connect, isIP, type LookupFunction, type Socket } from "node:net";
 import { unescape } from "node:querystring";
+import { setImmediate } from "node:timers";
 import * as tls from "node:tls";
 
 import type { Addresses } from "./addresses.js";
-import { sleep } from "./clock.js";
+import { afterRunning, sleep } from "./clock.js";
 import { toPortable, type PortableTls } from "./contexts.js";
 import { proxyFor, type HttpProxy, type Way } from "./proxies.js";
 import { hostAndPort, USER_AGENT } from "./settings.js";
 
 /** The time after which the next address of a name is tried. */
 const ATTEMPT_MS = 500;
+/** The TCP connect timeout for a remembered address while another endpoint resolves. */
+const REMEMBERED_MS = 400;
 /** With an optional proxy: the time after which the other way is tried, too. */
 const WAY_MS = 1_000;
 
 /** What the connections to a group of servers share. */
 export interface Network {
+  /** The hosts of the configured endpoints. */
+  hosts: string[];
   addresses: Addresses;
   /** The id of their store, as soon as one of them has shown it. Only then can a remembered address be checked, and so be used. */
   storeId?: Buffer;
@@ -209,9 +214,30 @@ export class Dialer {
       noDelay: true,
     });
     this.own(socket);
+    if (way === "direct" && this.rememberedWays.has(way)) {
+      this.limitRememberedAttempt(socket, host);
+    }
     await once(socket, "connect");
     this.address = socket.remoteAddress;
     return socket;
+  }
+
+  /** The address of a removed container drops packets, and must not delay the failover to an endpoint that resolves. */
+  private limitRememberedAttempt(socket: Socket, host: string): void {
+    const { addresses, hosts } = this.network;
+    if (!hosts.some((other) => addresses.resolves(other))) {
+      return;
+    }
+    const earlierAddresses = addresses.of(host).addresses.length - 1;
+    afterRunning(earlierAddresses * ATTEMPT_MS + REMEMBERED_MS, () => {
+      // After a stall, the timer can fire before the event loop has noticed the connection.
+      setImmediate(() => {
+        if (socket.connecting) {
+          const text = `the lookup of ${host} is slow or has failed, and its earlier address does not respond`;
+          socket.destroy(new Error(text));
+        }
+      });
+    });
   }
 
   /** Waits for the addresses of a name, and returns a function that gives them to `connect`. */

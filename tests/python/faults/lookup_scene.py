@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import socket
 from pathlib import Path
 
 from agents.clients import COMMAND, Agent, Commands
@@ -64,6 +65,7 @@ class Scene(contextlib.ExitStack):
         self.programs: list[Agent] = []
         self._postgres = postgres
         self._database = f"case{number}"
+        self._has_database = False
 
         self.folder.mkdir()
         self.delay_lookups(0)
@@ -90,9 +92,18 @@ class Scene(contextlib.ExitStack):
         self.callback(server.process.kill)
         return server
 
+    def drop_packets(self, address: str) -> None:
+        """Makes a free address ignore connection attempts, like that of a removed container."""
+        # Linux drops each SYN while the accept queue is full, and this queue holds one connection.
+        self.enter_context(socket.create_server((address, PORT), backlog=0))
+        with contextlib.suppress(TimeoutError):
+            self.enter_context(socket.create_connection((address, PORT), timeout=1))
+
     def serve_with_standby(self) -> tuple[Server, Server]:
         """Starts the active server under the first name, and a standby under the other."""
-        psql(self._postgres, f"CREATE DATABASE {self._database}")
+        if not self._has_database:
+            psql(self._postgres, f"CREATE DATABASE {self._database}")
+            self._has_database = True
         store = self._postgres.removesuffix("postgres") + self._database
 
         active = self.serve(self.address, "--advertise", url(self.name), store=store)

@@ -5,6 +5,7 @@
 
 import os
 import re
+import signal
 import tempfile
 import time
 import unittest
@@ -143,6 +144,59 @@ def a_holder_survives_a_take_over(scene: Scene) -> None:
     scene.delay_lookups(SLOW_SECONDS)
     active.process.kill()
     expect_return(holder, standby)
+
+
+def a_removed_container_does_not_delay_a_ready_endpoint(scene: Scene) -> None:
+    """Rust first reconnects to the address that it has lost, with a connect timeout of 5 s."""
+    server = scene.serve(scene.address)
+    holder = scene.holder("held", url(scene.name), url(scene.other_name))
+
+    # The holder must not notice the loss while the address still refuses connections.
+    holder.signal(signal.SIGSTOP)
+    scene.dns.remove(scene.name)
+    server.process.kill()
+    server.process.wait()
+    scene.drop_packets(scene.address)
+    successor = scene.serve(scene.other_address)
+
+    holder.signal(signal.SIGCONT)
+    started = time.monotonic()
+    wait_for("the return of the holder", lambda: is_connected(successor, "held"))
+    assert time.monotonic() - started < 4, "the holder has waited for the old address"
+
+
+def a_removed_container_does_not_delay_retries(scene: Scene) -> None:
+    server = scene.serve(scene.address)
+    holder = scene.holder("held", url(scene.name), url(scene.other_name))
+
+    scene.dns.remove(scene.name)
+    server.stop()
+    scene.drop_packets(scene.address)
+
+    def retries_often() -> bool:
+        """Each attempt begins with a lookup. With a full connect timeout in between, they are more than 2 s apart."""
+        earlier = scene.dns.lookups[scene.other_name]
+        pause(6)
+        return scene.dns.lookups[scene.other_name] >= earlier + 4
+
+    # This skips the attempts that the first address has refused.
+    pause(ATTEMPTS_SECONDS)
+    wait_for("frequent attempts at the other endpoint", retries_often)
+    expect_return(holder, scene.serve(scene.other_address))
+
+
+def a_remembered_address_is_used_while_a_standby_resolves(scene: Scene) -> None:
+    active, standby = scene.serve_with_standby()
+    holder = scene.holder("held", url(scene.name), url(scene.other_name))
+
+    scene.dns.remove(scene.name)
+    standby.stop()
+    active.stop()
+    # The holder must not reach the server before the standby is back.
+    holder.signal(signal.SIGSTOP)
+    active, _ = scene.serve_with_standby()
+    holder.signal(signal.SIGCONT)
+    expect_return(holder, active)
 
 
 def another_store_gets_no_lock_and_a_late_answer_wins(scene: Scene) -> None:
@@ -412,6 +466,9 @@ CASES = [
     a_network_name_is_case_sensitive,
     another_store_gets_no_lock_and_a_late_answer_wins,
     a_holder_survives_a_take_over,
+    a_removed_container_does_not_delay_retries,
+    a_removed_container_does_not_delay_a_ready_endpoint,
+    a_remembered_address_is_used_while_a_standby_resolves,
     a_slow_answer_leads_to_a_new_store,
     no_such_name_keeps_the_address,
     a_new_program_makes_each_kind_of_call,
@@ -440,7 +497,7 @@ def play(case: Callable[[Scene], None], scene: Scene) -> None:
 def wait_for_starts(runs: dict[Scene, Future[None]]) -> None:
     """Waits until another case may begin. A program has started when it makes its first lookup."""
     while True:
-        running = [scene for scene, run in runs.items() if not run.done()]
+        running = [scene for scene, future in runs.items() if not future.done()]
         if sum(not scene.has_seen_lookup() for scene in running) < STARTS_AT_ONCE:
             return
         pause(0.1)
@@ -466,6 +523,6 @@ class LookupTest(unittest.TestCase):
                     runs[scene] = threads.submit(play, case, scene)
                     wait_for_starts(runs)
 
-        for scene, run in runs.items():
+        for scene, future in runs.items():
             with self.subTest(names[scene]):
-                run.result()
+                future.result()

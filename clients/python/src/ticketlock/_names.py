@@ -103,6 +103,14 @@ class Resolver:
                 name.changed.wait(time_left)
         return addresses
 
+    def resolves(self, peer: SplitResult) -> bool:
+        """Returns true for an IP address, or if the latest lookup has succeeded."""
+        host = str(peer.hostname)
+        if _is_address(host):
+            return True
+        name = self._names.get(host)
+        return name.answer is not None and name.answer is name.latest
+
     def unfinished(self) -> str | None:
         """Returns a needed host whose lookup is running."""
         for host, name in self._needed.copy().items():

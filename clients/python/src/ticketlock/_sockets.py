@@ -14,7 +14,8 @@ from ticketlock._proxies import Proxy, ways_to
 from ticketlock._servers import Servers
 
 # The time for all addresses of a host together, and the minimum for each. A silent one
-# must leave time for the next.
+# must leave time for the next. A remembered address gets only the minimum while another
+# endpoint resolves.
 _CONNECT_SECONDS = 2.0
 _ADDRESS_SECONDS = 0.4
 # The time in which a proxy has to open the tunnel, if the direct way is still untried.
@@ -101,6 +102,9 @@ class Attempt:
         seconds = _OPTIONAL_PROXY_SECONDS if is_hurried else _CONNECT_SECONDS
         addresses = self._resolve(peer, seconds)
         deadline = time.monotonic() + seconds
+        address_seconds = max(_ADDRESS_SECONDS, seconds / len(addresses))
+        if self._is_last_resort():
+            address_seconds = _ADDRESS_SECONDS
         ranks = {address: rank for rank, address in enumerate(list(self._tried))}
 
         def rank_of(address_info: AddressInfo) -> int:
@@ -115,9 +119,7 @@ class Attempt:
                     connection = on_error.enter_context(
                         socket.socket(family, kind, protocol)
                     )
-                    connection.settimeout(
-                        max(_ADDRESS_SECONDS, seconds / len(addresses))
-                    )
+                    connection.settimeout(address_seconds)
                     connection.connect(address)
                     if self._proxy:
                         time_left = max(
@@ -134,6 +136,12 @@ class Attempt:
                 if time.monotonic() >= deadline:
                     break
         raise last_error
+
+    def _is_last_resort(self) -> bool:
+        """Returns true if the addresses are remembered and another endpoint resolves."""
+        if self._proxy or not self.required_store_id:
+            return False
+        return any(self._resolver.resolves(other) for other in self._others)
 
     def _resolve(self, peer: SplitResult, seconds: float) -> Sequence[AddressInfo]:
         self.is_looking_up = True

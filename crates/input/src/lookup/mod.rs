@@ -81,6 +81,14 @@ impl HostName {
         &self.name
     }
 
+    /// Returns true if the latest lookup has failed or is slow, so that only remembered addresses are available.
+    #[must_use]
+    pub fn is_unresolved(&self) -> bool {
+        let state = self.state.borrow();
+        let has_failed = state.finished.as_ref().is_some_and(|finished| finished.error.is_some());
+        has_failed || state.running.is_some_and(|started| started.elapsed() >= PROMPT)
+    }
+
     /// Joins the current lookup, or starts one. It continues if the result is dropped.
     pub fn look_up(self: &Arc<Self>) -> Lookup {
         let now = Instant::now();

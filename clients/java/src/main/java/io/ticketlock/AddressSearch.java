@@ -100,11 +100,21 @@ final class AddressSearch {
     return lookup.isRunning() ? Verdict.WAIT : Verdict.FAILED;
   }
 
+  /** True if the server only has remembered addresses, while one of the endpoints resolves. */
+  boolean isLastResort(Endpoint server, List<Endpoint> endpoints, long now) {
+    return !resolves(server, now) && endpoints.stream().anyMatch(other -> resolves(other, now));
+  }
+
   /** Call this when a stream that has worked is lost. */
   void restart(long now) {
     startedAt = now;
     used.clear();
     setSlow(null);
+  }
+
+  private boolean resolves(Endpoint server, long now) {
+    HostLookup lookup = lookups.get(server.host());
+    return lookup != null && lookup.resolves(now);
   }
 
   private boolean takeIfFresh(Target target, HostLookup lookup, long now) {

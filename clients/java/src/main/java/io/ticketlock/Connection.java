@@ -21,7 +21,10 @@ final class Connection implements Transport.Listener {
   /** The run time that a server has for a connection, and for its next response. */
   private static final long SILENCE_NANOS = TimeUnit.SECONDS.toNanos(2);
 
-  /** The minimum time for each address of a name. A silent one must leave time for the next. */
+  /**
+   * The minimum time for each address of a name. A silent one must leave time for the next. A
+   * remembered address gets no more than this while another endpoint resolves.
+   */
   private static final long ADDRESS_NANOS = TimeUnit.MILLISECONDS.toNanos(400);
 
   /** The run time in which a proxy has to open the tunnel, if another route follows. */
@@ -445,6 +448,9 @@ final class Connection implements Transport.Listener {
     // The last address has no timeout of its own, because that would also count the time in which
     // the client cannot run.
     long connectNanos = left == 0 ? 0 : Math.max(ADDRESS_NANOS, SILENCE_NANOS / (left + 1));
+    if (isLastResort()) {
+      connectNanos = ADDRESS_NANOS;
+    }
     servers.onTried(address);
     attempt.address = address.getAddress();
     try {
@@ -458,6 +464,12 @@ final class Connection implements Transport.Listener {
     silentSince = Clock.NEVER;
     transport.openSession();
     session.onStreamOpened();
+  }
+
+  private boolean isLastResort() {
+    return attempt.lookupProblem != null
+        && attempt.route.isDirect()
+        && search.isLastResort(servers.current(), servers.endpoints, Clock.now());
   }
 
   /** Tries the next route. After the last one, the attempt fails with the problems of all. */

@@ -42,6 +42,9 @@ final class HostLookup {
   /** Why the last lookup has failed. */
   private String failure = "";
 
+  /** The last lookup that has finished found addresses. */
+  private boolean hasSucceeded;
+
   /** The start of the newest lookup, as long as that runs. */
   private long runningSince = Clock.NEVER;
 
@@ -69,6 +72,11 @@ final class HostLookup {
 
   boolean isSlow(long now) {
     return !resolver.isFixed && isRunning() && now - runningSince >= PROMPT_NANOS;
+  }
+
+  /** True if the last lookup has succeeded, and no newer one is slow. */
+  boolean resolves(long now) {
+    return hasSucceeded && !isSlow(now);
   }
 
   boolean hasAddresses() {
@@ -125,8 +133,9 @@ final class HostLookup {
     }
 
     failure = answer.problem().replaceFirst("(?i)^" + Pattern.quote(host) + ": ", "");
+    hasSucceeded = !answer.hasFailed();
     // A failure keeps the addresses, because glibc can report a DNS outage as "no such name".
-    if (!answer.hasFailed()) {
+    if (hasSucceeded) {
       knownAsOf = started;
       addresses = answer.addresses();
       candidates = answer.candidates();

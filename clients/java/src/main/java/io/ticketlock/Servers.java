@@ -20,8 +20,8 @@ final class Servers {
 
   private static final int TRIED_MAX = 256;
 
+  final List<Endpoint> endpoints;
   private final Settings settings;
-  private final List<Endpoint> endpoints;
 
   /** The IP addresses that have been tried, the latest one last. */
   private final List<InetSocketAddress> tried = new ArrayList<>();

@@ -13,6 +13,7 @@ import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import io.grpc.netty.shaded.io.netty.channel.ChannelHandlerContext;
 import io.grpc.netty.shaded.io.netty.channel.ChannelInboundHandlerAdapter;
 import io.grpc.netty.shaded.io.netty.channel.ChannelOption;
+import io.grpc.netty.shaded.io.netty.channel.ConnectTimeoutException;
 import io.grpc.netty.shaded.io.netty.channel.socket.nio.NioSocketChannel;
 import io.grpc.netty.shaded.io.netty.handler.codec.http2.Http2ConnectionHandler;
 import io.ticketlock.v1.GetLockRequest;
@@ -226,6 +227,9 @@ final class Transport {
 
   /** Converts the status of a session that has never become ready. */
   private TicketlockException connectError(Status status, Metadata trailers) {
+    if (status.getCause() instanceof ConnectTimeoutException) {
+      return new UnavailableException("DEADLINE_EXCEEDED", "the server does not respond");
+    }
     TicketlockException error = error(status, trailers);
     // A status without a cause can come from a peer that speaks HTTP/2, for example with GOAWAY.
     if (hasReachedPeer && status.getCause() != null) {
