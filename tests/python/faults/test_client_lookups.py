@@ -14,8 +14,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from agents.clients import COMMAND, WORK_PROGRAMS, Agent
-from processes import Server
+from processes import Server, binary
 from support.certificates import create_certificate
+from support.commands import run
 from support.dns import NameServer, enter_network_with_own_names
 from support.pauses import pause, wait_for
 from support.postgres import empty_postgres
@@ -318,6 +319,41 @@ def a_second_client_checks_a_cached_alias(scene: Scene) -> None:
     assert holder.events("new", "failed"), "a new client has locked on the other store"
 
 
+def a_new_client_trusts_the_hosts_file_of_the_jvm(scene: Scene) -> None:
+    if scene.client != "Java":
+        return
+    hosts = scene.folder / "hosts"
+    hosts.write_text(f"127.0.0.1 localhost\n{scene.address} {scene.name}\n")
+    certificate = scene.folder / "server.pem"
+    key = scene.folder / "server.key"
+    create_certificate(certificate, key, hosts=f"DNS:{scene.name}")
+    access = scene.folder / "access"
+    created = run(binary("TICKETLOCK_BIN"), "new-token", "ann", "--access", access)
+    with access.open("a") as file:
+        file.write('[[rule]]\nidentity = "ann"\nallow = ["acquire"]\n')
+    flags = [f"--tls-cert={certificate}", f"--tls-key={key}", f"--access={access}"]
+
+    server = scene.serve(scene.address, *flags, store="memory:")
+    endpoint = f"https://{scene.name}:{PORT}"
+    program = scene.program(
+        endpoint,
+        JAVA_TOOL_OPTIONS=f"-Djdk.net.hosts.file={hosts}",
+        TICKETLOCK_CA=str(certificate),
+        TICKETLOCK_TOKEN=created.stdout.strip(),
+    )
+    request(program, "first")
+    program.expect("first", "granted")
+    program.unlock("first")
+
+    program.probe("denied", endpoint, token="wrong")
+    assert program.expect("denied", "failed").startswith("UNAUTHENTICATED")
+
+    server.stop()
+    scene.serve(scene.address, *flags, store="memory:")
+    program.probe("new", endpoint)
+    program.expect("new", "unlocked")
+
+
 def one_differing_answer_does_not_make_an_alias(scene: Scene) -> None:
     if scene.client != "Java":
         return
@@ -477,6 +513,7 @@ CASES = [
     a_silent_name_does_not_hide_the_next_endpoint,
     a_stated_limit_holds,
     a_second_client_checks_a_cached_alias,
+    a_new_client_trusts_the_hosts_file_of_the_jvm,
     one_differing_answer_does_not_make_an_alias,
     an_alias_is_used_again_after_it_was_missing,
     an_alias_hides_another_store,

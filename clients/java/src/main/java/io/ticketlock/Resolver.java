@@ -1,6 +1,7 @@
 package io.ticketlock;
 
 import io.grpc.netty.shaded.io.netty.resolver.HostsFileEntriesProvider;
+import java.io.File;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.util.ArrayList;
@@ -148,8 +149,8 @@ final class Resolver {
   }
 
   /**
-   * Returns the addresses of an answer that /etc/hosts confirms, or none. The exact name comes
-   * first, because Alpine's resolver matches that file case-sensitively.
+   * Returns the addresses of an answer that the hosts file confirms, or none. The exact name comes
+   * first, because Alpine's resolver and Java 17 match that file case-sensitively.
    */
   private List<InetAddress> resolveFromHostsFile() {
     List<InetAddress> listed = readHostsFile();
@@ -170,8 +171,12 @@ final class Resolver {
     return List.of();
   }
 
+  /** Reads the file that the JVM uses: {@code jdk.net.hosts.file}, or else the system's. */
   private List<InetAddress> readHostsFile() {
-    HostsFileEntriesProvider file = HostsFileEntriesProvider.parser().parseSilently();
+    String path = System.getProperty("jdk.net.hosts.file");
+    HostsFileEntriesProvider.Parser parser = HostsFileEntriesProvider.parser();
+    HostsFileEntriesProvider file =
+        path == null ? parser.parseSilently() : parser.parseSilently(new File(path));
     String name = host.toLowerCase(Locale.ROOT);
     List<InetAddress> listed = new ArrayList<>();
     listed.addAll(file.ipv4Entries().getOrDefault(name, List.of()));
