@@ -937,6 +937,11 @@ pub struct Holder {
     /// `GetKeyReport` and a session's `get` call.
     #[prost(uint64, optional, tag = "17")]
     pub sequence: ::core::option::Option<u64>,
+    /// Present if the client waited for this lock and has not acknowledged the grant yet: the time until the server withdraws
+    /// the grant and serves the next waiter. That can happen sooner if the client disconnects. Set only in `KeySummary`, and by
+    /// `GetLock`, `ExplainWait`, `GetKeyReport` and a session's `get` call.
+    #[prost(message, optional, tag = "18")]
+    pub withdrawn_in: ::core::option::Option<::prost_types::Duration>,
 }
 /// A request that is waiting in a key's queue.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::Signal;
+use serde_json::Value;
 use test_support::cli_server::ServerProcess;
 use test_support::lock_job::LockJob;
 use test_support::proxy::{Link, start_proxy};
 use test_support::side_by_side;
 use test_support::wait::wait_until;
 
-use crate::jobs::{check, show};
+use crate::jobs::{check, show, start};
 
 /// Goal: after a kill, waiters leave the queue, and locks end as lost and with their delay, long before the server would end them.
 #[test]
@@ -42,6 +43,40 @@ fn a_kill_counts_as_a_loss() {
         assert!(killed_at.elapsed() < Duration::from_secs(9), "{target}");
         check(&server, &format!("force-unlock k --token {token} --reason test"), 0);
         next.expect("LOST");
+    }
+}
+
+/// Goal: `why` and `show` tell a stalled waiter's grant from an ordinary hold, until the waiter acknowledges it.
+#[test]
+fn an_unacknowledged_grant_is_shown_with_its_deadline() {
+    // Otherwise, an unanswered ping would withdraw the grant early.
+    let server = start(&["--keepalive-timeout=60s"]);
+    let token = check(&server, "lock k --detach --ttl 1h", 0);
+    let arguments = ["--owner=stalled", "--ttl=1h", "-c", "echo ready; cat"];
+    let mut waiter = LockJob::start(&server, &arguments, "waiting for");
+    waiter.signal("wrapper", Signal::STOP);
+    check(&server, &format!("unlock k --token {}", token.trim()), 0);
+
+    let withdrawn_in_ms = |lock: &Value| lock["holders"][0]["withdrawn_in_ms"].as_u64();
+    let first = withdrawn_in_ms(&show(&server, "k")).expect("show has the deadline");
+    let why: Value = serde_json::from_str(&check(&server, "why k -o json", 0)).expect("JSON");
+    let second = withdrawn_in_ms(&why["steps"][0]["lock"]).expect("why has the deadline");
+    // The deadline includes the client's 15 s of patience, and counts down while the shard is idle.
+    assert!(1_000 < second && second < first && first <= 16_000, "{first} {second}");
+    for command in ["show k", "why k"] {
+        let text = check(&server, command, 0);
+        let expected = "stalled has not acknowledged the grant, which will be withdrawn within ";
+        assert!(text.contains(expected), "{text}");
+    }
+
+    waiter.signal("wrapper", Signal::CONT);
+    waiter.expect("ready");
+    let state = show(&server, "k");
+    assert_eq!(state["holders"][0]["owner"], "stalled");
+    assert_eq!(withdrawn_in_ms(&state), None);
+    for command in ["show k", "why k"] {
+        let text = check(&server, command, 0);
+        assert!(!text.contains("acknowledged"), "{text}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! What the server reports about freezes, pools and promotions.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use ticketlock_proto::v1;
 
@@ -349,6 +349,9 @@ pub struct LockDetails {
     pub once_ids: BTreeMap<u64, String>,
     /// The [`sequence`](crate::LockBuilder::sequence) numbers of holders and waiters, keyed by ticket number.
     pub sequences: BTreeMap<u64, u64>,
+    /// The holders that waited for the lock and have not acknowledged the grant yet, keyed by ticket number. Each value
+    /// is the time until the server withdraws the grant and serves the next waiter. Empty on older servers.
+    pub unacknowledged_grants: BTreeMap<u64, Duration>,
 }
 
 impl LockDetails {
@@ -372,6 +375,13 @@ impl LockDetails {
             sequences.extend(waiter.sequence.map(|number| (waiter.ticket, number)));
         }
 
+        let mut unacknowledged_grants = BTreeMap::new();
+        for holder in &wire.holders {
+            if let Some(left) = holder.withdrawn_in {
+                unacknowledged_grants.insert(holder.ticket, convert::duration(left));
+            }
+        }
+
         Self {
             freeze: wire.freeze.as_deref().cloned().map(Freeze::new),
             has_pool: wire.has_pool,
@@ -380,6 +390,7 @@ impl LockDetails {
             all_members,
             once_ids,
             sequences,
+            unacknowledged_grants,
             availability: Availability::new(wire.availability()),
             jobs: wire.jobs.as_deref().cloned().map(JobRecord::new).unwrap_or_default(),
         }

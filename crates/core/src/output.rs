@@ -285,6 +285,8 @@ pub struct KeyDetails {
     pub jobs: JobRecord,
     /// The jobs among the holders and waiters in the view.
     pub ticket_jobs: BTreeMap<TicketId, Arc<Job>>,
+    /// The holders in the view that still owe an acknowledgment, with the time until their grants are withdrawn (G3).
+    pub unacknowledged_grants: BTreeMap<TicketId, Duration>,
 }
 
 impl EffectDetails {

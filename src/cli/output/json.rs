@@ -71,14 +71,16 @@ pub fn info_json(info: &LockInfo) -> Value {
     })
 }
 
-/// As [`info_json`], with the freeze, the members, the promotions and the jobs.
+/// As [`info_json`], with the freeze, the members, the promotions, the jobs and the unacknowledged grants.
 pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
     let mut holders = Vec::new();
     for holder in &info.holders {
         let member = details.members.get(&holder.ticket).cloned();
         let members = details.all_members.get(&holder.ticket).cloned();
+        let withdrawn_in = details.unacknowledged_grants.get(&holder.ticket).copied();
         let object = with_field(holder_json(holder), "member", member);
         let object = with_field(object, "members", members);
+        let object = with_field(object, "withdrawn_in_ms", withdrawn_in.map(ms));
         holders.push(with_job(object, holder.ticket, details));
     }
     let mut waiters = Vec::new();

@@ -163,8 +163,12 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     for promotion in &details.promotions {
         writeln!(stdout, "{}", describe_promotion(promotion, &promotion.owner))?;
     }
-    for holder in info.holders.iter().filter(|holder| holder.recovered) {
-        writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
+    for holder in &info.holders {
+        if let Some(unacknowledged) = describe_unacknowledged(holder, &details) {
+            writeln!(stdout, "{unacknowledged}")?;
+        } else if holder.recovered {
+            writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
+        }
     }
     for revoke in revokes.iter().flatten() {
         writeln!(stdout, "{}", describe_revoke(&info, revoke))?;
@@ -281,6 +285,16 @@ fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
         "{} was asked by {by} to release the lock, and loses it in {}",
         holder.map_or("a holder", |holder| &holder.owner),
         short_duration(revoke.left)
+    ))
+}
+
+/// Says when the server withdraws a holder's grant. Returns `None` if the holder owes no acknowledgment.
+pub(super) fn describe_unacknowledged(holder: &Holder, details: &LockDetails) -> Option<String> {
+    let left = details.unacknowledged_grants.get(&holder.ticket)?;
+    Some(format!(
+        "{} has not acknowledged the grant, which will be withdrawn within {}",
+        printable(&holder.owner),
+        short_duration(*left)
     ))
 }
 

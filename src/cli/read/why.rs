@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde_json::json;
 use ticketlock_client::{Availability, Explanation, Mode, WaitStep};
 
-use super::state::recorded_runs;
+use super::state::{describe_unacknowledged, recorded_runs};
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
@@ -125,11 +125,18 @@ fn describe_state(step: &WaitStep) -> String {
     };
 
     let mut text = describe_holders(&lock.holders);
-    if !holder.connected {
+    if !holder.connected && !details.unacknowledged_grants.contains_key(&holder.ticket) {
         text += &format!(
             "; it is not connected, and its lease ends in {}",
             short_duration(holder.lease_left)
         );
+    }
+    if let Some(unacknowledged) = lock.holders.iter().find_map(|it| describe_unacknowledged(it, details)) {
+        text += &format!("; {unacknowledged}");
+    }
+    let unacknowledged_total = details.unacknowledged_grants.len();
+    if unacknowledged_total > 1 {
+        text += &format!("; {unacknowledged_total} grants are unacknowledged in total");
     }
     if let (Availability::TooFewMembers | Availability::Paused, Some(obstacle)) = (details.availability, obstacle) {
         text += &format!("; {obstacle}");

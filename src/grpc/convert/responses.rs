@@ -27,7 +27,7 @@ pub(in crate::grpc) use events::{lock_response, session_event, try_result};
 pub(in crate::grpc) use fields::{FIELD_OVERHEAD_BYTES, list_bytes, outcome, permits, timestamp};
 pub use fields::{duration_field, lost, proto_duration};
 pub use keys::lock_info;
-pub(in crate::grpc) use keys::{holder_with_job, key_state, member, pool, waiter, waiter_with_job};
+pub(in crate::grpc) use keys::{holder_with_details, key_state, member, pool, waiter, waiter_with_job};
 pub(in crate::grpc) use refusals::refusal;
 pub use released::{explanation, granted, lock_event, queued, refused, watch_response};
 

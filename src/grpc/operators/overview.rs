@@ -260,7 +260,7 @@ impl ReportSources<'_> {
             holder: view
                 .holders
                 .first()
-                .map(|first| responses::holder_with_job(first, details)),
+                .map(|first| responses::holder_with_details(first, details)),
             holders_total: view.holders_total,
             waiter: view
                 .waiters

@@ -187,7 +187,7 @@ impl Context {
         now: Time,
     ) -> KeyState {
         let view = rules.get(key, waiters_limit, caller, now);
-        let mut details = rules.details_of_view(&view);
+        let mut details = rules.details_of_view_at(&view, now);
         details.availability = self.availability(key, details.availability);
         let monitoring = self.monitored_job(rules, key).map(Box::new);
         KeyState {

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import signal
 import urllib.error
 from typing import Any
 
@@ -38,6 +39,32 @@ class ExplanationsTest(PageTest):
             outcome={"status": f"OUTCOME_STATUS_{status}"},
             stopped=stopped,
         )
+
+    def test_an_unacknowledged_grant_has_its_deadline(self) -> None:
+        """A stalled waiter does not look like an ordinary holder."""
+        self.start("--keepalive-timeout=60s")
+        holder = self.request_lock("web", "ann")["granted"]
+        waiter = self.lock("web", "stalled", waits=True)
+        self.open_key("web")
+        waiter.process.send_signal(signal.SIGSTOP)
+        self.stack.callback(waiter.process.send_signal, signal.SIGCONT)
+        self.post("unlock", key="web", fencing_token=holder["fencing_token"])
+
+        verdict = self.page.locator("#verdict")
+        sentence = (
+            r"has not acknowledged the grant, which will be withdrawn within \d+s"
+        )
+        expect(verdict).to_contain_text(re.compile(sentence))
+        note = re.compile(r"grant unacknowledged, withdrawn within \d+s")
+        expect(self.page.get_by_role("table").first).to_contain_text(note)
+        self.page.goto(f"{self.url}/#view=locks")
+        expect(self.page.get_by_role("table").first).to_contain_text(note)
+
+        waiter.process.send_signal(signal.SIGCONT)
+        waiter.expect("acquired")
+        self.open_key("web")
+        expect(verdict).to_contain_text("Held by stalled")
+        expect(verdict).not_to_contain_text("acknowledged")
 
     def test_each_ended_wait_has_its_reason(self) -> None:
         """A finished job, a higher number, an operator and a freeze are told apart."""

@@ -62,7 +62,7 @@ fn holders_with_members(state: &KeyState, mut bytes_left: usize) -> Vec<v1::Hold
         holders.push(v1::Holder {
             member: names.first().map(ToString::to_string).unwrap_or_default(),
             members,
-            ..holder_with_job(view, state.details())
+            ..holder_with_details(view, state.details())
         });
     }
     holders
@@ -113,6 +113,7 @@ pub(in crate::grpc) fn holder(view: &HolderView) -> v1::Holder {
         members: Vec::new(),
         once: None,
         sequence: None,
+        withdrawn_in: None,
     }
 }
 
@@ -132,11 +133,13 @@ pub(in crate::grpc) fn waiter(view: &WaiterView) -> v1::Waiter {
     }
 }
 
-pub(in crate::grpc) fn holder_with_job(view: &HolderView, details: &KeyDetails) -> v1::Holder {
+pub(in crate::grpc) fn holder_with_details(view: &HolderView, details: &KeyDetails) -> v1::Holder {
     let job = details.ticket_jobs.get(&view.ticket);
+    let withdrawn_in = details.unacknowledged_grants.get(&view.ticket).copied();
     v1::Holder {
         once: job.and_then(|job| job.once.as_deref()).map(str::to_owned),
         sequence: job.and_then(|job| job.sequence),
+        withdrawn_in: withdrawn_in.and_then(duration_field),
         ..holder(view)
     }
 }

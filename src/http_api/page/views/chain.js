@@ -11,7 +11,13 @@ import {
   seconds,
 } from "../text.js";
 import { versionNote } from "../versions.js";
-import { buttons, clientLink, keyLink, thawButton } from "./parts.js";
+import {
+  buttons,
+  clientLink,
+  keyLink,
+  thawButton,
+  unacknowledgedNote,
+} from "./parts.js";
 
 const HOLDERS_SHOWN = 3;
 
@@ -114,6 +120,7 @@ function holderBranch(step, holder, waits) {
     note(`for ${age(seconds(holder.held))}`),
     note(holder.metadata.command ?? holder.metadata.reason ?? ""),
     versionNote(holder),
+    unacknowledgedNote(holder),
   ];
   return arrow(
     "held by",

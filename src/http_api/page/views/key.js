@@ -31,6 +31,7 @@ import {
   overdueText,
   thawButton,
   timeSince,
+  unacknowledgedNote,
 } from "./parts.js";
 import { poolSection, poolSentence } from "./pools.js";
 import {
@@ -54,6 +55,12 @@ function verdict({ summary, lock, why, pool }) {
   ];
   if (pool?.whole_holder) sentences.push("It holds the whole pool.");
   if (hasMember && is_unusual) sentences.push(holdSentence(summary));
+  const unacknowledged = lock.holders.find((client) => client.withdrawn_in);
+  if (unacknowledged)
+    sentences.push([
+      clientName(unacknowledged.owner),
+      ` has not acknowledged the grant, which will be withdrawn within ${age(seconds(unacknowledged.withdrawn_in))}.`,
+    ]);
   if (holder && !isManual(holder) && (!hasMember || is_unusual || isDeadlock))
     sentences.push(assessment(summary, isDeadlock));
   const awaited = awaitedKeys(why);
@@ -288,8 +295,9 @@ export const keyView = {
     const lease = (client) => [
       note(membersText(client.members)),
       note(`fencing token ${client.fencing_token}`, "minor"),
-      !client.connected &&
-        note(`lease ends in ${age(seconds(client.lease_left))}`),
+      unacknowledgedNote(client) ||
+        (!client.connected &&
+          note(`lease ends in ${age(seconds(client.lease_left))}`)),
     ];
     const place = (client) => [
       note(`place ${count(Number(client.position) + 1)} in the queue`),

@@ -29,6 +29,7 @@ import {
   pageLinks,
   scopeBanner,
   thawButton,
+  unacknowledgedNote,
 } from "./parts.js";
 
 const ORDERS = ["holder", "held", "waiters"];
@@ -53,6 +54,7 @@ function holderCell(summary) {
     holders_total > 1 && `, and ${count(holders_total - 1)} more`,
     command && note(command),
     versionNote(holder),
+    unacknowledgedNote(holder),
   ];
 }
 

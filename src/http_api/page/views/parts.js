@@ -179,3 +179,8 @@ export const thawButton = (freeze) =>
     title: freeze.prefix || "all keys",
     present: freeze,
   });
+
+/** Says when the server withdraws a holder's grant. Returns nothing if the holder owes no acknowledgment. */
+export const unacknowledgedNote = ({ withdrawn_in }) =>
+  withdrawn_in &&
+  note(`grant unacknowledged, withdrawn within ${age(seconds(withdrawn_in))}`);

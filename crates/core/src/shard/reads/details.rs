@@ -16,9 +16,16 @@ impl Shard {
     /// Returns the details of a view that was read just now.
     #[must_use]
     pub fn details_of_view(&self, view: &KeyView) -> KeyDetails {
+        self.details_of_view_at(view, self.now)
+    }
+
+    /// As [`Shard::details_of_view`], but measures durations from `now` instead of from the latest step.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn details_of_view_at(&self, view: &KeyView, now: Time) -> KeyDetails {
         let holders = view.holders.iter().map(|holder| holder.ticket);
         let waiters = view.waiters.iter().map(|waiter| waiter.ticket);
-        let tickets = holders.chain(waiters);
+        let tickets = holders.clone().chain(waiters);
         let job_of = |id| {
             let index = self.find_ticket(&view.key, id)?;
             Some((id, self.tickets[index].job.clone()?))
@@ -26,6 +33,10 @@ impl Shard {
         let promotion_of = |id| {
             let index = self.find_ticket(&view.key, id)?;
             self.tickets[index].promotion.clone()
+        };
+        let withdrawal_of = |id| {
+            let index = self.find_ticket(&view.key, id)?;
+            Some((id, self.tickets[index].withdrawn_in(now)?))
         };
 
         let mut members = Vec::new();
@@ -44,6 +55,7 @@ impl Shard {
             pool: self.pool(&view.key).cloned(),
             ticket_jobs: tickets.clone().filter_map(job_of).collect(),
             promotions: tickets.filter_map(promotion_of).collect(),
+            unacknowledged_grants: holders.filter_map(withdrawal_of).collect(),
         }
     }
 

@@ -66,6 +66,13 @@ impl Ticket {
         extended.min(lease).max(deadline)
     }
 
+    /// Returns the time until the grant is withdrawn, or `None` if the client owes no acknowledgment (G3).
+    pub(crate) fn withdrawn_in(&self, now: Time) -> Option<Duration> {
+        let deadline = self.hold.as_ref()?.ack_deadline?;
+        let lease = self.hold_end(now).lease;
+        Some(self.withdrawal_at(deadline, lease).since(now))
+    }
+
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.
     pub(crate) fn lost_reason(&self, now: Time) -> Option<LostReason> {
         match self.hold {
