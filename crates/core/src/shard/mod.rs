@@ -175,6 +175,7 @@
 //! | File | Contents | Rules |
 //! |---|---|---|
 //! | `state/mod.rs` | keys, tickets, claims, holds and waits | |
+//! | `state/ack.rs` | the acknowledgement table, and the state that it gives a hold | G3, G8 to G10 |
 //! | `state/queue.rs`, `ticket_list.rs` | waiter and holder lists | |
 //! | `state/lookup.rs`, `hash_index.rs` | key and request lookup | C1 |
 //! | `state/timer_heap.rs` | timers, ordered by deadline | |
@@ -185,11 +186,12 @@
 //! | `state/unlock_memory.rs` | recent unlocks by token | C4 |
 //! | `rules/misses.rs` | recording misses | R6 |
 //! | `rules/lock.rs` | new requests and retries | Q1, Q5, C1, C2 |
-//! | `rules/grant.rs` | making and withdrawing grants | Q1, Q2, G2, G3, G5, G9 |
+//! | `rules/grant.rs` | making and withdrawing grants | Q1, Q2, G2, G3, G5 |
+//! | `rules/ack_conditions.rs` | the conditions in the acknowledgement table | G8, G9 |
 //! | `rules/further_permits.rs` | grants to a session that already holds permits | G10 |
 //! | `rules/release.rs` | emitting events after a commit | G1 |
 //! | `rules/lease.rs` | starting and renewing leases | T1, T2, T6 |
-//! | `rules/stored_lease.rs` | acks and renewals that need no commit | G8, T10 |
+//! | `rules/stored_lease.rs` | renewals that need no commit | G8, T10 |
 //! | `rules/hold_end.rs` | when and why a hold ends | T1 to T3, T8, G3 |
 //! | `rules/timers.rs` | lease expiry and other deadlines | T1 to T3 |
 //! | `rules/end.rs` | removing holders and waiters | Q2, Q4, G4, G5, T7 |

@@ -7,8 +7,11 @@ use crate::cause::Cause;
 use crate::command::{LockRequest, Refusal, TryReply};
 use crate::control::{Member, POOL_CAPACITY};
 use crate::options::WithOptions;
-use crate::output::{Availability, EffectDetails, Event, Granted, KeyDetails, KeyView, MemberView, Obstacle, PoolView};
+use crate::output::{
+    Availability, EffectDetails, Event, Granted, HolderView, KeyDetails, KeyView, MemberView, Obstacle, PoolView,
+};
 use crate::shard::state::TicketIndex;
+use crate::shard::state::ack::Ack;
 use crate::shard::{Shard, Step};
 use crate::types::{Mode, StreamId, Time};
 
@@ -25,7 +28,7 @@ impl Shard {
     pub fn details_of_view_at(&self, view: &KeyView, now: Time) -> KeyDetails {
         let holders = view.holders.iter().map(|holder| holder.ticket);
         let waiters = view.waiters.iter().map(|waiter| waiter.ticket);
-        let tickets = holders.clone().chain(waiters);
+        let tickets = holders.chain(waiters);
         let job_of = |id| {
             let index = self.find_ticket(&view.key, id)?;
             Some((id, self.tickets[index].job.clone()?))
@@ -34,9 +37,9 @@ impl Shard {
             let index = self.find_ticket(&view.key, id)?;
             self.tickets[index].promotion.clone()
         };
-        let withdrawal_of = |id| {
-            let index = self.find_ticket(&view.key, id)?;
-            Some((id, self.tickets[index].withdrawn_in(now)?))
+        let withdrawal_of = |holder: &HolderView| {
+            let index = self.find_hold(&view.key, holder.token)?;
+            Some((holder.ticket, self.tickets[index].withdrawn_in(now)?))
         };
 
         let mut members = Vec::new();
@@ -55,7 +58,7 @@ impl Shard {
             pool: self.pool(&view.key).cloned(),
             ticket_jobs: tickets.clone().filter_map(job_of).collect(),
             promotions: tickets.filter_map(promotion_of).collect(),
-            unacknowledged_grants: holders.filter_map(withdrawal_of).collect(),
+            unacknowledged_grants: view.holders.iter().filter_map(withdrawal_of).collect(),
         }
     }
 
@@ -258,10 +261,12 @@ impl Shard {
     pub(crate) fn push_ticket_event(&self, index: TicketIndex, stream: StreamId, event: Event, step: &mut Step) {
         let ticket = &self.tickets[index];
         let details = match &event {
-            Event::Granted(granted) if ticket.hold().is_final && ticket.hold().is_unannounced => Some(EffectDetails {
-                is_final_grant: true,
-                ..self.details_of_grant(&ticket.spec.key, granted).unwrap_or_default()
-            }),
+            Event::Granted(granted) if ticket.hold().ack == Ack::Final && ticket.hold().is_unannounced => {
+                Some(EffectDetails {
+                    is_final_grant: true,
+                    ..self.details_of_grant(&ticket.spec.key, granted).unwrap_or_default()
+                })
+            }
             Event::Granted(granted) => self.details_of_grant(&ticket.spec.key, granted),
             Event::Queued(_) => self.details_of_wait(index),
             _ => None,

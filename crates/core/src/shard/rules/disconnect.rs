@@ -3,6 +3,7 @@
 use crate::output::Event;
 use crate::record::EndReason;
 use crate::shard::rules::grant::GrantCause;
+use crate::shard::state::ack::Ack;
 use crate::shard::state::{Claim, Hold, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{
@@ -72,18 +73,18 @@ impl Shard {
 impl Claim {
     /// Returns the time until which the claim is kept if its stream ends now (T3, T6).
     fn kept_after_detach(&self, hold: Option<&Hold>, cause: DetachCause, now: Time) -> Time {
-        let promised_end = |hold: &Hold| match hold.ack_deadline {
+        let promised_end = |hold: &Hold| match hold.ack {
             // Until the grant is acknowledged, the client may only rely on it for `ack_timeout` (G3).
-            Some(deadline) => deadline,
+            Ack::Pending { deadline, .. } => deadline,
             // Every lease on a session is the answer to a message, so the client may rely on it. On a plain stream,
             // this is only true for renewals by the client (T2).
-            None if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
-            None => hold.promised_end,
+            Ack::Settled | Ack::Final if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
+            Ack::Settled | Ack::Final => hold.promised_end,
         };
 
         match (self.spec.on_disconnect, hold) {
             (OnDisconnect::Grace(_), Some(hold))
-                if self.options.kept_by == KeptBy::Nothing && hold.ack_deadline.is_none() =>
+                if self.options.kept_by == KeptBy::Nothing && !hold.ack.is_pending() =>
             {
                 promised_end(hold).max(hold.lease_end)
             }

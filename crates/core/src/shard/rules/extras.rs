@@ -205,7 +205,7 @@ impl Shard {
             ..TicketExtras::default()
         };
         if let Some(hold) = &ticket.hold {
-            let may_pass_on = hold.is_stored_as_unacked() && hold.previous_outcome != Outcome::default();
+            let may_pass_on = hold.ack.is_stored_as_unacked() && hold.previous_outcome != Outcome::default();
             extras.job_outcome = hold.job_outcome.as_deref().cloned();
             extras.revoke = self.revokes.get(&hold.token).map(|pending| pending.revoke.clone());
             if ticket.has_holder_states() {

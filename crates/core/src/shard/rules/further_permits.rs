@@ -4,6 +4,7 @@
 
 use crate::session::ClientSession;
 use crate::shard::Shard;
+use crate::shard::state::ack::Ack;
 use crate::shard::state::{Hold, Ticket, TicketIndex};
 use crate::types::{Mode, Time, Token};
 
@@ -14,8 +15,8 @@ pub(super) const JUST_HEARD_DIVISOR: u32 = 50;
 const SEARCHED_MAX: usize = 64;
 
 impl Shard {
-    /// Returns true if a grant to this waiter is brief: it is not final, and gets no `ack_patience`.
-    pub(super) fn gets_brief_grant(&self, index: TicketIndex, now: Time) -> bool {
+    /// Returns true if this waiter matches G10, so that its grant is brief: never final, and without `ack_patience`.
+    pub(super) fn asks_for_additional_permits(&self, index: TicketIndex, now: Time) -> bool {
         let ticket = &self.tickets[index];
         if !ticket.accepts_brief_grant() || self.created_ticket == Some(index) {
             return false;
@@ -37,7 +38,7 @@ impl Shard {
     /// block its permits for another `ack_timeout`.
     pub(super) fn is_passed_over(&self, index: TicketIndex, now: Time) -> bool {
         let session = self.tickets[index].session();
-        session.is_some_and(ClientSession::has_missed_grant) && self.gets_brief_grant(index, now)
+        session.is_some_and(ClientSession::has_missed_grant) && self.asks_for_additional_permits(index, now)
     }
 
     fn latest_hold_of_session(&self, waiter: &Ticket) -> Option<&Hold> {
@@ -55,7 +56,7 @@ impl Shard {
     /// A holder that owes its acknowledgement does not count, because it may be silent, too.
     fn has_holder_of_another_session(&self, waiter: &Ticket) -> bool {
         let mut holders = self.keys[waiter.key].holders.iter(&self.tickets).take(SEARCHED_MAX);
-        holders.any(|(_, holder)| holder.session() != waiter.session() && holder.hold().ack_deadline.is_none())
+        holders.any(|(_, holder)| holder.session() != waiter.session() && !holder.hold().ack.is_pending())
     }
 }
 
@@ -64,7 +65,7 @@ impl Ticket {
     pub(super) fn note_missed_grant(&self) {
         let hold = self.hold();
         if let Some(session) = self.session()
-            && hold.is_brief
+            && matches!(hold.ack, Ack::Pending { is_brief: true, .. })
             && session.heard_at() <= hold.since
         {
             session.miss_grant();

@@ -1,23 +1,17 @@
-//! Grants locks to waiters, skips disconnected ones, and withdraws unacknowledged grants (rules Q1, Q2, G2, G3, G5,
-//! G9).
+//! Grants locks to waiters, skips disconnected ones, and withdraws unacknowledged grants (rules Q1, Q2, G2, G3, G5).
 //!
 //! Once its `away_wait` has elapsed, a disconnected waiter is skipped even if its own request could not be granted yet.
 //! Otherwise, a `TryLock` could succeed while a queued request still has to wait.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use core::time::Duration;
 
 use crate::output::{Event, KeyEventKind, LeaseStart};
 use crate::record::{Change, OutcomeRecord};
-use crate::shard::rules::further_permits::JUST_HEARD_DIVISOR;
 use crate::shard::state::ticket_list::TicketList;
-use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, Ticket, TicketIndex};
+use crate::shard::state::{Claim, Hold, KeyIndex, PendingOutcome, TicketIndex};
 use crate::shard::{Shard, Step};
-use crate::types::{LostReason, Mode, OnDisconnect, StreamKind, Time, Token};
-
-/// A final grant that could block its key for longer than this needs a session that was just heard (G9).
-const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
+use crate::types::{LostReason, Mode, Time, Token};
 
 /// The event after which waiters are granted. Metrics count handoffs separately.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -171,13 +165,12 @@ impl Shard {
         let now = step.now;
         let key = self.tickets[index].key;
         let is_new = self.created_ticket == Some(index);
-        let is_brief = self.gets_brief_grant(index, now);
+        let ack = self.ack_for_grant(index, now);
         self.keys[key].queue.remove(&mut self.tickets, index);
 
         let token = self.assign_token(index, is_new, step);
         let pending = self.take_outcome(key, self.tickets[index].id.0, step);
         let outcome_last_ticket = pending.as_ref().map(|pending| pending.last_ticket);
-        let ack_deadline = now.after(self.config.ack_timeout);
         let permit_slot = match self.tickets[index].spec.mode {
             Mode::Permits { permits, capacity } => {
                 let slot = self.take_slot(key, capacity, step);
@@ -188,11 +181,6 @@ impl Shard {
         };
 
         let ticket = &mut self.tickets[index];
-        let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
-        // A grant that did not have to wait is the answer to its request, so it needs no acknowledgement.
-        let has_waited_on_session = is_on_session && !is_new;
-        let is_final = has_waited_on_session && !is_brief && ticket.may_get_final_grant(now, self.config.ack_timeout);
-        let needs_ack = has_waited_on_session && !is_final;
         let max_hold_end = ticket.spec.max_hold.map_or(Time::NEVER, |max_hold| now.after(max_hold));
         let waited = if is_new {
             None
@@ -211,10 +199,7 @@ impl Shard {
             },
             max_hold_end,
             is_unannounced: true,
-            ack_deadline: needs_ack.then_some(ack_deadline),
-            is_ack_presumed: needs_ack && self.presumes_acks && ticket.may_presume_ack(),
-            is_final,
-            is_brief,
+            ack,
             previous_outcome: pending.map(|pending| pending.outcome).unwrap_or_default(),
             outcome_last_ticket,
             permit_slot,
@@ -417,36 +402,5 @@ impl Shard {
             self.release_slot(self.tickets[index].key, slot, step);
         }
         hold
-    }
-}
-
-impl Ticket {
-    /// Returns true if this waiter is probably alive, and would only cost a short lease if it is not (G9).
-    fn may_get_final_grant(&self, now: Time, ack_timeout: Duration) -> bool {
-        let [claim] = self.claims.as_slice() else { return false };
-        let Some(session) = &claim.options.session else {
-            return false;
-        };
-        let spec = &self.spec;
-
-        let was_just_heard = now.since(session.heard_at()) <= self.silence_max(ack_timeout);
-        let is_renewed = spec.on_disconnect != OnDisconnect::Lease;
-        let outlasts_hold = self.job.is_some() || spec.newest || !spec.min_hold.is_zero() || !spec.lock_delay.is_zero();
-        session.accepts_final_grants() && was_just_heard && is_renewed && !outlasts_hold && self.may_presume_ack()
-    }
-
-    /// Returns how long the client may have been silent before a final grant (G9).
-    fn silence_max(&self, ack_timeout: Duration) -> Duration {
-        let max_hold = self.spec.max_hold.unwrap_or(Duration::MAX);
-        let blocked_for = self.kept_without_client().min(max_hold);
-        let silence = if blocked_for <= SHORT_BLOCK_MAX {
-            ack_timeout
-        } else {
-            ack_timeout / JUST_HEARD_DIVISOR
-        };
-
-        // The client counts from its latest message, so its silence is missing from its first lease.
-        let lease = self.ttl.min(max_hold);
-        silence.min(lease / 4)
     }
 }

@@ -3,6 +3,7 @@
 
 use core::time::Duration;
 
+use crate::shard::state::ack::Ack;
 use crate::shard::state::{Claim, Hold, Ticket};
 use crate::types::{KeptBy, LostReason, OnDisconnect, StreamKind, Time};
 
@@ -34,9 +35,7 @@ impl Ticket {
             .unwrap_or_default();
         let lease = last_claim.min(fixed_end);
 
-        let ack = hold
-            .ack_deadline
-            .map_or(Time::NEVER, |deadline| self.withdrawal_at(deadline, lease));
+        let ack = self.withdrawal_at(lease).unwrap_or(Time::NEVER);
 
         let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
         let at = lease.min(ack).max(now);
@@ -54,23 +53,26 @@ impl Ticket {
         HoldEnd { at, reason, lease }
     }
 
-    /// Returns the time at which a grant is withdrawn if it was not acknowledged by `deadline` (G3).
-    fn withdrawal_at(&self, deadline: Time, lease: Time) -> Time {
-        if self.hold().is_brief {
-            return deadline;
+    /// Returns when the grant is withdrawn, or `None` if the client owes no acknowledgment (G3, G10).
+    #[inline]
+    fn withdrawal_at(&self, lease: Time) -> Option<Time> {
+        let Ack::Pending { deadline, is_brief, .. } = self.hold().ack else {
+            return None;
+        };
+        if is_brief {
+            return Some(deadline);
         }
         let connected = self.claims.iter().filter(|claim| claim.stream.is_some());
         let patience = connected.map(|claim| claim.options.ack_patience).max();
         let extended = deadline.after(patience.unwrap_or_default());
         // The patience ends with the lease, but a short lease does not move the deadline itself.
-        extended.min(lease).max(deadline)
+        Some(extended.min(lease).max(deadline))
     }
 
-    /// Returns the time until the grant is withdrawn, or `None` if the client owes no acknowledgment (G3).
+    /// Returns the time until [`withdrawal_at`](Self::withdrawal_at). Only call this for a holder.
     pub(crate) fn withdrawn_in(&self, now: Time) -> Option<Duration> {
-        let deadline = self.hold.as_ref()?.ack_deadline?;
-        let lease = self.hold_end(now).lease;
-        Some(self.withdrawal_at(deadline, lease).since(now))
+        let at = self.withdrawal_at(self.hold_end(now).lease)?;
+        Some(at.since(now))
     }
 
     /// Returns the reason why the hold is over at `now`, or `None` if it is not over.

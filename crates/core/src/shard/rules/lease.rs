@@ -50,7 +50,7 @@ impl Shard {
         };
 
         hold.is_unannounced = false;
-        hold.ack_deadline = hold.ack_deadline.map(|until| until.max(ack_deadline));
+        hold.ack.extend_deadline(ack_deadline);
         if hold.unsent_grants > 0 {
             hold.unsent_grants -= 1;
             hold.max_hold_end = hold.max_hold_end.max(now.after(ttl));
@@ -78,7 +78,7 @@ impl Shard {
         if !self.tickets[index].is_owned_by(&renew.owner) || self.end_if_due(index, step) {
             return None;
         }
-        if by == RenewedBy::Heartbeat && self.tickets[index].hold().ack_deadline.is_some() {
+        if by == RenewedBy::Heartbeat && self.tickets[index].hold().ack.is_pending() {
             return None;
         }
 
@@ -91,7 +91,7 @@ impl Shard {
             }
         }
 
-        let is_ack_to_store = ticket.hold().is_stored_as_unacked();
+        let is_ack_to_store = ticket.hold().ack.is_stored_as_unacked();
         let is_first_in_period = ticket.seen_in != self.period;
         ticket.seen_in = self.period;
         // Most renewals change nothing in the record, and so need no commit.
@@ -115,7 +115,7 @@ impl Shard {
         // includes it (T2).
         hold.lease_end = hold.lease_end.max(now.after(ttl)).min(hold.max_hold_end);
         hold.promised_end = hold.promised_end.max(hold.lease_end);
-        hold.ack_deadline = None;
+        hold.ack.acknowledge();
         hold.is_expiring_sent = false;
         hold.recovered = false;
         let left = hold.lease_end.since(now);

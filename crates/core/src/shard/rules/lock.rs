@@ -298,8 +298,8 @@ impl Shard {
                 hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             }
             if request.stream.is_some_and(|stream| stream.kind == StreamKind::Plain) {
-                is_record_changed |= hold.is_stored_as_unacked();
-                hold.ack_deadline = None;
+                is_record_changed |= hold.ack.is_stored_as_unacked();
+                hold.ack.acknowledge();
             }
         }
 
@@ -418,7 +418,7 @@ impl Shard {
         if let Some(hold) = &mut ticket.hold {
             hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
             // The client receives this grant as the answer to its request, so it needs no acknowledgement (G3).
-            hold.ack_deadline = None;
+            hold.ack.acknowledge();
         }
 
         self.index_claims(index, self.tickets[index].claims.len() - 1);

@@ -1,6 +1,7 @@
 //! Implements the locking rules for client requests, from ticket creation to unlock, including recovery. Each file adds
 //! methods to `Shard`. The [parent module](super) states the rules and maps them to files.
 
+mod ack_conditions;
 mod disconnect;
 mod end;
 mod ended_requests;

@@ -19,6 +19,7 @@ use crate::command::Reattach;
 use crate::config::Config;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, HoldRecord, HolderState, Records, TicketRecord};
+use crate::shard::state::ack::Ack;
 use crate::shard::state::freeze_index::Freezes;
 use crate::shard::state::hash_index::HashIndex;
 use crate::shard::state::run_memory::RunMemory;
@@ -275,7 +276,7 @@ impl Shard {
             promised_end: lease_end,
             longest_lease: record.longest_lease,
             max_hold_end,
-            ack_deadline: record.unacked.then(|| start.after(ack_time)),
+            ack: Ack::after_recovery(record.unacked, start.after(ack_time)),
             previous_outcome: record.previous_outcome.clone(),
             outcome_last_ticket: has_outcome.then(|| record.token.0.saturating_sub(1)),
             permit_slot: record.permit_slot,

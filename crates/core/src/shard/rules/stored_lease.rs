@@ -6,12 +6,9 @@
 use core::time::Duration;
 
 use crate::command::Renew;
-use crate::shard::state::{Ticket, TicketIndex};
+use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{OnDisconnect, Time};
-
-/// Bound: the time after a recovery for which a waiter that has never acknowledged its grant can block a key.
-const PRESUMED_ACK_MAX: Duration = Duration::from_secs(60);
+use crate::types::Time;
 
 impl Shard {
     /// Stores further grants of short leases as acknowledged, so that their acknowledgements change no record (G8).
@@ -39,7 +36,7 @@ impl Shard {
     pub fn heartbeat_at_once(&mut self, renew: &Renew, now: Time, pending: &Step) -> Option<Duration> {
         let index = self.find_covered_hold(renew, now, pending)?;
         // A heartbeat does not show that the client knows of the grant (G3).
-        if self.tickets[index].hold().ack_deadline.is_some() {
+        if self.tickets[index].hold().ack.is_pending() {
             return None;
         }
         self.restart_lease(index, now)
@@ -62,7 +59,7 @@ impl Shard {
     pub(crate) fn is_lease_recorded(&self, index: TicketIndex, ttl: Duration) -> bool {
         let ticket = &self.tickets[index];
         let hold = ticket.hold();
-        ticket.seen_in == self.period && !hold.is_stored_as_unacked() && ttl <= ticket.ttl.max(hold.longest_lease)
+        ticket.seen_in == self.period && !hold.ack.is_stored_as_unacked() && ttl <= ticket.ttl.max(hold.longest_lease)
     }
 
     /// As `mark_dirty`, for a change that can lengthen the lease after a recovery. The ticket is not renewed at once
@@ -72,22 +69,5 @@ impl Shard {
         let earlier_steps = u32::try_from(step.lengths.len()).unwrap_or(u32::MAX);
         self.tickets[index].lease_step = self.oldest_pending_step.wrapping_add(earlier_steps);
         self.mark_dirty(index);
-    }
-}
-
-impl Ticket {
-    /// Returns true if a grant to this waiter frees its key soon after a recovery, even if the client is dead (G8).
-    pub(crate) fn may_presume_ack(&self) -> bool {
-        let kept_for = self.kept_without_client();
-        let blocked_for = kept_for.saturating_add(self.spec.lock_delay).max(self.spec.min_hold);
-        blocked_for <= PRESUMED_ACK_MAX
-    }
-
-    /// Returns the longest time for which a hold of this request can outlast its client.
-    pub(crate) fn kept_without_client(&self) -> Duration {
-        match self.spec.on_disconnect {
-            OnDisconnect::Grace(grace) => self.ttl.max(grace),
-            OnDisconnect::Release | OnDisconnect::Lease => self.ttl,
-        }
     }
 }

@@ -93,9 +93,7 @@ impl Shard {
             }
         }
 
-        if let Some(until) = &mut hold.ack_deadline {
-            *until = (*until).max(now.after(self.config.ack_timeout));
-        }
+        hold.ack.extend_deadline(now.after(self.config.ack_timeout));
     }
 
     /// Ends a wait if its job is unnecessary, if its timeout is reached, or if its client is gone or silent.

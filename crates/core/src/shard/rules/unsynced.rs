@@ -29,7 +29,7 @@ impl Shard {
         for index in in_doubt {
             // The client may have acknowledged its grant, and would not do that again.
             if let Some(hold) = &mut self.tickets[index].hold {
-                hold.ack_deadline = None;
+                hold.ack.acknowledge();
             }
         }
 

@@ -1,6 +1,7 @@
 //! The data structures of a shard: keys, tickets, claims, holds and waits. The child modules contain their lists and
 //! indexes.
 
+pub(super) mod ack;
 pub(super) mod fair_budget;
 pub(super) mod freeze_index;
 pub(super) mod hash_index;
@@ -26,6 +27,7 @@ use crate::control::Promotion;
 use crate::job::Job;
 use crate::options::RequestOptions;
 use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecord, HolderState, TicketRecord};
+use crate::shard::state::ack::Ack;
 use crate::shard::state::queue::Queue;
 use crate::shard::state::ticket_list::{Links, TicketList};
 use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
@@ -460,14 +462,7 @@ pub(crate) struct Hold {
     pub longest_lease: Duration,
     /// The end of `max_hold`, or `NEVER`.
     pub max_hold_end: Time,
-    /// The time at which the grant is withdrawn, if the client still has to acknowledge it (G3).
-    pub ack_deadline: Option<Time>,
-    /// True if the record has called the grant acknowledged from the start (G8).
-    pub is_ack_presumed: bool,
-    /// True if the grant has needed no acknowledgement, although its request had waited (G9).
-    pub is_final: bool,
-    /// True if the grant gets no `ack_patience` (G10).
-    pub is_brief: bool,
+    pub ack: Ack,
     /// The number of `Granted` events for this hold in steps that are not released yet. The lease starts when they are
     /// sent, so the hold cannot expire before.
     pub unsent_grants: u32,
@@ -491,16 +486,10 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Returns true if a recovery would wait for an acknowledgement, and withdraw the grant without one (G3, G8).
-    #[inline]
-    pub(crate) fn is_stored_as_unacked(&self) -> bool {
-        self.ack_deadline.is_some() && !self.is_ack_presumed
-    }
-
     fn record(&self) -> HoldRecord {
         HoldRecord {
             token: self.token,
-            unacked: self.is_stored_as_unacked(),
+            unacked: self.ack.is_stored_as_unacked(),
             longest_lease: self.longest_lease,
             previous_outcome: self.previous_outcome.clone(),
             permit_slot: self.permit_slot,

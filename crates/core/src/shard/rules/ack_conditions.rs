@@ -1,0 +1,91 @@
+//! Evaluates the conditions that decide whether a grant needs an acknowledgment (rules G3, G8, G9, G10).
+//! [`Ack::for_grant`] makes the decision.
+
+use core::time::Duration;
+
+use crate::shard::Shard;
+use crate::shard::rules::further_permits::JUST_HEARD_DIVISOR;
+use crate::shard::state::ack::{Ack, AckConditions};
+use crate::shard::state::{Ticket, TicketIndex};
+use crate::types::{OnDisconnect, StreamKind, Time};
+
+/// Bound: how long a dead waiter can block a key if its grant is final or is stored as acknowledged (G8, G9).
+const PRESUMED_ACK_MAX: Duration = Duration::from_secs(60);
+/// A final grant that could block its key for longer than this needs a session that was just heard (G9).
+const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
+
+impl Shard {
+    /// Returns the acknowledgment state of a grant that is made to this waiter at `now`.
+    #[inline]
+    pub(super) fn ack_for_grant(&self, index: TicketIndex, now: Time) -> Ack {
+        Ack::for_grant(self.ack_conditions(index, now), now.after(self.config.ack_timeout))
+    }
+
+    /// Returns `None` if the request is not on a session, or did not wait. A grant that did not wait is the response
+    /// to its request, so the client was alive a moment ago.
+    #[inline]
+    fn ack_conditions(&self, index: TicketIndex, now: Time) -> Option<AckConditions> {
+        let ticket = &self.tickets[index];
+        let is_on_session = ticket.claims.iter().any(|claim| claim.has_stream(StreamKind::Session));
+        if !is_on_session || self.created_ticket == Some(index) {
+            return None;
+        }
+
+        Some(AckConditions {
+            asks_for_additional_permits: self.asks_for_additional_permits(index, now),
+            is_short: ticket.is_short(),
+            is_simple: ticket.is_simple(),
+            is_responsive: ticket.is_responsive(now, self.config.ack_timeout),
+            is_store_shared: !self.presumes_acks,
+        })
+    }
+}
+
+impl Ticket {
+    /// Returns true if a grant to this waiter frees its key soon, even if the client is dead.
+    fn is_short(&self) -> bool {
+        let kept_for = self.retention();
+        let blocked_for = kept_for.saturating_add(self.spec.lock_delay).max(self.spec.min_hold);
+        blocked_for <= PRESUMED_ACK_MAX
+    }
+
+    /// Returns true if heartbeats renew the lease, and a grant to a dead client has no effect beyond that lease.
+    fn is_simple(&self) -> bool {
+        let spec = &self.spec;
+        let is_renewed = spec.on_disconnect != OnDisconnect::Lease;
+        let outlasts_hold = self.job.is_some() || spec.newest || !spec.min_hold.is_zero() || !spec.lock_delay.is_zero();
+        is_renewed && !outlasts_hold
+    }
+
+    /// Returns true if the session accepts final grants, and its client is probably alive.
+    fn is_responsive(&self, now: Time, ack_timeout: Duration) -> bool {
+        let [claim] = self.claims.as_slice() else { return false };
+        let Some(session) = &claim.options.session else {
+            return false;
+        };
+        session.accepts_final_grants() && now.since(session.heard_at()) <= self.idle_time_max(ack_timeout)
+    }
+
+    /// Returns the longest idle time with which the session still counts as responsive.
+    fn idle_time_max(&self, ack_timeout: Duration) -> Duration {
+        let max_hold = self.spec.max_hold.unwrap_or(Duration::MAX);
+        let blocked_for = self.retention().min(max_hold);
+        let idle_time = if blocked_for <= SHORT_BLOCK_MAX {
+            ack_timeout
+        } else {
+            ack_timeout / JUST_HEARD_DIVISOR
+        };
+
+        // The client measures its lease from its latest message, so the idle time shortens its first lease.
+        let lease = self.ttl.min(max_hold);
+        idle_time.min(lease / 4)
+    }
+
+    /// Returns the longest time for which a hold of this request can outlast its client.
+    fn retention(&self) -> Duration {
+        match self.spec.on_disconnect {
+            OnDisconnect::Grace(grace) => self.ttl.max(grace),
+            OnDisconnect::Release | OnDisconnect::Lease => self.ttl,
+        }
+    }
+}
