@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import http.client
 import json
+import re
 import signal
 import statistics
 import subprocess
@@ -58,7 +59,7 @@ class Service(NamedTuple):
     options: tuple[str, ...] = ()
 
 
-# A client with a single worker is silent while it waits, so the length of its lease decides whether its grants are final.
+# A client with a single worker is idle while it waits. Its final grants depend on turn notices, unless its lease is short.
 SINGLE_WORKERS = {
     "16 clients": ("-clients=16",),
     "16 clients, 5 s lease": ("-clients=16", "-ttl=5s"),
@@ -70,6 +71,13 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3, help="of each round")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
+    parser.add_argument(
+        "--only",
+        type=re.compile,
+        default="",
+        metavar="REGEX",
+        help="measure only the services whose labels match, such as '16 clients'",
+    )
     parser.add_argument(
         "--plot", type=Path, help="draw the load over the network to this SVG file"
     )
@@ -89,6 +97,11 @@ def main() -> None:
     for name in arguments.loads:
         with contextlib.ExitStack() as servers:
             services = start_services(servers, LOADS[name], arguments)
+            services = [it for it in services if arguments.only.search(it.label)]
+            if not services:
+                sys.exit(
+                    "waiting: --only matches no service; omit it to see all labels"
+                )
             results = measure(services, name, arguments)
         print(f"\nThe load {name}:\n\n{table(results)}", flush=True)
         if arguments.plot and name == "network":
@@ -122,6 +135,7 @@ def start_services(
     etcd_address = start(etcd(arguments.servers, load.delay_microseconds))
     redis_address = start(compare.redis(arguments))
     in_memory = ticketlock("memory store (non-durable)")
+    on_file = ticketlock("file store (durable)", durability=compare.SYNCED)
     postgres_url = f"postgres://postgres@{postgres_address}/postgres"
     on_postgres = on_database("PostgreSQL store (durable)", postgres_url)
     on_etcd = on_database("3-node etcd store (durable)", f"etcd://{etcd_address}")
@@ -130,7 +144,8 @@ def start_services(
         in_memory,
         *with_single_workers(in_memory),
         ticketlock("background sync (deferred fsync)", durability=compare.BACKGROUND),
-        ticketlock("file store (durable)", durability=compare.SYNCED),
+        on_file,
+        *with_single_workers(on_file),
         ticketlock(
             "file store, slow disk (durable)",
             durability=compare.SYNCED,
