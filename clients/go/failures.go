@@ -72,6 +72,7 @@ func (s *session) forgetStream() {
 	s.welcomed = false
 	s.needsHello = false
 	s.needsHeartbeat = false
+	s.hasTurnNotice = false
 	s.attached = map[uint64]*ticket{}
 	s.failure = nil
 	s.heartbeatSent = never

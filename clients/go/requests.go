@@ -61,6 +61,7 @@ func (s *session) detach(t *ticket) {
 
 // unlockAll tells the observers that the client closes, and then releases their locks.
 func (s *session) unlockAll(now time.Duration) {
+	s.isClosing = true
 	for t := range s.tickets {
 		if t.outlastsClose {
 			continue

@@ -59,11 +59,16 @@ type session struct {
 	// The next round of renewals, the next search for expired locks, and the maximum time between two rounds.
 	roundAt, expiryAt, roundInterval time.Duration
 
+	// The client has begun to close.
+	isClosing bool
+
 	// The number of streams so far. The following fields describe the present one.
 	streams                              uint64
 	lastSent, lastReceived               uint64
 	welcomed, needsHello, needsHeartbeat bool
 	supportsChains                       bool
+	// The server has sent a turn notice since the last message of the client.
+	hasTurnNotice bool
 	// The times of the latest messages, by their numbers modulo the length.
 	sentTimes [sentTimesMax]time.Duration
 	// The time of the heartbeat that has no response yet, or never.
@@ -105,8 +110,12 @@ func (s *session) hasUnlocks() bool {
 }
 
 func (s *session) hasMessage() bool {
-	return s.needsHello || s.welcomed && (s.needsHeartbeat || s.outbox.hasBatch())
+	return s.needsHello || s.welcomed && (s.needsHeartbeat || s.needsAnswer() || s.outbox.hasBatch())
 }
+
+// needsAnswer returns true if a turn notice needs a message, even an empty one. A closing client does not answer, because a final
+// grant would block the key if the process exits.
+func (s *session) needsAnswer() bool { return s.hasTurnNotice && !s.isClosing }
 
 func (s *session) expectsResponse() bool {
 	return !s.welcomed || s.outbox.expectsResponse() || s.heartbeatSent != never
@@ -177,7 +186,13 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 	message := &pb.SessionRequest{Number: s.lastSent, Seen: s.lastReceived}
 	if s.needsHello {
 		s.needsHello = false
-		message.Hello = &pb.Hello{Owner: s.owner, Attach: s.streams, AckPatience: durationpb.New(ackPatience), AcceptsFinalGrants: true}
+		message.Hello = &pb.Hello{
+			Owner:              s.owner,
+			Attach:             s.streams,
+			AckPatience:        durationpb.New(ackPatience),
+			AcceptsFinalGrants: true,
+			AcceptsTurnNotices: true,
+		}
 		s.sentTimes[s.lastSent%sentTimesMax] = now
 		return message
 	}
@@ -187,11 +202,12 @@ func (s *session) nextMessage(now time.Duration) *pb.SessionRequest {
 		s.heartbeatSent = now
 	}
 	message.Calls = s.outbox.nextBatch(now, s.admit, func(c *call, id uint64) { s.onSent(c, id, now) })
-	if len(message.Calls) == 0 && !message.Heartbeat {
+	if len(message.Calls) == 0 && !message.Heartbeat && !s.needsAnswer() {
 		// All calls were dropped.
 		s.lastSent--
 		return nil
 	}
+	s.hasTurnNotice = false
 	s.sentTimes[s.lastSent%sentTimesMax] = now
 	s.roundAt = earlier(s.roundAt, now+s.roundInterval)
 	return message
@@ -227,6 +243,9 @@ func (s *session) onStreamOpened() {
 func (s *session) onMessage(message *pb.SessionResponse, now time.Duration) {
 	s.measureStall(now)
 	s.lastReceived = message.Number
+	if message.TurnNotice {
+		s.hasTurnNotice = true
+	}
 	if !s.welcomed && message.Welcome != nil {
 		s.onWelcome(message.Welcome)
 	}

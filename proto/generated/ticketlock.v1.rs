@@ -2180,6 +2180,10 @@ pub struct Hello {
     /// for the full lease. Default false.
     #[prost(bool, tag = "4")]
     pub accepts_final_grants: bool,
+    /// Lets an idle client get final grants: the server may set `SessionResponse.turn_notice` shortly before a request's turn.
+    /// It has no effect without `accepts_final_grants`. Default false.
+    #[prost(bool, tag = "5")]
+    pub accepts_turn_notices: bool,
 }
 /// A call on a session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2236,6 +2240,14 @@ pub struct SessionResponse {
     /// The server is shutting down. Reconnect to another server, or to this one after it restarts.
     #[prost(message, optional, tag = "6")]
     pub server_draining: ::core::option::Option<ServerDraining>,
+    /// True if one of your requests is next in its queue, and can get a final grant only if the server hears from you first.
+    /// Set only with `Hello.accepts_turn_notices`. It does not promise a grant.
+    ///
+    /// Answer immediately with your next `SessionRequest`, and record its send time for `SessionEvent.as_of`. If you have
+    /// nothing else to send, set only `number` and `seen`; the server does not respond to such a message. Do not answer if
+    /// your client is closing. Without an answer, you have to acknowledge the grant as usual.
+    #[prost(bool, tag = "7")]
+    pub turn_notice: bool,
 }
 /// The response to `Hello`, with the limits of the session.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use test_support::calls::{LockClient, hold, proto_duration, request, unlock};
 use test_support::server::{TestServer, config, start_server};
 use test_support::test_session::{TestSession, graceful_lock, lock_call, renew_call, unlock_call};
-use test_support::wait::wait_until_async;
+use test_support::wait::{outlast, wait_until_async};
 use ticketlock::grpc::ErrorReason;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_call::Call;
@@ -81,6 +81,52 @@ async fn a_session_can_ask_for_more_time_to_acknowledge() {
     assert!(matches!(other.next_event().await, (1, _, Event::Lost(_))));
     busy.send_calls([(2, renew_call("a", tokens.remove(0)))]);
     assert!(matches!(busy.next_event().await, (2, _, Event::Renew(it)) if it.status() == v1::RenewStatus::Renewed));
+}
+
+/// Goal: only a session that opts in gets a turn notice. Released clients and stubs get the same messages as before.
+#[tokio::test]
+async fn turn_notices_are_opt_in() {
+    for accepts_turn_notices in [false, true] {
+        // A session then counts as responsive for a second.
+        let server = start_server(config(|config| config.core.ack_timeout *= 50)).await;
+        let mut locks = server.locks().await;
+        let (_first_stream, token) = hold(&mut locks, "k", "holder").await;
+        let hello = |owner: &str| v1::Hello {
+            owner: owner.into(),
+            accepts_final_grants: true,
+            accepts_turn_notices,
+            ..v1::Hello::default()
+        };
+        let mut first = TestSession::open_with(&mut locks, hello("first")).await;
+        let mut second = TestSession::open_with(&mut locks, hello("second")).await;
+        for session in [&mut first, &mut second] {
+            session.send_calls([(1, lock_call("k"))]);
+            assert!(matches!(session.next_event().await, (1, _, Event::Queued(_))));
+        }
+
+        outlast(std::time::Duration::from_millis(1_010));
+        locks.unlock(unlock("k", "holder", token)).await.expect("answered");
+        let (_, granted) = first.next_grant(1).await;
+        if accepts_turn_notices {
+            let notice = v1::SessionResponse {
+                number: 3,
+                seen: 2,
+                turn_notice: true,
+                ..v1::SessionResponse::default()
+            };
+            assert_eq!(second.next_message().await.expect("no error"), Some(notice));
+        }
+
+        // An unanswered notice changes nothing.
+        first.send_calls([(2, unlock_call("k", granted.fencing_token))]);
+        let message = second.next_message().await.expect("no error").expect("a message");
+        assert!(!message.turn_notice, "{message:?}");
+        assert!(
+            matches!(message.events[0].event, Some(Event::Granted(_))),
+            "{message:?}"
+        );
+        assert!(!message.events[0].is_final_grant);
+    }
 }
 
 /// Goal: after a wait, a session must acknowledge its grant. If it does not, it loses the lock after the ack timeout, and the

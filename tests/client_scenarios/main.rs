@@ -17,7 +17,9 @@ mod nginx;
 mod operators;
 mod overload;
 mod services;
+mod session_tap;
 mod standby;
+mod turn_notices;
 
 use std::time::{Duration, Instant};
 
@@ -42,6 +44,7 @@ use test_support::databases::{Database, DatabaseKind};
 use test_support::proxy::{Link, start_proxy};
 use test_support::server::{config, start_server};
 use tokio::sync::watch;
+use turn_notices::*;
 
 fn a_request_waits_in_the_queue(language: Language) {
     let server = ServerProcess::start();
@@ -268,6 +271,9 @@ test_clients!(rust: Rust, python: Python, typescript: TypeScript, java: Java, go
     a_request_waits_in_the_queue,
     a_hand_over_takes_one_commit,
     a_hand_over_takes_one_round_trip,
+    an_idle_waiter_answers_its_turn_notice_and_gets_a_final_grant,
+    a_closing_client_does_not_answer_its_turn_notice,
+    a_client_that_closes_after_its_answer_releases_its_final_grant,
     a_final_grant_counts_from_an_earlier_message,
     a_grant_that_is_read_late_is_renewed_before_the_work,
     a_waiter_that_misses_its_whole_lease_queues_again,

@@ -40,6 +40,7 @@ impl<C: LockObserver> SessionState<C> {
         self.notice_stall(now);
         self.last_received = message.number;
         self.unanswered_since = None;
+        self.is_answer_due |= message.turn_notice;
         if let Some(welcome) = message.welcome {
             self.on_welcome(welcome);
         }

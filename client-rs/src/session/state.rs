@@ -46,6 +46,8 @@ pub(super) struct SessionState<C: LockObserver> {
     pub chains: Chains,
     /// The next message must contain a heartbeat.
     pub is_heartbeat_due: bool,
+    /// The server has sent a turn notice, which the next message answers, even if it is empty.
+    pub is_answer_due: bool,
     /// The time of the first heartbeat since the last message of the server.
     pub unanswered_since: Option<Duration>,
     /// The first message of a new stream must contain this.
@@ -117,6 +119,7 @@ impl<C: LockObserver> SessionState<C> {
             outbox: Outbox::default(),
             chains: Chains::default(),
             is_heartbeat_due: false,
+            is_answer_due: false,
             unanswered_since: None,
             hello: None,
             last_sent: 0,
@@ -279,7 +282,10 @@ impl<C: LockObserver> SessionState<C> {
 
     /// Returns true if there is a message to send.
     pub(super) fn has_to_send(&self) -> bool {
-        self.hello.is_some() || (self.is_welcomed && (self.is_heartbeat_due || !self.outbox.is_empty()))
+        // A closing client does not answer, because a final grant would block the key if the process exits.
+        let answers_notice = self.is_answer_due && !self.rejects_locks;
+        let has_content = self.is_heartbeat_due || answers_notice || !self.outbox.is_empty();
+        self.hello.is_some() || (self.is_welcomed && has_content)
     }
 
     /// Returns true if no other caller is about to add a call to the next message, so that there is no reason to delay
@@ -326,6 +332,7 @@ impl<C: LockObserver> SessionState<C> {
     /// Records that a message is sent at `now`, and returns its number.
     pub(super) fn record_sent_message(&mut self, now: Duration) -> u64 {
         self.last_sent += 1;
+        self.is_answer_due = false;
         self.answers_since_sent = 0;
         self.sent_times.push_back(now);
         if self.sent_times.len() > SENT_TIMES_MAX {

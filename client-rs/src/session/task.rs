@@ -370,6 +370,7 @@ async fn open(inner: &Arc<ClientState>, session: &Arc<Session>) -> Result<Sessio
             attach: inner.next_attach_number(),
             ack_patience: Some(convert::duration_to_wire(ACK_PATIENCE)),
             accepts_final_grants: true,
+            accepts_turn_notices: true,
         };
         channel.session(RequestStream {
             session: Arc::clone(session),

@@ -180,6 +180,7 @@ const sessionRequest = message({
       attach: [2, integer],
       ackPatience: [3, duration],
       acceptsFinalGrants: [4, flag],
+      acceptsTurnNotices: [5, flag],
     }),
   ],
   heartbeat: [4, flag],
@@ -255,6 +256,7 @@ const sessionResponse = message({
     }),
   ],
   events: [5, repeated(sessionEvent)],
+  turnNotice: [7, flag],
 });
 
 /** A call of `LockService`. */

@@ -163,6 +163,11 @@ export class Dispatcher {
       this.owner.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
+    for (const partition of this.partitions.all) {
+      for (const connection of partition.connections) {
+        connection.session.isClosing = true;
+      }
+    }
     // Order: a nested call learns of the closing before its enclosing work cancels it.
     for (const cancellation of [...this.running].reverse()) {
       cancellation.onClientClosed();

@@ -67,6 +67,8 @@ export class Session {
   isWelcomed = false;
   /** The server of the current stream understands `ifGranted`. Others would ignore it. */
   supportsChains = false;
+  /** Set by the layer above when the client begins to close. */
+  isClosing = false;
   /** All tickets that have not ended. */
   private readonly tickets = new Set<Ticket>();
   private readonly outbox: Outbox;
@@ -99,6 +101,8 @@ export class Session {
   /** The time at which a quiet stream gets a message. */
   private quietEnd = Infinity;
   private isMessageDue = false;
+  /** The server has sent a turn notice since the last message of the client. */
+  private hasTurnNotice = false;
   /** False after the server has refused a probe for good. */
   private mayProbe = true;
 
@@ -231,13 +235,17 @@ export class Session {
     this.streams += 1;
     this.lastSent = 0;
     this.lastReceived = 0;
+    this.hasTurnNotice = false;
   }
 
   onMessage(
-    { number = 0, welcome, events, heartbeat }: SessionResponse,
+    { number = 0, welcome, events, heartbeat, turnNotice }: SessionResponse,
     now: number,
   ): void {
     this.lastReceived = number;
+    if (turnNotice) {
+      this.hasTurnNotice = true;
+    }
     if (welcome) {
       this.onWelcome(welcome, now);
     }
@@ -342,6 +350,7 @@ export class Session {
           attach: this.streams,
           ackPatience: ACK_PATIENCE_MS,
           acceptsFinalGrants: true,
+          acceptsTurnNotices: true,
         },
       };
     }
@@ -354,7 +363,15 @@ export class Session {
     }
     const calls = this.outbox.take(now);
     const hasHeartbeat = this.leases.heartbeat?.number === UNSENT;
-    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue) {
+    // A turn notice needs a message, even an empty one. A closing client does not answer, because a final grant would block the key if
+    // the process exits.
+    const needsAnswer = this.hasTurnNotice && !this.isClosing;
+    if (
+      calls.length === 0 &&
+      !hasHeartbeat &&
+      !this.isMessageDue &&
+      !needsAnswer
+    ) {
       return undefined;
     }
     this.lastSent += 1;
@@ -364,6 +381,7 @@ export class Session {
       this.leases.heartbeat = { number, sentAt: now };
     }
     this.isMessageDue = false;
+    this.hasTurnNotice = false;
     this.quietEnd = now + this.leases.quietMs;
     const heartbeat = hasHeartbeat ? true : undefined;
     return { number, seen: this.lastReceived, heartbeat, calls };

@@ -36,6 +36,8 @@ pub struct Step {
     pub(crate) first_effect: usize,
     /// The leases that start when the step is released, one for each grant that it reports.
     pub(crate) lease_starts: VecDeque<LeaseStart>,
+    /// The streams that get a turn notice when the step is released (G9).
+    pub(crate) turn_notices: VecDeque<StreamId>,
     /// One entry for each step that is not released yet, the oldest first.
     pub(crate) lengths: VecDeque<StepLength>,
     /// The number of tickets that were granted in the latest step. Bound: `batch_max`.
@@ -73,11 +75,12 @@ pub(crate) struct LeaseStart {
     pub ttl: Duration,
 }
 
-/// The numbers of the effects and lease starts in a [`Step`] that belong to one of the collected steps.
+/// The numbers of the effects, lease starts and turn notices in a [`Step`] that belong to one of the collected steps.
 #[derive(Debug, Default)]
 pub(crate) struct StepLength {
     pub effects: usize,
     pub lease_starts: usize,
+    pub turn_notices: usize,
 }
 
 impl Step {
@@ -137,6 +140,15 @@ impl Step {
             self.extras.push((self.changes.len(), Extra::Ticket(extras)));
         }
         self.changes.push(change);
+    }
+
+    /// Returns the streams that get a turn notice from the step that is released next (G9). Send the notices right
+    /// before you release that step, which removes them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_turn_notices(&self) -> impl Iterator<Item = StreamId> {
+        let count = self.lengths.front().map_or(0, |length| length.turn_notices);
+        self.turn_notices.iter().take(count).copied()
     }
 
     /// Returns the streams that will receive a grant of the latest step.

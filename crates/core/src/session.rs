@@ -10,6 +10,7 @@ use crate::types::Time;
 pub struct ClientSession {
     pub(crate) id: u64,
     accepts_final_grants: AtomicBool,
+    accepts_turn_notices: bool,
     heard_at: AtomicU64,
     /// A brief grant was made and withdrawn since the latest message (G10).
     has_missed_grant: AtomicBool,
@@ -22,9 +23,18 @@ impl ClientSession {
         Self {
             id,
             accepts_final_grants: AtomicBool::new(accepts_final_grants),
+            accepts_turn_notices: false,
             heard_at: AtomicU64::new(now.0),
             has_missed_grant: AtomicBool::new(false),
         }
+    }
+
+    /// Sets whether the client answers turn notices (G9).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_turn_notices(mut self, accepts_turn_notices: bool) -> Self {
+        self.accepts_turn_notices = accepts_turn_notices;
+        self
     }
 
     /// Records that a message of the client has arrived.
@@ -41,6 +51,10 @@ impl ClientSession {
 
     pub(crate) fn accepts_final_grants(&self) -> bool {
         self.accepts_final_grants.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn accepts_turn_notices(&self) -> bool {
+        self.accepts_turn_notices && self.accepts_final_grants()
     }
 
     pub(crate) fn miss_grant(&self) {

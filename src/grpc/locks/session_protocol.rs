@@ -193,7 +193,7 @@ impl Protocol {
             owner,
             attach: hello.attach,
             ack_patience: patience.unwrap_or_default(),
-            session: Arc::new(session),
+            session: Arc::new(session.with_turn_notices(hello.accepts_turn_notices)),
         });
         Ok(())
     }
@@ -382,6 +382,7 @@ impl Protocol {
             }
 
             StreamItem::Heartbeat(result) => self.buffer.set_heartbeat(std::mem::take(result)),
+            StreamItem::TurnNotice => self.buffer.message_mut().turn_notice = true,
             StreamItem::Draining(left) => self.buffer.set_draining(*left),
 
             StreamItem::Refused(error)

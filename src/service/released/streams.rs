@@ -64,21 +64,22 @@ pub enum LockItem {
 }
 
 impl SessionItem {
-    fn of(item: StreamItem) -> Self {
-        Self::Reply(match item {
+    /// Returns `None` for a turn notice, which the released calls cannot request.
+    fn of(item: StreamItem) -> Option<Self> {
+        let reply = match item {
             StreamItem::Lock {
                 shard,
                 mode,
                 update,
                 as_of,
             } => {
-                return Self::Lock {
+                return Some(Self::Lock {
                     shard,
                     mode,
                     ticket: update.ticket,
                     event: update.event,
                     as_of,
-                };
+                });
             }
             StreamItem::Refused(error) => CallReply::Refused(ServiceError::of(error)),
             StreamItem::Ended(error) => CallReply::Ended(ServiceError::of(error)),
@@ -96,7 +97,9 @@ impl SessionItem {
             } => CallReply::List(page_size, keys.map_err(ServiceError::of), reservation),
             StreamItem::Heartbeat(result) => CallReply::Heartbeat(result),
             StreamItem::Draining(left) => CallReply::Draining(left),
-        })
+            StreamItem::TurnNotice => return None,
+        };
+        Some(Self::Reply(reply))
     }
 }
 
@@ -142,7 +145,11 @@ impl Session {
     ) -> Poll<Result<(), ServiceError>> {
         let mut unread = Vec::new();
         let result = self.poll_unread(context, &mut unread);
-        items.extend(unread.into_iter().map(|(call, item)| (call, SessionItem::of(item))));
+        items.extend(
+            unread
+                .into_iter()
+                .filter_map(|(call, item)| Some((call, SessionItem::of(item)?))),
+        );
         result.map_err(ServiceError::of)
     }
 }

@@ -60,6 +60,8 @@ pub(crate) enum StreamItem {
         reservation: Reservation,
     },
     Heartbeat(HeartbeatResult),
+    /// Asks the client for a message, because one of its requests is next in its queue (G9).
+    TurnNotice,
     /// The server shuts down, and will end the streams after this time.
     Draining(Duration),
 }

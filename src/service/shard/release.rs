@@ -38,6 +38,15 @@ impl Shard {
                 break;
             };
 
+            // A read has no step in the output, so the next notices belong to a later step that may be uncommitted.
+            if reply.is_some() {
+                for stream in queue.output.next_turn_notices() {
+                    if let Some(subscriber) = subscribers.get(&stream) {
+                        subscriber.send_turn_notice();
+                    }
+                }
+            }
+
             let send = |effect, details: Option<&EffectDetails>| match effect {
                 Effect::Push { stream, ticket, event } => {
                     let Some(subscriber) = subscribers.get_mut(&stream) else {

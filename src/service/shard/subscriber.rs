@@ -110,6 +110,10 @@ impl Subscriber {
         self.unsent_grants += 1;
     }
 
+    pub(super) fn send_turn_notice(&self) {
+        self.queue.push_reply(self.call, StreamItem::TurnNotice);
+    }
+
     /// Ends the stream with an error.
     pub(super) fn fail(&self, error: ApiError) {
         self.queue.push_reply(self.call, StreamItem::Ended(error));

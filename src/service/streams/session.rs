@@ -297,7 +297,11 @@ impl Session {
                 StreamItem::Lock { update, .. } => self.on_event(*call, &update.event),
                 StreamItem::Refused(_) | StreamItem::Ended(_) => self.forget(*call),
                 StreamItem::Unlock(_) | StreamItem::Renew { .. } => self.unanswered -= 1,
-                StreamItem::Get(_) | StreamItem::List { .. } | StreamItem::Heartbeat(_) | StreamItem::Draining(_) => {}
+                StreamItem::Get(_)
+                | StreamItem::List { .. }
+                | StreamItem::Heartbeat(_)
+                | StreamItem::TurnNotice
+                | StreamItem::Draining(_) => {}
             }
         }
         shrink_if_sparse(&mut self.locks);

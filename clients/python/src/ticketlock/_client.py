@@ -193,6 +193,8 @@ class Sessions:
         if self.is_closed:
             return
         self.is_closed = True
+        for connection in self._all():
+            connection.session.is_closing = True
         finish_timer = self.loop.call_later(CLOSE_SECONDS, self._finish)
         release_timer = self.loop.call_later(_CALLBACK_SECONDS, self._release_all)
 

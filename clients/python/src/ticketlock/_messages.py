@@ -69,6 +69,7 @@ class Hello(Message, Protocol):
     attach: int
     ack_patience: Duration
     accepts_final_grants: bool
+    accepts_turn_notices: bool
 
 
 class SessionCall(Message, Protocol):
@@ -131,6 +132,7 @@ class SessionResponse(Message, Protocol):
     welcome: Welcome
     heartbeat: HeartbeatDone
     events: Sequence[SessionEvent]
+    turn_notice: bool
 
 
 class Welcome(Message, Protocol):

@@ -54,12 +54,16 @@ class Session:
         self.requests = Requests(
             self._outbox, self._leases, self.notifications, timeout
         )
+        # Set by the layer above when the client begins to close.
+        self.is_closing = False
         self._owner = owner
         self._store_id = b""
         self._streams = 0
         self._last_received = 0
         self._needs_hello = False
         self._needs_heartbeat = False
+        # The server has sent a turn notice since the last message of the client.
+        self._has_turn_notice = False
         # The time of the heartbeat that has no response yet.
         self._heartbeat_sent: float | None = None
         self._last_tick = -math.inf
@@ -136,11 +140,15 @@ class Session:
         return is_due
 
     def next_message(self, now: float) -> _messages.SessionRequest | None:
+        # A turn notice needs a message, even an empty one. A closing client does not
+        # answer, because a final grant would block the key if the process exits.
+        needs_answer = self._has_turn_notice and not self.is_closing
         has_content = self.requests.is_welcomed and (
-            self._needs_heartbeat or self._outbox.has_batch()
+            self._needs_heartbeat or needs_answer or self._outbox.has_batch()
         )
         if not self._needs_hello and not has_content:
             return None
+        self._has_turn_notice = False
         self._outbox.last_sent += 1
         self._outbox.sent_times.append(now)
         message: _messages.SessionRequest = _api.SessionRequest(
@@ -153,6 +161,7 @@ class Session:
                 attach=self._streams,
                 ack_patience=_api.duration(_ACK_PATIENCE_SECONDS),
                 accepts_final_grants=True,
+                accepts_turn_notices=True,
             )
             message.hello.CopyFrom(hello)
             return message
@@ -181,6 +190,8 @@ class Session:
 
     def on_message(self, message: _messages.SessionResponse, now: float) -> None:
         self._last_received = message.number
+        if message.turn_notice:
+            self._has_turn_notice = True
         if not self.requests.is_welcomed and message.HasField("welcome"):
             self._on_welcome(message.welcome)
         self.requests.on_events(message.events, now)

@@ -69,6 +69,11 @@
 //! sends nothing between a brief grant and its withdrawal, its other waiters that match G10 are dropped when their turn
 //! comes, until the session sends another message.
 //!
+//! A session can opt in to *turn notices*, which ask its client for a message. When a ticket first becomes the next
+//! waiter for a held key, it gets a notice if its grant would be final only with such a message. Its turn is expected
+//! after the key's mean hold time, divided by the number of holders for a semaphore. It gets no notice if that wait is
+//! over five times the allowed idle time, if its session holds the key, or during a freeze or a pause.
+//!
 //! ## Leases and timeouts
 //!
 //! - **T1** A hold expires with its lease, even if the timer has not fired yet. A lease's expiry never moves backward.
@@ -162,7 +167,7 @@
 //! |---|---|
 //! | G7, C4 | `token_unlocks.rs` |
 //! | G8, T10 | `stored_leases.rs` |
-//! | G9 | `sessions.rs` |
+//! | G9 | `sessions.rs`, `turn_notices.rs` |
 //! | G10 | `further_permits.rs` |
 //! | T8 | `manual.rs` |
 //! | T9 | `revokes.rs` |
@@ -189,6 +194,7 @@
 //! | `rules/grant.rs` | making and withdrawing grants | Q1, Q2, G2, G3, G5 |
 //! | `rules/ack_conditions.rs` | the conditions in the acknowledgement table | G8, G9 |
 //! | `rules/further_permits.rs` | grants to a session that already holds permits | G10 |
+//! | `rules/turn_notices.rs` | asking the next waiter for a message | G9 |
 //! | `rules/release.rs` | emitting events after a commit | G1 |
 //! | `rules/lease.rs` | starting and renewing leases | T1, T2, T6 |
 //! | `rules/stored_lease.rs` | renewals that need no commit | G8, T10 |
@@ -401,6 +407,7 @@ impl Shard {
 
         let earlier_effects = steps.effects.len();
         let earlier_lease_starts = steps.lease_starts.len();
+        let earlier_turn_notices = steps.turn_notices.len();
         let earlier_changes = steps.changes.len();
         steps.now = now;
         steps.grant_count = 0;
@@ -422,6 +429,7 @@ impl Shard {
         steps.lengths.push_back(StepLength {
             effects: steps.effects.len() - earlier_effects,
             lease_starts: steps.lease_starts.len() - earlier_lease_starts,
+            turn_notices: steps.turn_notices.len() - earlier_turn_notices,
         });
         reply
     }

@@ -30,6 +30,7 @@ mod sessions;
 mod stored_leases;
 mod survey;
 mod token_unlocks;
+mod turn_notices;
 mod unsent_grants;
 mod unsynced;
 

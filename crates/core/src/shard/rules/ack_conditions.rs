@@ -13,12 +13,32 @@ use crate::types::{OnDisconnect, StreamKind, Time};
 const PRESUMED_ACK_MAX: Duration = Duration::from_secs(60);
 /// A final grant that could block its key for longer than this needs a session that was just heard (G9).
 const SHORT_BLOCK_MAX: Duration = Duration::from_secs(10);
+/// An expected wait is an average, and includes a commit and a round trip that pass before the client's message arrives.
+/// That message can therefore be recent enough even if the expected wait is several times the allowed idle time.
+const WAIT_TOLERANCE: u32 = 5;
 
 impl Shard {
     /// Returns the acknowledgment state of a grant that is made to this waiter at `now`.
     #[inline]
     pub(super) fn ack_for_grant(&self, index: TicketIndex, now: Time) -> Ack {
         Ack::for_grant(self.ack_conditions(index, now), now.after(self.config.ack_timeout))
+    }
+
+    /// Returns true if a grant after `wait` is final with a message that the session sends now, but not without one.
+    /// The session must accept final grants.
+    pub(super) fn final_grant_depends_on_message(&self, index: TicketIndex, now: Time, wait: Duration) -> bool {
+        let idle_time_max = self.tickets[index].idle_time_max(self.config.ack_timeout);
+        if wait > idle_time_max * WAIT_TOLERANCE {
+            return false;
+        }
+
+        let turn = now.after(wait);
+        let if_idle = self.ack_conditions(index, turn);
+        let if_heard = if_idle.map(|conditions| AckConditions {
+            is_responsive: true,
+            ..conditions
+        });
+        Ack::for_grant(if_idle, turn) != Ack::Final && Ack::for_grant(if_heard, turn) == Ack::Final
     }
 
     /// Returns `None` if the request is not on a session, or did not wait. A grant that did not wait is the response

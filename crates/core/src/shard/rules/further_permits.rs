@@ -41,7 +41,7 @@ impl Shard {
         session.is_some_and(ClientSession::has_missed_grant) && self.asks_for_additional_permits(index, now)
     }
 
-    fn latest_hold_of_session(&self, waiter: &Ticket) -> Option<&Hold> {
+    pub(super) fn latest_hold_of_session(&self, waiter: &Ticket) -> Option<&Hold> {
         let owner = &waiter.spec.owner;
         let all_tokens = (owner.clone(), Token(0))..=(owner.clone(), Token(u64::MAX));
         let of_owner = self.keys[waiter.key].holders_by_owner.range(all_tokens);
@@ -79,7 +79,7 @@ impl Ticket {
         is_for_permits && is_ordinary && self.claims.iter().all(|claim| claim.options.queues_again)
     }
 
-    fn session(&self) -> Option<&ClientSession> {
+    pub(super) fn session(&self) -> Option<&ClientSession> {
         self.claims.first()?.options.session.as_deref()
     }
 }

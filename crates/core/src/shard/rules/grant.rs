@@ -53,6 +53,7 @@ impl Shard {
             step.grant_count += 1;
         }
 
+        self.notify_next_waiter(key, step);
         self.update_contended_keys(key);
         self.schedule_updates(key, step.now);
     }
@@ -296,6 +297,7 @@ impl Shard {
         ticket.promotion = None;
         ticket.wait.skip_count = 0;
         ticket.wait.withdrawal_count = 0;
+        ticket.wait.has_been_next = false;
         self.keys[ticket.key].queue.push_back(&mut self.tickets, index);
         self.mark_dirty(index);
     }

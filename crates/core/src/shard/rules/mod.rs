@@ -20,4 +20,5 @@ mod runs;
 mod stored_lease;
 mod timers;
 mod token_unlocks;
+mod turn_notices;
 mod unsynced;

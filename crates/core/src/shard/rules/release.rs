@@ -36,6 +36,9 @@ impl Shard {
             self.oldest_pending_step = self.oldest_pending_step.wrapping_add(1);
         }
         let length = steps.lengths.pop_front().unwrap_or_default();
+        for _ in 0..length.turn_notices {
+            steps.turn_notices.pop_front();
+        }
 
         // The clock is only read if necessary: once before the first grant with `max_hold` is sent, and once after all
         // events.

@@ -429,6 +429,8 @@ pub(crate) struct Wait {
     pub sent_position: u64,
     /// True if the timer ends the wait at once, because the job is unnecessary (R2, R3) or the session is silent (G10).
     pub is_dismissed: bool,
+    /// True once the ticket has been the first waiter at its current position, and was considered for a turn notice.
+    pub has_been_next: bool,
 }
 
 impl Wait {

@@ -79,6 +79,11 @@ final class Session {
   private boolean needsHello;
   private boolean needsHeartbeat;
 
+  /** The server has sent a turn notice since the last message of the client. */
+  private boolean hasTurnNotice;
+
+  private boolean isClosing;
+
   /** From the welcome of the present stream. Other servers would ignore the conditions. */
   private boolean supportsChains;
 
@@ -144,6 +149,11 @@ final class Session {
   /** Repeats a unary call until a server answers. */
   void call(Message request, Call.Done done) {
     requests.call(request, done);
+  }
+
+  /** Stops answering turn notices, because a final grant would block its key if the JVM exits. */
+  void beginClosing() {
+    isClosing = true;
   }
 
   /** Fails the calls that are left. */
@@ -263,9 +273,13 @@ final class Session {
 
   /** Returns null if there is nothing to send. */
   SessionRequest nextMessage(long now) {
-    if (!needsHello && !(requests.isWelcomed && (needsHeartbeat || outbox.hasBatch()))) {
+    // A turn notice needs a message, even an empty one.
+    boolean needsAnswer = hasTurnNotice && !isClosing;
+    boolean hasContent = needsHeartbeat || needsAnswer || outbox.hasBatch();
+    if (!needsHello && !(requests.isWelcomed && hasContent)) {
       return null;
     }
+    hasTurnNotice = false;
     SessionRequest.Builder message =
         SessionRequest.newBuilder().setNumber(outbox.startMessage(now)).setSeen(lastReceived);
     if (needsHello) {
@@ -275,7 +289,8 @@ final class Session {
               .setOwner(owner)
               .setAttach(streams)
               .setAckPatience(Messages.toProto(ACK_PATIENCE))
-              .setAcceptsFinalGrants(true);
+              .setAcceptsFinalGrants(true)
+              .setAcceptsTurnNotices(true);
       return message.setHello(hello).build();
     }
     if (needsHeartbeat) {
@@ -303,6 +318,7 @@ final class Session {
     measureStall(now);
     lastReceived = message.getNumber();
     heardAt = now;
+    hasTurnNotice |= message.getTurnNotice();
     if (!requests.isWelcomed && message.hasWelcome()) {
       onWelcome(message.getWelcome());
     }

@@ -170,6 +170,9 @@ final class Sessions {
     if (!isClosing) {
       isClosing = true;
       closing.countDown();
+      for (Connection connection : connections) {
+        connection.session.beginClosing();
+      }
       boolean hasTold = false;
       for (Hold hold : List.copyOf(holds)) {
         hasTold |= hold.announceClose();
