@@ -35,7 +35,27 @@ const TICK: Duration = Duration::from_millis(4);
 const MEMORY_STORE_ONE_IN: u64 = 10;
 /// The lease of all locks. A store that syncs in the background has this as its bound, so that a shorter pause is noticed.
 const TTL: Duration = Duration::from_secs(2);
-const WORKERS_PER_CLIENT: u32 = 3;
+
+/// How the clients of a run use their locks.
+#[derive(Clone, Copy)]
+struct Traffic {
+    workers_per_client: u32,
+    keys_per_mode: u64,
+    grace: Duration,
+}
+
+const BUSY_CLIENTS: Traffic = Traffic {
+    workers_per_client: 3,
+    keys_per_mode: 2,
+    grace: Duration::from_secs(5),
+};
+/// These clients send little while they wait, and their grace period is over 10 s. Most of their final grants therefore
+/// depend on the answer to a turn notice (G9).
+const IDLE_WAITERS: Traffic = Traffic {
+    workers_per_client: 1,
+    keys_per_mode: 1,
+    grace: Duration::from_secs(11),
+};
 
 thread_local!(static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) });
 
@@ -83,9 +103,12 @@ fn run_one_store(seed: u64) -> anyhow::Result<Report> {
         let of_server = Rc::clone(&shared);
         sim.host(server_name(server), move || run_server(Rc::clone(&of_server), server));
     }
+    let traffic = if seed % 8 < 4 { BUSY_CLIENTS } else { IDLE_WAITERS };
     for number in 0..clients {
         let of_client = Rc::clone(&shared);
-        sim.host(host_name(number), move || run_client(Rc::clone(&of_client), number));
+        sim.host(host_name(number), move || {
+            run_client(Rc::clone(&of_client), number, traffic)
+        });
     }
     let faults = random_faults(
         &shared.random,
@@ -233,7 +256,7 @@ impl SharedState {
 }
 
 /// The process of one client.
-async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
+async fn run_client(shared: Rc<SharedState>, number: u32, traffic: Traffic) -> turmoil::Result {
     let clock = shared.clocks.get(usize::try_from(number)?).context("a clock")?;
     let client = loop {
         let client = Client::builder()
@@ -254,10 +277,10 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
     };
     let workload = Arc::new(Workload {
         key_prefix: "sim/".to_owned(),
-        keys_per_mode: 2,
+        keys_per_mode: traffic.keys_per_mode,
         ttl: TTL,
         max_wait_or_hold: Duration::from_millis(300),
-        grace: Duration::from_secs(5),
+        grace: traffic.grace,
         disconnects_are_recorded: true,
     });
     let client = LoadClient::new(number, client, Arc::clone(&shared.recorder));
@@ -265,7 +288,7 @@ async fn run_client(shared: Rc<SharedState>, number: u32) -> turmoil::Result {
     let key = format!("sim/held/{number}").into();
     let holding = tokio::spawn(async move { holder.hold_lock(&key).await });
     let mut workers = Vec::new();
-    for _ in 0..WORKERS_PER_CLIENT {
+    for _ in 0..traffic.workers_per_client {
         let (shared, seed) = (Rc::clone(&shared), shared.random.next_u64());
         let (recorder, workload) = (Arc::clone(&shared.recorder), Arc::clone(&workload));
         let worker = Worker::new(Arc::clone(&client), recorder, workload, seed);
