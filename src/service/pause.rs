@@ -50,7 +50,8 @@ impl Service {
         let Some(pause) = *context.pause.lock() else { return };
         tracing::warn!(
             duration = ?pause.bound,
-            "the store was not stopped cleanly and may have forgotten locks, so nothing is granted until their leases have ended"
+            "grants are paused because the store was not shut down cleanly and may have lost locks; they resume when \
+             those leases have expired"
         );
         self.end_doubt_after_pause().await;
     }
@@ -64,8 +65,8 @@ impl Service {
                     if !duration.is_zero() {
                         tracing::warn!(
                             ?duration,
-                            "nothing is granted until the leases of all forgotten locks have ended. If you have stopped \
-                             their holders, `ticketlock end-pause` ends this pause"
+                            "grants are paused until the locks that the database lost have expired, so that no key gets two \
+                             holders; to resume sooner, stop their holders and run `ticketlock end-pause`"
                         );
                     }
                     self.end_doubt_after_pause().await;
@@ -84,6 +85,8 @@ impl Service {
     /// Tells the store when the pause is over, and nothing is in doubt any more.
     async fn end_doubt_after_pause(&self) {
         let context = &self.shards.context;
+        let started = context.clock.now();
+        let was_paused = self.paused_for().is_some();
         // An operator can end the pause at any time, and disconnect before that call has reached the shards.
         while self.paused_for().is_some() || self.resume_grants().await.is_err() {
             if context.is_closed() {
@@ -91,7 +94,9 @@ impl Service {
             }
             context.clock.sleep(CHECK_INTERVAL).await;
         }
-        tracing::info!("the pause is over, so locks are granted again");
+        if was_paused {
+            tracing::info!(duration = ?context.clock.now().since(started), "grants resumed");
+        }
 
         for shard in self.shards.iter() {
             while shard.read_and_wait(Priority::High, |rules, _| rules.has_doubts()).await != Ok(false) {

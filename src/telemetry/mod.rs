@@ -9,6 +9,7 @@ mod labels;
 pub mod logging;
 pub mod names;
 mod observer;
+mod outage_log;
 mod prefix_tree;
 mod prefixes;
 mod recorder;
@@ -35,6 +36,7 @@ use histograms::{gauge_value, gauge_value_of_bytes, gauge_value_of_size};
 pub use labels::{Renewal, Rpc, SessionCall};
 use labels::{UNLOCK_LABELS, code_label, mode_label, refused_label};
 use observer::{Handoffs, LogLimit};
+use outage_log::{Logging, RefusalSummary, ShardOutage};
 use prefixes::PrefixMetrics;
 use recorder::Recorder;
 use statistics::Statistics;
@@ -108,6 +110,8 @@ pub struct Telemetry {
     refusals_log: LogLimit,
     /// The same for missing tokens and permissions, so that the refusals of an overload do not hide them.
     denials_log: LogLimit,
+    refusal_summary: RefusalSummary,
+    shard_outage: ShardOutage,
 }
 
 impl Telemetry {
@@ -156,6 +160,8 @@ impl Telemetry {
             forgetting_log: LogLimit::default(),
             refusals_log: LogLimit::default(),
             denials_log: LogLimit::default(),
+            refusal_summary: RefusalSummary::default(),
+            shard_outage: ShardOutage::default(),
             recorder,
         })
     }
@@ -193,21 +199,31 @@ impl Telemetry {
         }
     }
 
-    /// Logs a rejected request, unless there are too many of them.
+    /// Logs a rejected request, unless it is part of a summary or there are too many of them.
     pub(crate) fn log_refused_call(&self, call: &RefusedCall<'_>, reason: &str, message: &str) {
+        let now = self.clock.now();
         let denials = [ErrorReason::Unauthenticated, ErrorReason::PermissionDenied];
         let limit = if denials.iter().any(|denial| denial.name() == reason) {
             &self.denials_log
         } else {
             &self.refusals_log
         };
-        if limit.admits(self.clock.now()) {
-            let shorten = |text: &str| text.chars().take(LOGGED_CHARACTERS_MAX).collect::<String>();
-            let RefusedCall { client, identity, .. } = *call;
-            let problem = shorten(message);
-            let call = call.name.map(shorten);
-            tracing::info!(client, identity, call, reason, problem, "request refused");
-        }
+        let count = match self.refusal_summary.add(reason, message, now) {
+            Logging::AsFirst => Some(1),
+            Logging::Individually if limit.admits(now) => None,
+            Logging::Individually | Logging::InSummary => return,
+        };
+
+        let shorten = |text: &str| text.chars().take(LOGGED_CHARACTERS_MAX).collect::<String>();
+        let RefusedCall { client, identity, .. } = *call;
+        let problem = shorten(message);
+        let call = call.name.map(shorten);
+        tracing::info!(client, identity, call, reason, count, problem, "request refused");
+    }
+
+    /// Logs the rejections that are still waiting for their summary. Call this before the server exits.
+    pub(crate) fn flush_log(&self) {
+        self.refusal_summary.flush(self.clock.now(), true);
     }
 
     /// Counts the error of a call, and converts it into a gRPC status.
@@ -290,6 +306,7 @@ impl Telemetry {
     /// Refills the budgets of the statistics, and takes a sample for the graphs if one is due. Call this twice a
     /// second.
     pub(crate) fn tick(&self) {
+        self.refusal_summary.flush(self.clock.now(), false);
         self.statistics.refill();
         if self.is_enabled {
             self.activity.lock().sample(self.clock.now(), || self.counts());

@@ -92,7 +92,7 @@ impl Observer for Telemetry {
         if self.forgetting_log.admits(self.clock.now()) {
             warn!(
                 key,
-                "--job-keys-max is reached: the successes of this key are forgotten, so its jobs can run again"
+                "--job-keys-max reached; evicted this key's record of successful jobs, so they can run again"
             );
         }
     }
@@ -121,21 +121,27 @@ impl Observer for Telemetry {
             StoreError::Corrupt(_) => "corrupt",
         };
         self.recorder.counter(&names::STORE_FAILURES, &[kind]).increment(1);
-        warn!(shard, kind, error = %failure, "the store failed; the shard is recovered");
+        if self.shard_outage.add_failure(shard, failure, self.clock.now()) {
+            warn!(shard, kind, error = %failure, "store operation failed; the affected shards are unavailable");
+        }
     }
 
     fn became_active(&self) {
         self.recorder.counter(&names::TAKEOVERS, &[]).increment(1);
+        self.shard_outage.clear();
     }
 
     fn panicked(&self, shard: u32, message: &str) {
         self.panics.increment(1);
-        error!(shard, message, "a bug has broken an invariant; the shard is recovered");
+        error!(shard, message, "internal error; reloading the shard from the store. Please report this bug");
     }
 
     fn opened(&self, shard: u32, epoch: u64, took: Duration) {
         self.recovery.record(took);
         debug!(shard, epoch, took_ms = millis(took), "shard opened");
+        if let Some(duration) = self.shard_outage.add_recovery(shard, self.clock.now()) {
+            info!(?duration, "store recovered; all shards are available again");
+        }
     }
 }
 
@@ -161,7 +167,7 @@ impl LogLimit {
                 let left_out = before - Self::LINES_PER_SECOND;
                 warn!(
                     left_out,
-                    "too many lost locks, refused requests or forgotten jobs to log each of them"
+                    "log rate limit reached; omitted lines about lost locks, rejected requests or jobs"
                 );
             }
         }
@@ -206,7 +212,7 @@ impl Telemetry {
                 key = &*run.spec.key,
                 once = run.job.once.as_deref(),
                 succeeded = rfc3339(run.unix_seconds),
-                "--ids-per-key-max or --job-ids-max is reached: this success is forgotten, so its id can run again"
+                "--ids-per-key-max or --job-ids-max reached; evicted the record of this successful job, so it can run again"
             );
         }
     }

@@ -104,7 +104,7 @@ pub trait JournalDriver: Send + Sync + 'static {
     /// Tells operators what [`DriverError::Full`] means for this store.
     #[doc(hidden)]
     fn full_reason(&self) -> &'static str {
-        "the database is out of disk space"
+        "the store is out of disk space"
     }
 
     /// Returns the results of the driver's background tasks, such as trimming.

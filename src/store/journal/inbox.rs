@@ -15,6 +15,9 @@ use crate::store::types::{AcquiredShard, CommitCallback, ExplainedTicket, Histor
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Notify, Ordering, oneshot, watch};
 use crate::system::clock::Clock;
 
+/// Bound: different errors that are logged for one outage.
+const LOGGED_CAUSES_MAX: usize = 16;
+
 pub(super) enum WriterRequest {
     Commit {
         shard: u32,
@@ -65,6 +68,8 @@ pub(super) struct Inbox {
     pub(super) role: watch::Sender<Role>,
     /// The error of the latest attempt of a standby server to use the journal.
     pub(super) problem: Mutex<Option<String>>,
+    /// Set while those attempts fail.
+    outage: Mutex<Option<Outage>>,
     /// Set from a write that failed for lack of space and left this server a standby, until any server writes again.
     pub(super) full_reason: Mutex<Option<&'static str>>,
     pub(super) write_times: Mutex<WriteTimes>,
@@ -99,6 +104,12 @@ pub(super) struct Inbox {
     pub(super) pause_end: Mutex<Option<Time>>,
 }
 
+struct Outage {
+    since: Time,
+    /// The causes that are in the log already. A restarting database alternates between several.
+    logged: Vec<String>,
+}
+
 #[derive(Default)]
 struct InboxState {
     requests: Vec<WriterRequest>,
@@ -117,6 +128,7 @@ impl Inbox {
                 active_address: "".into(),
             }),
             problem: Mutex::default(),
+            outage: Mutex::default(),
             full_reason: Mutex::default(),
             write_times: Mutex::default(),
             is_take_over: Mutex::default(),
@@ -217,16 +229,25 @@ impl Inbox {
         has_changed
     }
 
-    /// Records the result of a standby server's attempt to use the journal, and logs it if it has changed.
-    pub(super) fn set_problem(&self, error: Option<&DriverError>) {
+    /// Records the result of a standby's attempt to use the journal. Logs each new cause of an outage, and its end.
+    pub(super) fn set_problem(&self, error: Option<&DriverError>, now: Time) {
         let problem = error.map(ToString::to_string);
-        let earlier = std::mem::replace(&mut *self.problem.lock(), problem.clone());
-        if earlier == problem {
+        self.problem.lock().clone_from(&problem);
+
+        let mut outage = self.outage.lock();
+        let Some(error) = problem else {
+            if let Some(ended) = outage.take() {
+                tracing::info!(duration = ?now.since(ended.since), "store is available again");
+            }
             return;
-        }
-        match error {
-            Some(error) => tracing::warn!(%error, "a standby server cannot read the journal"),
-            None => tracing::info!("the store responds again"),
+        };
+        let outage = outage.get_or_insert_with(|| Outage {
+            since: now,
+            logged: Vec::new(),
+        });
+        if !outage.logged.contains(&error) && outage.logged.len() < LOGGED_CAUSES_MAX {
+            tracing::warn!(%error, "store is unavailable; this server cannot become active until it recovers");
+            outage.logged.push(error);
         }
     }
 
@@ -246,8 +267,7 @@ impl Inbox {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Returns the earlier value.
-    pub(super) fn set_full(&self, is_full: bool) -> bool {
-        self.is_full.swap(is_full, Ordering::Relaxed)
+    pub(super) fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
     }
 }

@@ -151,12 +151,12 @@ impl JournalStore {
         let writer = if options.has_thread {
             let thread = thread::Builder::new().name("journal".to_owned());
             let thread = thread.spawn(move || block_on(run));
-            Some(thread.map_err(|error| DriverError::Failed(format!("cannot start a thread: {error}")))?)
+            Some(thread.map_err(|error| DriverError::Failed(format!("failed to start the journal thread: {error}")))?)
         } else {
             Handle::current().spawn(run);
             None
         };
-        let ended = || DriverError::Failed("the writer of the journal has panicked".to_owned());
+        let ended = || DriverError::Failed("the journal writer panicked".to_owned());
         let identity = started.await.unwrap_or_else(|_| Err(ended()))?;
 
         let is_shared = driver.is_shared();
@@ -220,7 +220,7 @@ impl JournalStore {
         if recorded != shards {
             let recorded = recorded.get();
             return Err(DriverError::Failed(format!(
-                "the journal was created with {recorded} shards: the number cannot be changed, so start with --shards {recorded}"
+                "the store was created with {recorded} shards, and that number cannot be changed; start with --shards {recorded}"
             )));
         }
 
@@ -305,7 +305,7 @@ impl JournalContent {
 
 /// The error if the writer has ended before it replied.
 fn writer_ended() -> StoreError {
-    StoreError::Unknown("the store has failed or was closed".to_owned())
+    StoreError::Unknown("the store failed or was closed".to_owned())
 }
 
 impl Store for JournalStore {

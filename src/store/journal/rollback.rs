@@ -106,7 +106,7 @@ impl Rollbacks {
                 self.pause_entry = None;
             }
             Some(_) => {
-                tracing::warn!("another server has taken over");
+                tracing::warn!("another server took over; no committed changes were lost");
                 self.confirmed = None;
             }
             // The next check tries again.
@@ -135,7 +135,8 @@ impl Rollbacks {
             }
             None if before.id.number < self.reached => {
                 report_loss(&self.inbox, self.reached);
-                tracing::warn!("this server was a standby, so it cannot name the forgotten holders");
+                tracing::warn!("cannot list the holders of lost locks, because this server was a standby; locks with leases longer \
+                     than the grant pause can get a second holder");
                 Some(now.after(STANDBY_PAUSE))
             }
             _ => None,
@@ -342,7 +343,7 @@ fn log_forgotten(mut forgotten: Vec<(&HoldId, &Promise)>) {
         tracing::warn!(
             holders = forgotten.len() - LOGGED_HOLDERS_MAX,
             duration = ?longest.work_time,
-            "further forgotten holders are not named, so do not end the pause within this duration"
+            "additional forgotten holders are not listed; do not end the grant pause before this duration has passed"
         );
     }
 }
@@ -358,7 +359,7 @@ fn report_loss(inbox: &Inbox, last_lost_entry: u64) {
     inbox.rollbacks.fetch_add(1, Ordering::Relaxed);
     tracing::error!(
         last_lost_entry,
-        "the database has lost entries that it had confirmed, so the latest locks, runs of jobs and actions of \
-         operators may be forgotten. Check them, and use synchronous replication"
+        "the database has lost entries that it had committed, for example in a failover to a stale replica; recent locks, \
+         job records and operator actions may be missing. Check them, and use synchronous replication"
     );
 }

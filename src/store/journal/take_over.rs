@@ -40,6 +40,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         loop {
             let newest = self.stand_by().await?;
             let started = self.clock.now();
+            let cause = self.take_over_cause(&newest);
             match self.take_over(&newest).await {
                 Ok(()) => {
                     let took = self.clock.now().since(started);
@@ -50,7 +51,9 @@ impl<D: JournalDriver> JournalWriter<D> {
                         locks => tracing::info!(locks, "existing store"),
                     }
                     let partition = self.partition.as_ref().map(|partition| partition.name());
-                    tracing::info!(?took, previous = newest.address, partition, "this server is active now");
+                    let since = self.last_progress.take().map_or(started, |(_, since)| since);
+                    let outage = self.clock.now().since(since);
+                    tracing::info!(cause, ?outage, ?took, previous = newest.address, partition, "became the active server");
 
                     self.active_since = self.clock.now();
                     self.inbox.set_full_reason(None);
@@ -66,10 +69,27 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.clock.sleep(LOAD_PAUSE).await;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "cannot load the journal, so another server may take over");
+                    tracing::error!(%error, "failed to take over and load the store; retrying in 5s unless another server takes over");
                     self.clock.sleep(LOAD_PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// Tells operators why this server takes over after the entry `newest`.
+    fn take_over_cause(&self, newest: &EntryHeader) -> &'static str {
+        if self.rollbacks.is_take_over_urgent(newest.id) {
+            "the database lost committed changes"
+        } else if self.resumable.is_some() {
+            "the database recovered, and no other server took over"
+        } else if newest.address.is_empty() {
+            "no server has used this store yet"
+        } else if newest.is_shutdown {
+            "the previous server shut down"
+        } else if newest.address == self.address {
+            "restart after an unclean shutdown or a store failure"
+        } else {
+            "failover: the previous server stopped committing, so it crashed, hung or lost the database"
         }
     }
 
@@ -96,6 +116,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let mut unchanged: Option<(EntryId, Time)> = None;
         let timeout = self.driver.newest_timeout();
         let mut access = AccessComparison::default();
+        let mut logged_writer = None;
         loop {
             let mut newest = Err(DriverError::Unknown(format!("no response within {timeout:?}")));
             let check = async { newest = self.driver.newest_with_access().await };
@@ -108,7 +129,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
 
             let now = self.clock.now();
-            self.inbox.set_problem(newest.as_ref().err());
+            self.inbox.set_problem(newest.as_ref().err(), now);
             match newest {
                 Ok((newest, active_digest)) => {
                     // Only a new entry shows that its writer still runs. An old one can be from this server before its
@@ -118,9 +139,17 @@ impl<D: JournalDriver> JournalWriter<D> {
                         access.update(own_digest, active_digest, &newest.address);
                         self.inbox.set_full_reason(None);
                         self.driver.maintenance().clear();
+                        let is_other = newest.id.writer != self.newest.id.writer || !has_been_active;
+                        if is_other && !newest.is_shutdown && logged_writer.replace(newest.id.writer) != Some(newest.id.writer) {
+                            tracing::info!(active = %without_secrets(&newest.address), "running as a standby");
+                        }
                     }
                     // If the newest entry is its own, this server has only lost its database, and no server is active.
                     self.resumable = self.resumable.filter(|own| own.writer == newest.id.writer);
+                    let is_progress = self.last_progress.is_none_or(|(id, _)| id.number < newest.id.number);
+                    if is_progress && self.resumable.is_none() {
+                        self.last_progress = Some((newest.id, now));
+                    }
                     let is_full = self.inbox.full_reason.lock().is_some();
                     let active_address = if self.resumable.is_some() || is_full {
                         "".into()
@@ -221,7 +250,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         self.inbox.stored_jobs.lock().clone_from(&self.live.jobs.times);
 
         let has_reserve = self.driver.reserve_space();
-        self.inbox.set_full(!has_reserve);
+        self.set_full(!has_reserve);
         Ok(())
     }
 
@@ -288,7 +317,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Err(error @ DriverError::Unknown(_)) => Some(error),
                 _ => None,
             };
-            self.inbox.set_problem(problem);
+            self.inbox.set_problem(problem, self.clock.now());
             match appended {
                 Ok(()) => {
                     self.record_write_time(started);
@@ -324,8 +353,8 @@ impl AccessComparison {
         if differs {
             tracing::warn!(
                 %active,
-                "the access tokens or rules of this standby differ from those of the active server, so a take-over would change what \
-                 clients may do. Give all servers the same access file"
+                "this standby's access tokens or rules differ from those of the active server, so a failover would change \
+                 clients' permissions; use the same access file on all servers"
             );
         } else {
             tracing::info!(%active, "this standby has the same access tokens and rules as the active server again");

@@ -126,6 +126,10 @@ pub(super) struct JournalWriter<D> {
     pub(super) has_given_up: bool,
     /// The last entry that this server confirmed before it gave up, until it sees an entry of another writer.
     pub(super) resumable: Option<EntryId>,
+    /// The last entry that showed an active server at work, and when this server wrote or first saw it.
+    pub(super) last_progress: Option<(EntryId, Time)>,
+    /// When the store became full, as long as it is.
+    full_since: Option<Time>,
     pub(super) rollbacks: Rollbacks,
     /// The last entry that was confirmed. `newest` may still wait for that (J2).
     confirmed: EntryId,
@@ -172,6 +176,8 @@ impl<D: JournalDriver> JournalWriter<D> {
             active_since: Time::default(),
             has_given_up: false,
             resumable: None,
+            last_progress: None,
+            full_since: None,
             confirmed_at: Time::default(),
             capacity: Capacity::new(),
             commit_delay: CommitDelay::default(),
@@ -195,7 +201,12 @@ impl<D: JournalDriver> JournalWriter<D> {
             self.confirmed_at = self.clock.now();
             match self.serve().await {
                 Stop::Inactive { reason, has_given_up } => {
-                    tracing::warn!(reason, "this server is not active any more");
+                    tracing::warn!(
+                        reason,
+                        active_for = ?self.clock.now().since(self.active_since),
+                        "stepped down to standby; holders keep their locks if a server is active before their leases expire"
+                    );
+                    self.last_progress = Some((self.confirmed, self.confirmed_at));
                     self.has_given_up = has_given_up;
                     self.resumable = has_given_up.then_some(self.confirmed);
                     self.rollbacks.remember(self.confirmed, &self.live);
@@ -208,7 +219,7 @@ impl<D: JournalDriver> JournalWriter<D> {
 
         if let Stop::Failed(reason) = stop {
             self.inbox
-                .fail(format!("the store failed: {reason}; nothing is acknowledged any more"));
+                .fail(format!("the store failed: {reason}; the server cannot commit any more changes and must be restarted"));
         }
 
         // Order: releases the driver first, so that the store can be opened again as soon as it is closed.
@@ -234,8 +245,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 };
                 is_open = self.inbox.take(&mut requests, &self.clock, deadline).await;
                 if self.inbox.is_full() && self.driver.reserve_space() {
-                    tracing::info!("there is free space again: new locks are accepted");
-                    self.inbox.set_full(false);
+                    self.set_full(false);
                 }
             }
 
@@ -423,7 +433,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             active_address: "".into(),
         });
         for reply in replies {
-            reply.fail(StoreError::Unknown("the changes may not be stored".to_owned()));
+            reply.fail(StoreError::Unknown("the commit was not acknowledged".to_owned()));
         }
     }
 
@@ -492,7 +502,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             WriterRequest::Acquire { shard, reply } => {
                 let epoch = self.epochs.get_mut(shard as usize);
                 let (Some(epoch), Some(mut records)) = (epoch, self.live.records(shard)) else {
-                    let error = StoreError::Unavailable(format!("there is no shard {shard}"));
+                    let error = StoreError::Unavailable(format!("shard {shard} does not exist"));
                     return drop(reply.send(Err(error)));
                 };
 
@@ -511,7 +521,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             WriterRequest::EndPause { rollbacks, reply } => {
                 if rollbacks != self.inbox.rollbacks.load(Ordering::Relaxed) {
-                    let error = StoreError::Unavailable("the database has lost further entries".to_owned());
+                    let error = StoreError::Unavailable("the database lost more entries in the meantime".to_owned());
                     return drop(reply.send(Err(error)));
                 }
                 self.rollbacks.end_pause();
@@ -529,6 +539,21 @@ impl<D: JournalDriver> JournalWriter<D> {
                 let backup = self.newest.encode_backup(origin, &self.live.encode_all());
                 drop(reply.send(backup));
             }
+        }
+    }
+
+    /// Starts or stops rejecting new locks for lack of space, and logs the change.
+    pub(super) fn set_full(&mut self, is_full: bool) {
+        self.inbox.set_full(is_full);
+        let now = self.clock.now();
+        if is_full && self.full_since.is_none() {
+            self.full_since = Some(now);
+            tracing::error!(
+                cause = self.driver.full_reason(),
+                "the store is full; new lock requests are rejected until you free up space"
+            );
+        } else if !is_full && let Some(since) = self.full_since.take() {
+            tracing::info!(duration = ?now.since(since), "the store has free space again; accepting new lock requests");
         }
     }
 
@@ -567,7 +592,7 @@ impl<D: JournalDriver> JournalWriter<D> {
         let mut is_repeated = false;
         loop {
             let mut appended = Err(DriverError::Unknown(
-                "the store has not confirmed an entry in time: its storage is too slow, or it is unreachable"
+                "the database did not acknowledge a commit in time: its storage is too slow, or it is unreachable"
                     .to_owned(),
             ));
             let append = async {
@@ -581,10 +606,7 @@ impl<D: JournalDriver> JournalWriter<D> {
 
             let is_full = appended == Err(DriverError::Full) || !self.driver.has_reserve();
             if is_full {
-                let was_full = self.inbox.set_full(true);
-                if !was_full {
-                    tracing::error!("the store is full: no new locks are accepted until there is free space");
-                }
+                self.set_full(true);
             }
 
             match appended {
@@ -607,7 +629,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 // Only a look at the journal tells a take-over from a rollback.
                 Err(DriverError::Taken) if self.driver.is_shared() => {
                     return Err(Stop::Inactive {
-                        reason: "the journal does not end with the last entry of this server".to_owned(),
+                        reason: "another server took over, or the database lost this server's latest commits".to_owned(),
                         has_given_up: false,
                     });
                 }

@@ -1,0 +1,121 @@
+//! Keeps the log readable during an outage, in which every request and every shard would otherwise add a line.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ticketlock_core::types::Time;
+
+use crate::status::{ErrorReason, Reason};
+use crate::store::StoreError;
+use crate::sync::Mutex;
+
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
+/// The rejections that a standby, a shutdown, a store outage or a grant pause explains.
+const SUMMARIZED: [Reason; 5] = [
+    Reason::Released(ErrorReason::NotActive),
+    Reason::Released(ErrorReason::Draining),
+    Reason::Released(ErrorReason::StoreUnavailable),
+    Reason::Released(ErrorReason::StoreFull),
+    Reason::LockInDoubt,
+];
+
+/// Logs the first rejection for each summarized reason at once, and then a count per interval.
+#[derive(Default)]
+pub(super) struct RefusalSummary {
+    intervals: Mutex<BTreeMap<&'static str, Interval>>,
+}
+
+struct Interval {
+    started: Time,
+    /// The rejections since then that are not in the log yet.
+    count: u64,
+    /// The message of the first of them.
+    problem: String,
+}
+
+/// How a rejection gets into the log.
+pub(super) enum Logging {
+    Individually,
+    /// The caller logs it with a count of one, and later ones are summarized.
+    AsFirst,
+    InSummary,
+}
+
+impl RefusalSummary {
+    pub(super) fn add(&self, reason: &str, problem: &str, now: Time) -> Logging {
+        let Some(reason) = SUMMARIZED.iter().map(|it| it.name()).find(|name| *name == reason) else {
+            return Logging::Individually;
+        };
+
+        let mut intervals = self.intervals.lock();
+        let Some(interval) = intervals.get_mut(reason) else {
+            let interval = Interval {
+                started: now,
+                count: 0,
+                problem: String::new(),
+            };
+            intervals.insert(reason, interval);
+            return Logging::AsFirst;
+        };
+        if interval.count == 0 {
+            problem.clone_into(&mut interval.problem);
+        }
+        interval.count += 1;
+        Logging::InSummary
+    }
+
+    /// Logs the intervals that are complete, or all of them if the server is about to exit.
+    pub(super) fn flush(&self, now: Time, is_exiting: bool) {
+        self.intervals.lock().retain(|reason, interval| {
+            let duration = now.since(interval.started);
+            if duration < SUMMARY_INTERVAL && !is_exiting {
+                return true;
+            }
+
+            let count = std::mem::take(&mut interval.count);
+            if count > 0 {
+                let problem = interval.problem.as_str();
+                tracing::info!(target: "ticketlock::telemetry", reason, count, ?duration, problem, "request refused");
+            }
+            interval.started = now;
+            count > 0
+        });
+    }
+}
+
+/// Logs once when shards become unavailable because of the store, and once when all of them are available again.
+#[derive(Default)]
+pub(super) struct ShardOutage {
+    current: Mutex<Option<FailedShards>>,
+}
+
+struct FailedShards {
+    since: Time,
+    shards: BTreeSet<u32>,
+}
+
+impl ShardOutage {
+    /// Returns true if this failure has to be logged: it starts an outage, or no retry can fix it.
+    pub(super) fn add_failure(&self, shard: u32, failure: &StoreError, now: Time) -> bool {
+        let mut current = self.current.lock();
+        let is_first = current.is_none();
+        let failed = current.get_or_insert_with(|| FailedShards {
+            since: now,
+            shards: BTreeSet::new(),
+        });
+        failed.shards.insert(shard);
+        is_first || matches!(failure, StoreError::Corrupt(_))
+    }
+
+    /// Returns the duration of the outage if this shard was the last unavailable one.
+    pub(super) fn add_recovery(&self, shard: u32, now: Time) -> Option<Duration> {
+        let mut current = self.current.lock();
+        let ended = current.take_if(|failed| failed.shards.remove(&shard) && failed.shards.is_empty());
+        ended.map(|failed| now.since(failed.since))
+    }
+
+    /// Forgets the outage, because the journal has logged its end together with the failover.
+    pub(super) fn clear(&self) {
+        *self.current.lock() = None;
+    }
+}
