@@ -133,7 +133,10 @@ impl Embedded {
         let runtime = match built {
             Ok(runtime) => runtime,
             Err(error) => {
-                tracing::warn!(%error, "the embedded server cannot start its threads, and uses those of the application");
+                tracing::warn!(
+                    %error,
+                    "failed to start the embedded server's threads; using the application's runtime instead"
+                );
                 return starting.await;
             }
         };
@@ -172,10 +175,10 @@ impl Embedded {
             let shutdown = async move { drop(stop_requested.wait_for(|stop| *stop).await) };
             tokio::select! {
                 biased;
-                error = failed => tracing::error!(error, "the embedded server has stopped because its store has failed"),
+                error = failed => tracing::error!(error, "the embedded server stopped because its store failed"),
                 result = server.run(PipeListener(connections), None, shutdown) => {
                     if let Err(error) = result {
-                        tracing::error!(%error, "the embedded server has stopped because of an error");
+                        tracing::error!(%error, "the embedded server stopped because of an error");
                     }
                 }
             }

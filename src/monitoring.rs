@@ -100,7 +100,7 @@ impl HttpServer {
         let run = move || {
             let result: io::Result<()> = runtime.block_on(serve);
             if let Err(error) = result {
-                tracing::error!(%error, "the HTTP server for metrics and health checks has failed");
+                tracing::error!(%error, "the HTTP server failed; metrics and health checks are unavailable");
             }
         };
         std::thread::Builder::new().name("http".to_owned()).spawn(run)?;
@@ -118,7 +118,7 @@ async fn accept(listener: TcpListener, router: Router, clock: Clock) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "an HTTP connection could not be accepted");
+                tracing::warn!(%error, "failed to accept an HTTP connection");
                 clock.sleep(ACCEPT_PAUSE).await;
                 continue;
             }

@@ -218,7 +218,8 @@ impl<S> ObservedService<S> {
 fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rpc) -> Result<Caller, Failure> {
     // Pages of other servers must not use a server that only the machine of the browser can reach.
     if is_from_other_site(request) && !is_grpc(request.headers()) {
-        let text = "requests of other web sites are not allowed; a proxy has to pass on the public name in Host or X-Forwarded-Host";
+        let text = "cross-origin requests are not allowed; if you use a reverse proxy, forward the public hostname in \
+                    Host or X-Forwarded-Host";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     let Some(access) = access else {
@@ -230,7 +231,8 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     let path = request.uri().path();
     if rpc == Rpc::Other && REFLECTION_CALLS.contains(&path) {
         if caller.identity().is_none() {
-            let text = "reflection needs an access token on this server; send the header `authorization: Bearer TOKEN`";
+            let text = "gRPC reflection requires an access token on this server; send the `authorization: Bearer \
+                        TOKEN` header";
             return Err(Failure::new(ErrorReason::PermissionDenied, text));
         }
         return Ok(caller);
@@ -238,7 +240,7 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
 
     let is_for_operators = || OPERATOR_CALLS.iter().any(|service| path.starts_with(service));
     if rpc == Rpc::Other && !is_for_operators() && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
-        let text = "this call is not allowed if the server has an access file";
+        let text = "this RPC is not allowed on a server with an access file";
         return Err(Failure::new(ErrorReason::PermissionDenied, text));
     }
     Ok(caller)
@@ -285,9 +287,11 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
     };
     let message = match (reason, status.message()) {
         (ErrorReason::Unimplemented, "") if rpc.is_for_operators() => {
-            "operators can only use the unix socket of the active server: run this command on its machine, as its user. Elsewhere, force-unlock, revoke and cancel need a token with a permission for that"
+            "this operation requires the active server's admin socket; run the command on that host as the server's \
+             user. From other hosts, force-unlock, revoke and cancel require an access token with the corresponding \
+             permission"
         }
-        (ErrorReason::Unimplemented, "") => "this server does not support this call",
+        (ErrorReason::Unimplemented, "") => "this server does not support this RPC",
         (_, message) => message,
     };
     Some(Failure::new(reason, message))

@@ -69,7 +69,7 @@ pub enum ServeError {
     #[error("HTTP API: {0}")]
     HttpApi(#[from] prost_reflect::DescriptorError),
     /// The gRPC server has failed.
-    #[error("cannot serve: {0}")]
+    #[error("the gRPC server failed: {0}")]
     Transport(#[from] tonic::transport::Error),
     /// The file with tokens and rules cannot be used.
     #[error("access file {0}")]
@@ -81,7 +81,7 @@ pub enum ServeError {
     #[error("cannot open the audit log {path}: {error}")]
     AuditLog { path: String, error: io::Error },
     /// The HTTP server for metrics and health checks could not be started.
-    #[error("cannot serve over HTTP: {0}")]
+    #[error("cannot start the HTTP server: {0}")]
     Http(io::Error),
 }
 
@@ -314,7 +314,10 @@ impl Server {
         tracing::info!(%address, store = store.name(), partition, durability = store.durability(), "serving");
         let has_client_certificates = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         if !address.ip().is_loopback() && !has_client_certificates && self.access.is_none() {
-            tracing::warn!(%address, "everybody who can reach this address can acquire and release locks, because there is no authentication");
+            tracing::warn!(
+                %address,
+                "authentication is disabled: anyone who can reach this address can acquire and release locks"
+            );
         }
     }
 
@@ -339,7 +342,11 @@ impl Server {
         match path.and_then(|path| AdminSocket::bind_unused(&path)) {
             Ok(socket) => Some(socket),
             Err(error) => {
-                tracing::warn!(%error, path = name, "operators cannot use this server, because its socket cannot be created");
+                tracing::warn!(
+                    %error,
+                    path = name,
+                    "failed to create the admin socket; operator commands that need it are unavailable"
+                );
                 None
             }
         }
@@ -527,7 +534,7 @@ impl Server {
         tokio::select! {
             biased;
             () = connections.until_all_closed() => {}
-            () = clock.sleep_until(end) => tracing::warn!("not all connections closed in time"),
+            () = clock.sleep_until(end) => tracing::warn!("timed out waiting for connections to close during shutdown"),
         }
     }
 }

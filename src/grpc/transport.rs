@@ -79,7 +79,7 @@ impl Transport {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     this.service.clock().sleep(ACCEPT_PAUSE).await;
                 }
             }

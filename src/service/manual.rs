@@ -13,6 +13,7 @@ use crate::status::ApiError;
 use crate::system::clock::{ManualEnd, UNTIL_METADATA};
 
 /// Follows the operator's name in the owner of a manual hold.
+// Released programs parse this text, and stores contain it. Do not change it.
 const OWNER_SUFFIX: &str = " (by hand)";
 const REASON_METADATA: &str = "reason";
 /// These name an operator who has changed the hold of another.

@@ -169,7 +169,8 @@ impl Service {
         tracing::warn!(
             keys = views.len(),
             first = &*first.key,
-            "this partition has locks on keys that belong to another one, which can grant them again; they are not renewed"
+            "this partition has locks on keys that belong to another partition, which can grant them again; these \
+             locks will not be renewed"
         );
 
         let by: Arc<str> = "server".into();
@@ -232,7 +233,7 @@ impl Service {
             tracing::info!(
                 prefix,
                 partition = target,
-                "the prefix belongs to another partition now"
+                "prefix moved to another partition"
             );
         }
         Ok(())
@@ -258,7 +259,7 @@ fn warn_if_idle(own: &str, earlier: Option<&Assignment>, assignment: &Assignment
     if is_idle(assignment) && !earlier.is_some_and(is_idle) {
         tracing::warn!(
             partition = own,
-            "this partition owns no keys, so its servers grant no locks; give it a prefix with `ticketlock move`"
+            "this partition owns no keys, so its servers grant no locks; assign it a prefix with `ticketlock move`"
         );
     }
 }
@@ -274,7 +275,7 @@ fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
                 prefix,
                 from = owner.partition,
                 to = target,
-                "the prefix is being moved, and takes no new locks"
+                "prefix is being moved between partitions; new lock requests are rejected until the move completes"
             );
         }
     }
@@ -289,7 +290,7 @@ fn log_moves(own: &str, earlier: Option<&Assignment>, assignment: &Assignment) {
             tracing::info!(
                 prefix,
                 was_cancelled = before.partition == own,
-                "the prefix takes new locks in this partition"
+                "this partition now accepts lock requests for the prefix"
             );
         }
     }

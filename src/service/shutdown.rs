@@ -82,6 +82,6 @@ async fn close_shards(shards: &Shards, end: Time) {
     let context = &shards.context;
     let is_closed = context.clock.run_until(end, context.store.close()).await;
     if !is_closed {
-        tracing::warn!("the store was not closed in time");
+        tracing::warn!("timed out closing the store during shutdown");
     }
 }

@@ -39,21 +39,26 @@ pub(crate) enum ApiError {
     /// The result of a commit can be unknown, so the request may have been carried out.
     #[error("the store is unavailable")]
     StoreUnavailable,
-    #[error("the store of the server is full, so it accepts no new locks; existing locks can be renewed and released")]
+    #[error(
+        "the server's store is full, so new lock requests are rejected; existing locks can still be renewed and \
+         released"
+    )]
     StoreFull,
     /// So many changes wait for the store that further ones would delay renewals.
     #[error("{}", ErrorReason::ShardBusy.description())]
     StoreOverloaded,
-    #[error("the key is being moved to another partition, and takes no new locks until its holders have finished")]
+    #[error(
+        "the key is being moved to another partition; new lock requests are rejected until its holders have finished"
+    )]
     PrefixMoving,
     #[error(
-        "after a crash, the server cannot tell if this lock was released; try again when its holder has renewed it, or \
-         its lease has ended"
+        "after possible data loss, the server cannot tell whether this lock was released; retry once its holder renews \
+         it or its lease expires"
     )]
     LockInDoubt,
-    #[error("internal error: the server has a bug, see its log")]
+    #[error("internal server error; this is a bug, see the server log for details")]
     Bug,
-    #[error("the stored records of the shard cannot be read")]
+    #[error("cannot read the shard's data from the store")]
     Corrupt,
     #[error("{} The limit is {limit}.", .reason.description())]
     LimitReached { reason: ErrorReason, limit: u64 },
@@ -118,9 +123,9 @@ impl ApiError {
         let endpoints = addresses.join(",");
         let message = match endpoints.as_str() {
             "" => format!(
-                "{key:?} belongs to the partition {partition}, but no server has partition={partition} in --store"
+                "{key:?} belongs to partition {partition}, but no server has partition={partition} in --store"
             ),
-            _ => format!("{key:?} belongs to the partition {partition}; use its servers: {endpoints}"),
+            _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
         };
         Self::new(Reason::WrongPartition, message)
             .with("partition", partition)
@@ -131,7 +136,7 @@ impl ApiError {
     /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it,
     /// and so learn which of them are still allowed.
     pub(crate) fn rules_changed(denied: &Failure) -> Self {
-        let message = format!("the rules have changed, so the session ends: {}", denied.message);
+        let message = format!("the session was closed because the access rules changed: {}", denied.message);
         Self::new(Reason::RulesChanged, message)
     }
 
@@ -233,12 +238,12 @@ fn describe_standby(active_address: &str, full_reason: Option<&str>) -> String {
 fn describe_pool_refusal(refusal: PoolRefusal) -> String {
     match refusal {
         PoolRefusal::InUse => String::from(
-            "the pool is in use, so it can neither be removed nor change between names and a capacity. Try again when \
-             nobody holds or waits for its permits",
+            "the pool is in use, so it cannot be removed or switched between named members and a capacity; retry when \
+             it has no holders or waiters",
         ),
         _ => format!(
-            "the names of the members, and the reasons of those that are out, would exceed {POOL_TEXT_BYTES_MAX} \
-             bytes; use shorter ones"
+            "the pool's member names and out-of-service reasons would exceed {POOL_TEXT_BYTES_MAX} bytes in total; \
+             shorten them"
         ),
     }
 }

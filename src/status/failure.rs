@@ -49,41 +49,44 @@ impl From<Refusal> for Failure {
             .with("fencing_token", token),
             Refusal::CapacityMismatch { capacity: 0 } => Self::new(
                 ErrorReason::InvalidPermits,
-                "unknown pool: compare the key with `ticketlock pool ls`, or define the pool with \
-                 `ticketlock pool set`. Permits of a key that has no pool need a capacity of at least 1",
+                "unknown pool: check the key with `ticketlock pool ls`, or define the pool with `ticketlock pool set`. \
+                 For a semaphore without a pool, set a capacity of at least 1",
             )
             .with("field", "capacity"),
             Refusal::CapacityMismatch { capacity } => Self::new(
                 ErrorReason::CapacityMismatch,
-                format!("capacity: the key has the capacity {capacity}, but this request asks for more permits, or states another capacity. \
-                     `ticketlock pool set` changes it while the key is in use; the requests can then leave the capacity out"),
+                format!(
+                    "capacity: the key has capacity {capacity}, but this request specifies a different capacity or \
+                     asks for more permits. To resize a key that is in use, run `ticketlock pool set`; requests can \
+                     then omit the capacity"
+                ),
             )
             .with("capacity", capacity),
             Refusal::ModeMismatch => Self::new(
                 ErrorReason::ModeMismatch,
-                "mode: the owner already holds the key with another mode or number of permits",
+                "mode: the owner already holds the key with a different mode or number of permits",
             ),
             Refusal::RequestIdReused => Self::new(
                 ErrorReason::RequestIdReused,
-                "request_id: was already used for a request with another mode, permits, capacity or same_owner",
+                "request_id: already used for a request with a different mode, permits, capacity or same_owner",
             ),
             Refusal::RequestIdRequired => Self::new(
                 ErrorReason::RequestIdRequired,
-                "request_id: missing; this owner has acquired the lock several times, so specify which of its requests to unlock",
+                "request_id: missing; this owner has multiple claims on the lock, so specify which request to unlock",
             ),
             Refusal::QueueFull { limit } => Self::new(
                 ErrorReason::QueueFull,
-                format!("the limit of {limit} waiting requests per key is reached"),
+                format!("the queue is full: the limit is {limit} waiters per key (--waiters-per-key-max)"),
             )
             .with("limit", limit),
             Refusal::TooManyClaims { limit } => Self::new(
                 ErrorReason::TooManyClaims,
-                format!("the limit of {limit} claims per lock is reached"),
+                format!("too many reentrant claims: the limit is {limit} per lock (--claims-per-hold-max)"),
             )
             .with("limit", limit),
             Refusal::Superseded => Self::new(
                 ErrorReason::Superseded,
-                "a newer stream of the same request has replaced this one",
+                "this stream was superseded by a newer stream for the same request",
             ),
         }
     }

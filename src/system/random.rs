@@ -45,7 +45,7 @@ impl IdSource {
         match &mut *self.generator.lock() {
             RandomGenerator::System => match getrandom::u64() {
                 Ok(bits) => bits,
-                Err(error) => panic!("the operating system provides no random numbers: {error}"),
+                Err(error) => panic!("failed to get random numbers from the operating system: {error}"),
             },
             RandomGenerator::Seeded(state) => {
                 *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

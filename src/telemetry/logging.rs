@@ -37,17 +37,17 @@ pub enum LogFormat {
 /// The reason why the log could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    #[error("log filter {0:?}: {1}; expected for example `info` or `info,ticketlock=debug`")]
+    #[error("invalid log filter {0:?}: {1}; expected a filter such as `info` or `info,ticketlock=debug`")]
     Filter(String, ParseError),
     /// A word without `=` must be a level. Otherwise, the filter would select a module that does not exist, and hide
     /// everything else.
     #[error("unknown log level {0:?}; expected off, error, warn, info, debug or trace")]
     Level(String),
     /// The thread that writes the lines could not be started.
-    #[error("the log could not be set up: {0}")]
+    #[error("failed to initialize logging: {0}")]
     Thread(#[from] io::Error),
     /// This process already has a log.
-    #[error("the log is already set up")]
+    #[error("logging is already initialized")]
     Twice,
 }
 
@@ -69,7 +69,7 @@ impl Write for LineQueue {
 }
 
 /// The log of this process. Dropping it writes the last lines.
-#[must_use = "dropping it ends the log"]
+#[must_use = "logging stops when this value is dropped"]
 pub struct Log {
     queue: LineQueue,
     written: Receiver<()>,

@@ -77,7 +77,7 @@ metrics! {
     WAITERS = Gauge, "ticketlock_waiters", [],
         "Current number of queued lock requests.";
     OLDEST_HOLD = Gauge, "ticketlock_oldest_hold_seconds", [],
-        "Age of the oldest held lock, or 0 if there is none. Excludes manual locks and keys under permanent-prefixes.";
+        "Age of the oldest held lock, or 0 if there is none. Excludes manual holds and keys under permanent-prefixes.";
     OLDEST_WAIT = Gauge, "ticketlock_oldest_wait_seconds", [],
         "Age of the oldest queued request, or 0 if there is none. Excludes frozen keys and keys under \
          permanent-prefixes.";
@@ -97,10 +97,10 @@ metrics! {
     PREFIX_FROZEN_WAITERS = Gauge, "ticketlock_prefix_frozen_waiters", ["prefix"],
         "Current number of requests queued on frozen keys, by prefix. Excludes promoted requests.";
     PREFIX_OLDEST_HOLD = Gauge, "ticketlock_prefix_oldest_hold_seconds", ["prefix"],
-        "Age of the oldest held lock per prefix, or 0 if there is none. Excludes manual locks and keys under \
+        "Age of the oldest held lock per prefix, or 0 if there is none. Excludes manual holds and keys under \
          permanent-prefixes.";
     PREFIX_BLOCKING_HOLD = Gauge, "ticketlock_prefix_blocking_hold_seconds", ["prefix"],
-        "Age of the oldest held lock that has waiters, per prefix, or 0 if there is none. Includes manual locks. \
+        "Age of the oldest held lock that has waiters, per prefix, or 0 if there is none. Includes manual holds. \
          Ignores waiters blocked by a freeze and keys under permanent-prefixes.";
     PREFIX_OLDEST_WAIT = Gauge, "ticketlock_prefix_oldest_wait_seconds", ["prefix"],
         "Age of the oldest queued request per prefix, or 0 if there is none. Excludes frozen keys and keys under \

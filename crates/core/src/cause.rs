@@ -108,15 +108,15 @@ impl Winner {
         }
     }
 
-    /// Returns a text such as "the higher sequence 7 runs", which is empty without a `sequence`.
+    /// Returns a text such as "the higher sequence 7 is running", which is empty without a `sequence`.
     #[must_use]
     pub fn describe(&self) -> Arc<str> {
         let Some(sequence) = self.job.sequence else {
             return Arc::default();
         };
         let state = match self.state {
-            WinnerState::Waiting => "waits",
-            WinnerState::Running => "runs",
+            WinnerState::Waiting => "is waiting",
+            WinnerState::Running => "is running",
             WinnerState::Succeeded => "has succeeded",
         };
         format!("the higher sequence {sequence} {state}").into()

@@ -89,6 +89,7 @@ impl RequestOptions {
 /// The stored format of options. Records, views and events all contain this form.
 impl LockSpec {
     /// The `client` in the record of a manual hold (T8). No network address has this form.
+    // Released programs parse this text, and stores contain it. Do not change it.
     pub const MANUAL_CLIENT: &str = "by hand";
 
     /// Returns the lasting options of the request.

@@ -20,10 +20,13 @@ const NAME_BYTES_MAX: usize = 64;
 pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limits) -> Result<Scope, Failure> {
     let refuse = |problem| Err(Failure::field(ErrorReason::InvalidPrefix, "prefix", problem));
     match value {
-        None => refuse("missing; name the start of the keys, or an empty text for all keys"),
-        Some("") if is_exact => refuse("empty, but is_exact needs a key"),
+        None => refuse("missing; specify a key prefix, or an empty string for all keys"),
+        Some("") if is_exact => refuse("must not be empty when is_exact is set"),
         Some(value) if value.ends_with('*') && !is_exact => {
-            refuse("a * only matches a *. Leave it out: \"deploy/\" stands for all keys that start with it")
+            refuse(
+                "wildcards are not supported; omit the *, since a prefix such as \"deploy/\" matches all keys that \
+                 start with it"
+            )
         }
         Some(value) => Ok(Scope::new(prefix(value, limits)?, is_exact)),
     }
@@ -35,7 +38,7 @@ pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode
         return Ok(Mode::Exclusive);
     }
     if permits > limits.permits_max {
-        let problem = format!("{permits}, must be at most {}", limits.permits_max);
+        let problem = format!("expected at most {}, got {permits}", limits.permits_max);
         return Err(Failure::field(ErrorReason::InvalidPermits, "permits", problem).with("limit", limits.permits_max));
     }
     Ok(Mode::Permits {
@@ -48,11 +51,11 @@ pub(in crate::grpc) fn manual_mode(permits: u32, limits: &Limits) -> Result<Mode
 pub(in crate::grpc) fn manual_error(error: ApiError, permits: u32) -> ApiError {
     match error {
         ApiError::Refused(Refusal::CapacityMismatch { capacity: 0 }) => {
-            let problem = "unknown pool; compare the key with `ticketlock pool ls`, or leave this field out";
+            let problem = "unknown pool; check the key with `ticketlock pool ls`, or omit this field";
             Failure::field(ErrorReason::InvalidPermits, "permits", problem).into()
         }
         ApiError::Refused(Refusal::CapacityMismatch { capacity }) => {
-            let problem = format!("{permits}, must be at most the pool's size of {capacity}");
+            let problem = format!("expected at most {capacity} (the pool's size), got {permits}");
             let failure = Failure::field(ErrorReason::CapacityMismatch, "permits", problem);
             failure.with("capacity", capacity).into()
         }
@@ -69,15 +72,15 @@ pub(in crate::grpc) fn pool_change(request: &v1::SetPoolRequest, notice: Notice)
     if has_capacity == has_members {
         return Err(invalid_pool(
             "members",
-            "set either the members or a capacity of at least 1",
+            "set either members or a capacity of at least 1, but not both",
         ));
     }
     if capacity as usize > MEMBERS_MAX {
-        let problem = format!("{capacity}, the limit is {MEMBERS_MAX}");
+        let problem = format!("expected at most {MEMBERS_MAX}, got {capacity}");
         return Err(invalid_pool("capacity", &problem));
     }
     if count > MEMBERS_MAX {
-        let problem = format!("{count} names, the limit is {MEMBERS_MAX}");
+        let problem = format!("expected at most {MEMBERS_MAX} names, got {count}");
         return Err(invalid_pool("members", &problem));
     }
 
@@ -105,7 +108,7 @@ pub(in crate::grpc) fn member_name(field: &'static str, name: &str) -> Result<Ar
         return Err(invalid_pool(field, &problem).with("limit", NAME_BYTES_MAX));
     }
     if name.contains(',') {
-        let problem = format!("{name:?} contains a comma; list each name by itself");
+        let problem = format!("{name:?} contains a comma; pass each name separately");
         return Err(invalid_pool(field, &problem));
     }
     Ok(name.into())
@@ -119,7 +122,7 @@ pub(in crate::grpc) fn forget(request: &v1::ForgetRequest) -> Result<Forget, Api
         (None, Some(number)) => Ok(Forget::Above(sequence_number("lower_to", number)?)),
         (None, None) => Err(invalid(
             "once",
-            "missing; name the id that may run again, or set lower_to",
+            "missing; specify the ID of the job that may run again, or set lower_to",
         )),
         (Some(_), Some(_)) => Err(invalid("lower_to", "cannot be combined with once; use two calls")),
     }

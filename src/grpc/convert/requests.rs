@@ -36,7 +36,7 @@ pub(in crate::grpc) fn lock_with_options(
     limits: &Limits,
 ) -> Result<WithOptions<command::LockRequest>, ApiError> {
     if request.if_granted != 0 {
-        let problem = "only possible on a session; leave it out";
+        let problem = "only supported on a Session stream; omit this field";
         return Err(Failure::field(ErrorReason::Unimplemented, "if_granted", problem).into());
     }
     let owner = owner(&request.owner, limits)?;
@@ -149,7 +149,7 @@ pub(in crate::grpc) fn take_unlock(
     let request_id = request_id("request_id", &request.request_id)?;
     let token = match (request.fencing_token, request_id) {
         (0, None) => {
-            let problem = "missing: fencing_token or request_id is required";
+            let problem = "missing; set fencing_token or request_id";
             return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem));
         }
         (0, Some(_)) => None,
@@ -193,7 +193,7 @@ pub fn renew_request(request: v1::RenewRequest, limits: &Limits) -> Result<Vec<V
     let owner = optional_owner(&request.owner, limits)?;
     let count = request.items.len();
     if count == 0 || count > limits.page_max {
-        let problem = format!("{count} items, must be 1 to {}", limits.page_max);
+        let problem = format!("expected 1 to {} items, got {count}", limits.page_max);
         return Err(Failure::field(ErrorReason::InvalidItems, "items", problem).with("limit", limits.page_max));
     }
     let items = request.items.iter();
@@ -226,7 +226,7 @@ pub(in crate::grpc) fn renewal_with_options(renew: Renew, detaches: bool) -> Wit
 pub fn result_limit(field: &'static str, value: u32, default: usize, limits: &Limits) -> Result<usize, Failure> {
     let size = usize::try_from(value).unwrap_or(usize::MAX);
     if size > limits.page_max {
-        let problem = format!("{value}, the limit is {}", limits.page_max);
+        let problem = format!("expected at most {}, got {value}", limits.page_max);
         return Err(Failure::field(ErrorReason::InvalidPage, field, problem).with("limit", limits.page_max));
     }
     Ok(if size == 0 { default } else { size })
@@ -238,7 +238,7 @@ pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failur
         Failure::field(
             ErrorReason::InvalidPage,
             "page_token",
-            "not a page token of this server",
+            "not a valid page token",
         )
     };
 

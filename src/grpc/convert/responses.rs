@@ -36,8 +36,8 @@ pub(in crate::grpc) fn warnings(warnings: Vec<Warning>, may_know_reasons: bool) 
     let convert = |Warning { kind, message, reason }| v1::ServerWarning {
         kind: kind.name().to_owned(),
         message: match reason {
-            Some(reason) if may_know_reasons => format!("{message} The reason: {reason}"),
-            Some(_) => format!("{message} Its log has the reason."),
+            Some(reason) if may_know_reasons => format!("{message} Cause: {reason}"),
+            Some(_) => format!("{message} See the server log for the cause."),
             None => message,
         },
     };

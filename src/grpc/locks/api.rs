@@ -154,7 +154,7 @@ impl LockApi {
         calls::admit_unlock(&self.service, &caller, &unlock)?;
         unlock.owner = self.full_owner(&caller, &unlock.key, unlock.token, Arc::clone(&unlock.owner))?;
         if unlock.options.outcome_if_detached && unlock.token.is_none() {
-            let problem = "missing: outcome_if_detached needs it";
+            let problem = "missing; required when outcome_if_detached is set";
             return Err(Failure::field(ErrorReason::InvalidToken, "fencing_token", problem).into());
         }
 

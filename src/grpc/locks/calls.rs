@@ -141,7 +141,9 @@ pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions
     }
     let store = service.store().name();
     let text =
-        format!("the {store} store cannot keep this kind of lock across a restart; use a server with another store");
+        format!(
+            "the {store} store cannot persist this kind of lock across a restart; use a server with a different store"
+        );
     Err(Failure::new(ErrorReason::Unimplemented, text))
 }
 

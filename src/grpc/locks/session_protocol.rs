@@ -129,7 +129,7 @@ impl Protocol {
             (Some(hello), None) => self.welcome(hello)?,
             (None, Some(identity)) => identity.session.hear(self.service.clock().now()),
             (Some(_), Some(_)) => return invalid("only allowed in the first message"),
-            (None, None) => return invalid("missing in the first message"),
+            (None, None) => return invalid("required in the first message"),
         }
         if message.heartbeat {
             self.session.heartbeat();
@@ -140,7 +140,7 @@ impl Protocol {
     /// Executes a call. Only an invalid id is an error, which ends the session.
     pub(super) fn handle_call(&mut self, call: &mut v1::SessionCall, limits: &Limits) -> Result<(), Failure> {
         if call.id == 0 || self.session.has_lock(call.id) {
-            let problem = format!("{}, must be new and not 0", call.id);
+            let problem = format!("expected an unused, nonzero ID, got {}", call.id);
             return Err(Failure::field(ErrorReason::InvalidSession, "calls.id", problem));
         }
         if let Some(Call::Lock(request)) = &call.call
@@ -223,7 +223,7 @@ impl Protocol {
             Some(Call::Unlock(request)) => {
                 let owner = session_owner(identity, &request.owner)?;
                 if request.outcome_if_detached {
-                    let problem = "not possible on a session; use the call Unlock";
+                    let problem = "not supported on a Session stream; use the Unlock RPC";
                     return Err(Failure::field(ErrorReason::Unimplemented, "outcome_if_detached", problem).into());
                 }
                 let unlock = requests::take_unlock(owner, request, limits)?;
@@ -257,7 +257,7 @@ impl Protocol {
             }
 
             Some(Call::List(request)) if request.most_contended => {
-                let problem = "not supported on a session, use the call ListLocks";
+                let problem = "not supported on a Session stream; use the ListLocks RPC";
                 return Err(Failure::field(ErrorReason::Unimplemented, "most_contended", problem).into());
             }
             Some(Call::List(request)) => {
@@ -418,7 +418,7 @@ fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Fa
     if owner.is_empty() || *owner == *identity.stated_owner {
         return Ok(Arc::clone(&identity.owner));
     }
-    let problem = "differs from the owner in Hello; leave it out";
+    let problem = "differs from the owner in Hello; omit this field";
     Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem))
 }
 
@@ -426,7 +426,7 @@ fn session_owner(identity: &SessionIdentity, owner: &str) -> Result<Arc<str>, Fa
 fn check_limits(session: &Session, limits: &Limits) -> Result<(), Failure> {
     let check = |count: usize, limit: u32, reason, name| {
         if count >= usize::try_from(limit).unwrap_or(usize::MAX) {
-            let text = format!("the limit of {limit} {name} on one session is reached");
+            let text = format!("too many {name}: the limit is {limit} per session (--{name}-per-connection-max)");
             return Err(Failure::new(reason, text).with("limit", limit));
         }
         Ok(())

@@ -65,11 +65,11 @@ impl RequestReader {
         let invalid = |field, problem| Poll::Ready(Err(Failure::field(ErrorReason::InvalidSession, field, problem)));
         let expected = self.last_received + 1;
         if message.number != expected {
-            return invalid("number", format!("{}, must be {expected}", message.number));
+            return invalid("number", format!("expected {expected}, got {}", message.number));
         }
         let count = message.calls.len();
         if count > calls_max {
-            return invalid("calls", format!("{count} calls, the limit is {calls_max} in a message"));
+            return invalid("calls", format!("expected at most {calls_max} calls per message, got {count}"));
         }
 
         self.last_received = message.number;

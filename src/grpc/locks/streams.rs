@@ -66,7 +66,7 @@ impl CountedStream {
         if connection.session_count().load(Ordering::SeqCst) > limits.sessions_per_connection_max {
             let limit = limits.sessions_per_connection_max;
             let text =
-                format!("the limit of {limit} sessions on one connection is reached (--sessions-per-connection-max)");
+                format!("too many sessions: the limit is {limit} per connection (--sessions-per-connection-max)");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
         Ok(stream)
@@ -81,7 +81,7 @@ impl CountedStream {
         let held = connection.holder_count().load(Ordering::SeqCst);
         if held >= limits.locks_per_connection_max {
             let limit = limits.locks_per_connection_max;
-            let text = format!("the limit of {limit} locks over one connection is reached");
+            let text = format!("too many locks: the limit is {limit} per connection (--locks-per-connection-max)");
             return Err(Failure::new(ErrorReason::TooManyLocks, text).with("limit", limit));
         }
         let stream = Self::open(connection, telemetry, limits, Rpc::Lock, TicketState::Waiting)?;
@@ -89,7 +89,7 @@ impl CountedStream {
         // the last one.
         if connection.waiter_count().load(Ordering::SeqCst) > limits.waiters_per_connection_max {
             let limit = limits.waiters_per_connection_max;
-            let text = format!("the limit of {limit} waiters over one connection is reached");
+            let text = format!("too many waiters: the limit is {limit} per connection (--waiters-per-connection-max)");
             return Err(Failure::new(ErrorReason::TooManyWaiters, text).with("limit", limit));
         }
         Ok(stream)
@@ -176,7 +176,7 @@ impl CountedStream {
             .saturating_sub(limits.streams_reserved);
         // A session carries its own unlocks.
         if rpc != Rpc::Session && connection.stream_count().load(Ordering::SeqCst) > limit {
-            let text = format!("the limit of {limit} long-lived streams on one connection is reached");
+            let text = format!("too many long-lived streams: the limit is {limit} per connection");
             return Err(Failure::new(ErrorReason::TooManyStreams, text).with("limit", limit));
         }
 

@@ -56,7 +56,7 @@ impl AdminSocket {
             }
             let mut next = wanted.as_os_str().to_owned();
             next.push(format!(".{number}"));
-            tracing::warn!(?path, ?next, "another server uses this socket for operators");
+            tracing::warn!(?path, ?next, "admin socket is in use by another server; trying the next path");
             path = next.into();
         }
         Self::bind(&path)
@@ -183,7 +183,7 @@ fn create_private(dir: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(dir)?;
     let user = geteuid().as_raw();
     if !found.is_dir() || found.uid() != user || found.mode() & 0o077 != 0 {
-        let problem = format!("{} must be a directory that only user {user} can open", dir.display());
+        let problem = format!("{} must be a directory that only user {user} can access", dir.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, problem));
     }
     Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)

@@ -79,7 +79,7 @@ impl ByteCount {
 
 /// Returns the error for a request that exceeds the limit of its address.
 pub(in crate::grpc) fn too_many_requests(limit: usize) -> Status {
-    let text = "the clients of this address have too many incomplete requests (--unread-bytes-per-address-max)";
+    let text = "too many incomplete requests from this client address (--unread-bytes-per-address-max)";
     Failure::new(ErrorReason::Overloaded, text).with("limit", limit).into()
 }
 
@@ -249,7 +249,7 @@ impl http_body::Body for LimitedBody {
         let unread = this.unread.bytes.load(Ordering::Relaxed) + data.len();
         let responses = this.unread.connection.unread_responses();
         if responses.is_full(unread, this.unread_max) {
-            let text = "the clients of this address do not read their responses";
+            let text = "clients at this address are not reading their responses fast enough";
             return this.fail(Failure::new(ErrorReason::OutboxFull, text).with("limit", this.unread_max));
         }
         let counted = frame.map_data(|bytes| UnreadPart::wrap(bytes, &this.unread));

@@ -279,7 +279,7 @@ impl Connection {
     pub(in crate::grpc) fn refusal(&self) -> Option<Failure> {
         let ExceededLimit { limit, counted } = self.exceeded?;
         let text = format!(
-            "the limit of {limit} {counted} is reached (--connections-max, or the server's limit of open files)"
+            "too many {counted}: the limit is {limit} (determined by --connections-max or the server's open file limit)"
         );
         Some(Failure::new(ErrorReason::Overloaded, text).with("limit", limit))
     }
@@ -301,8 +301,8 @@ impl Connection {
     #[inline]
     pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
-            let problem = "REENTER is only allowed for clients on the machine of the server, because anybody could state the name of \
-                           the holder; the server option --trust-owners allows it for all clients";
+            let problem = "REENTER is only allowed for clients on the server's host because anyone could impersonate \
+                           the holder; start the server with --trust-owners to allow it for all clients";
             return Err(Failure::field(ErrorReason::PermissionDenied, "same_owner", problem));
         }
         Arc::make_mut(&mut request.spec).client = Some(Arc::clone(&self.address));

@@ -12,7 +12,7 @@ use super::connection::TrackedIo;
 pub(super) const START_BYTES: usize = 3;
 /// At most this much of a refused request is read.
 const REQUEST_BYTES_MAX: u64 = 1024 * 1024;
-const ADVICE: &str = "This port of Ticketlock requires TLS: use https:// instead of http://\n";
+const ADVICE: &str = "This Ticketlock port requires TLS: use https:// instead of http://\n";
 
 /// True if a connection begins with a method of HTTP/1.
 ///

@@ -39,10 +39,10 @@ pub enum TlsError {
     #[error("{}", describe(.0, .1))]
     File(String, Error),
     /// For example, the key does not belong to the certificate.
-    #[error("the certificate cannot be used: {0}")]
+    #[error("cannot use the certificate: {0}")]
     Certificate(#[from] rustls::Error),
     /// The file with certificate authorities is invalid.
-    #[error("the certificate authorities for clients cannot be used: {0}")]
+    #[error("cannot use the CA certificates in tls-client-ca: {0}")]
     ClientCa(#[from] rustls::server::VerifierBuilderError),
 }
 
@@ -90,10 +90,10 @@ impl Tls {
             match self.read() {
                 Ok(loaded) => {
                     self.replace(loaded);
-                    tracing::info!("new connections use the new certificate");
+                    tracing::info!("reloaded the TLS certificate; new connections will use it");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new certificate is ignored, and the earlier one stays in use");
+                    tracing::error!(%error, "failed to reload the TLS certificate; keeping the current one");
                     *self.reload_problem.lock() = Some(error.to_string());
                 }
             }
@@ -142,7 +142,7 @@ async fn handshake(acceptor: TlsAcceptor, mut io: TrackedIo) -> io::Result<TlsSt
     io.read_exact(&mut start).await?;
     if plain_http::is_request(start) {
         plain_http::refuse(io).await?;
-        return Err(io::Error::other("the client uses http instead of https"));
+        return Err(io::Error::other("the client sent plaintext HTTP to a TLS port"));
     }
 
     // The bytes that were read above belong to the first record of TLS.
@@ -162,7 +162,7 @@ fn load_files(files: &TlsFiles) -> Result<LoadedFiles, TlsError> {
     let identity = pem::identity(&files.certificate, &files.key, &provider);
     let (certificates, key) = identity.map_err(|error| file_error(&files.certificate, error))?;
     if let Some(problem) = pem::find_expired(&files.certificate, &certificates) {
-        tracing::warn!("clients may refuse this server: {problem}");
+        tracing::warn!("clients may reject this server's TLS certificate: {problem}");
     }
 
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
@@ -173,7 +173,7 @@ fn load_files(files: &TlsFiles) -> Result<LoadedFiles, TlsError> {
             let authorities = pem::certificates(path).map_err(|error| file_error(path, error))?;
             let (_added, damaged) = roots.add_parsable_certificates(authorities);
             if damaged > 0 {
-                tracing::warn!(damaged, "{}: damaged certificates are ignored", path.display());
+                tracing::warn!(damaged, "{}: ignoring invalid CA certificates", path.display());
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
             config.with_client_cert_verifier(verifier)
@@ -192,7 +192,7 @@ fn load_files(files: &TlsFiles) -> Result<LoadedFiles, TlsError> {
 /// Returns the end of a certificate's validity in seconds since 1970.
 fn expiry_of(certificate: &CertificateDer<'_>) -> Option<u64> {
     let parsed = Certificate::from_der(certificate)
-        .inspect_err(|error| tracing::warn!(%error, "cannot tell when a certificate expires"))
+        .inspect_err(|error| tracing::warn!(%error, "failed to read a TLS certificate's expiry date"))
         .ok()?;
     Some(parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
 }

@@ -187,7 +187,7 @@ async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevo
         tracing::error!(
             key = &*force.key,
             error = error.to_string(),
-            "cannot revoke a lock yet, although its holder was asked to release it"
+            "failed to revoke a lock whose holder was asked to release it; retrying"
         );
     }
     result.is_ok()
@@ -230,7 +230,7 @@ impl Stream for BackupParts {
     fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut copy = self.copy.lock();
         let Some(copy) = copy.as_mut() else {
-            let text = format!("the backup was not read for {} s", BACKUP_READ_TIMEOUT.as_secs());
+            let text = format!("the backup timed out because the client read no data for {} s", BACKUP_READ_TIMEOUT.as_secs());
             return Poll::Ready(Some(Err(Failure::new(ErrorReason::DeadlineExceeded, text).into())));
         };
         let part = copy.bytes.chunks(PART_BYTES_MAX).nth(copy.sent).map(<[u8]>::to_vec);

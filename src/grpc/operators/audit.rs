@@ -90,7 +90,9 @@ impl AuditLog {
             fields.insert("identity".to_owned(), identity.into());
         }
         self.write(record).map_err(|error| {
-            let text = format!("the audit log cannot be written, so no operation is performed: {error}");
+            let text = format!(
+                "the operation was not performed because the server cannot write to the audit log: {error}"
+            );
             Failure::new(ErrorReason::StoreUnavailable, text)
         })?;
         Ok(AuditedOperation { log: self, number })
@@ -156,7 +158,7 @@ impl AuditedOperation<'_> {
     /// Only logs a failure to write, because the operation has already been performed.
     fn write_result(&self, described: Value) {
         if let Err(error) = self.log.write(json!({ "number": self.number, "result": described })) {
-            tracing::error!(%error, number = self.number, "the result of an operation is missing in the audit log");
+            tracing::error!(%error, number = self.number, "failed to write an operation's result to the audit log");
         }
     }
 }

@@ -275,7 +275,7 @@ fn best_matches(mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
 
 fn offset(value: u32) -> Result<usize, Failure> {
     if value > OFFSET_MAX {
-        let problem = format!("{value}, must be at most {OFFSET_MAX}; select fewer rows with a longer prefix");
+        let problem = format!("expected at most {OFFSET_MAX}, got {value}; use a longer prefix to narrow the results");
         return Err(Failure::field(ErrorReason::InvalidPage, "offset", problem));
     }
     Ok(value as usize)
@@ -290,7 +290,7 @@ fn order(value: i32) -> Result<Order, Failure> {
         Err(_) => Err(Failure::field(
             ErrorReason::InvalidPage,
             "order",
-            format!("{value}, must be a value of KeyOrder"),
+            format!("expected a KeyOrder value, got {value}"),
         )),
     }
 }

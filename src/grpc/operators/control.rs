@@ -50,7 +50,8 @@ impl OperatorApi {
         if !service.store().keeps_definitions() {
             let store = service.store().name();
             let text = format!(
-                "the {store} store cannot keep freezes, pools, promotions and runs; use a server with another store"
+                "the {store} store cannot persist freezes, pools, promotions or runs; use a server with a different \
+                 store"
             );
             return Err(Failure::new(ErrorReason::Unimplemented, text).into());
         }

@@ -264,7 +264,7 @@ impl Service {
 
 fn already_frozen(freeze: &Freeze) -> ApiError {
     let message = format!(
-        "{} has already frozen these keys until {}: {}. Nothing was changed; to let the later end win, use \
+        "{} has already frozen these keys until {}: {}. Nothing was changed; to keep whichever freeze ends later, use \
          at_least (--at-least) instead of no_replace (--no-replace)",
         freeze.notice.by,
         rfc3339((freeze.unix_time + freeze.duration).as_secs()),
@@ -275,8 +275,8 @@ fn already_frozen(freeze: &Freeze) -> ApiError {
 
 fn too_many_freezes() -> ApiError {
     let message = format!(
-        "the limit of {FREEZES_MAX} freezes is reached, and {DEFINITIONS_ASSURED} or more are yours; thaw some, or \
-         freeze their common prefix"
+        "too many freezes: the limit is {FREEZES_MAX}, and you already have at least {DEFINITIONS_ASSURED}; thaw some, \
+         or freeze their common prefix instead"
     );
     ApiError::new(Reason::TooManyDefinitions, message)
 }

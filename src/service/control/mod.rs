@@ -147,8 +147,9 @@ impl Service {
         let has_few = own.pools <= DEFINITIONS_ASSURED && own.members <= MEMBERS_MAX;
         if !has_room && !has_few {
             let message = format!(
-                "the limit of {POOLS_MAX} pools with {MEMBERS_TOTAL_MAX} members in all is reached, and you would have \
-                 more than {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; remove or shrink some"
+                "too many pools or members: the limit is {POOLS_MAX} pools and {MEMBERS_TOTAL_MAX} members in total, \
+                 and you would have more than {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; remove or shrink \
+                 some pools"
             );
             return Err(ApiError::new(Reason::TooManyDefinitions, message));
         }

@@ -11,7 +11,7 @@ use crate::store::StoreError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
     /// The lock rules refuse the request. Nothing was changed.
-    #[error("the request was refused: {0:?}")]
+    #[error("the request was rejected: {0:?}")]
     Refused(Refusal),
     /// The server is shutting down. Nothing was changed. The request can be repeated later, or on another server.
     #[error("{}", ApiError::Draining)]
@@ -33,7 +33,7 @@ pub enum ServiceError {
     #[error("{}", ApiError::Corrupt)]
     Corrupt,
     /// A limit of the service is reached. Nothing was changed.
-    #[error("{reason}: the limit of {limit} is reached")]
+    #[error("{reason}: limit of {limit} reached")]
     LimitReached {
         /// The reason in the `ErrorInfo` of the gRPC status.
         reason: &'static str,

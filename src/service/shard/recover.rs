@@ -104,7 +104,7 @@ impl Shard {
         let mut rules = recovered.map_err(|panic| {
             let message = panic_message(&*panic);
             self.context.observer.panicked(self.number, &message);
-            StoreError::Unknown(format!("a panic occurred while the shard was recovered: {message}"))
+            StoreError::Unknown(format!("panic during shard recovery: {message}"))
         })?;
 
         for (ticket, age) in self.context.store.take_ages(self.number) {
@@ -138,7 +138,10 @@ impl Shard {
         if self.number == 0 {
             for ended in rules.freezes().filter(|active| active.end <= now) {
                 let prefix = &*ended.freeze.scope.prefix;
-                tracing::warn!(prefix, "a freeze ends, because the wall clock has passed its end");
+                tracing::warn!(
+                    prefix,
+                    "freeze expired during recovery because its end time has passed on the system clock"
+                );
             }
         }
 
@@ -183,7 +186,7 @@ impl Shard {
         let HighestSeen { epoch, mark } = state.seen;
         if acquired.epoch <= epoch {
             return Err(StoreError::Corrupt(format!(
-                "the store returned epoch {}, which is not above the earlier epoch {epoch}",
+                "the store returned epoch {}, which is not greater than the previous epoch {epoch}",
                 acquired.epoch
             )));
         }
@@ -194,7 +197,8 @@ impl Shard {
                 shard,
                 mark = acquired.records.mark,
                 seen = mark,
-                "the store has lost committed changes, so locks may be lost; tokens continue above the highest one so far"
+                "data loss: the store lost committed changes, so locks may have been lost; fencing tokens continue \
+                 above the highest one issued"
             );
             acquired.records.mark = mark + MARK_JUMP;
         }
@@ -359,7 +363,7 @@ fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
         tracing::warn!(
             key,
             owner,
-            "a manual hold ends, because the wall clock has passed its end"
+            "manual hold expired during recovery because its end time has passed on the system clock"
         );
     } else {
         let seconds = left.as_secs();
@@ -367,7 +371,7 @@ fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
             key,
             owner,
             seconds,
-            "by the wall clock, a manual hold has at most this time left"
+            "manual hold recovered; its remaining time is capped by its end time on the system clock"
         );
     }
     Some(left)

@@ -71,18 +71,18 @@ pub(super) fn duration_in_range(
     range: &std::ops::RangeInclusive<Duration>,
 ) -> Result<Duration, Failure> {
     let limit = || match *range.end() {
-        Duration::MAX => "must not be negative".to_owned(),
+        Duration::MAX => "expected a non-negative duration".to_owned(),
         end => format!(
-            "must be {} to {}",
+            "expected {} to {}",
             format_duration(*range.start()),
             format_duration(end)
         ),
     };
-    let refuse = |problem: String| Err(Failure::field(reason, field, format!("{problem}, {}", limit())));
+    let refuse = |problem: String| Err(Failure::field(reason, field, format!("{}, got {problem}", limit())));
 
     let (Ok(seconds), Ok(nanos @ 0..1_000_000_000)) = (u64::try_from(value.seconds), u32::try_from(value.nanos)) else {
         let seconds = value.seconds as f64 + f64::from(value.nanos) / 1e9;
-        return refuse(format!("{seconds} s is not a valid duration"));
+        return refuse(format!("an invalid duration ({seconds} s)"));
     };
     let span = Duration::new(seconds, nanos);
     if !range.contains(&span) {

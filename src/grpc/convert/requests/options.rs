@@ -48,23 +48,23 @@ pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> 
 
     if let Mode::Permits { .. } = mode {
         if capacity > limits.permits_max {
-            return refuse("capacity", format!("{capacity}, must be 1 to {}", limits.permits_max));
+            return refuse("capacity", format!("expected 1 to {}, got {capacity}", limits.permits_max));
         }
         if capacity == 0 {
-            return refuse("permits", format!("{permits}, must be 1 to {}", limits.permits_max));
+            return refuse("permits", format!("expected 1 to {}, got {permits}", limits.permits_max));
         }
         if permits == 0 || permits > capacity {
-            return refuse("permits", format!("{permits}, must be 1 to the capacity of {capacity}"));
+            return refuse("permits", format!("expected 1 to {capacity} (the capacity), got {permits}"));
         }
     } else if permits != 0 {
         return refuse(
             "permits",
-            format!("{permits}, must be 0 unless `mode` is LOCK_MODE_PERMITS"),
+            format!("expected 0 unless `mode` is LOCK_MODE_PERMITS, got {permits}"),
         );
     } else if capacity != 0 {
         return refuse(
             "capacity",
-            format!("{capacity}, must be 0 unless `mode` is LOCK_MODE_PERMITS"),
+            format!("expected 0 unless `mode` is LOCK_MODE_PERMITS, got {capacity}"),
         );
     }
     Ok(mode)
@@ -134,14 +134,14 @@ fn job_with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64
     let invalid = |field, problem: &str| ApiError::field(Reason::InvalidJob, field, problem);
     let field = if once.is_some() { "once" } else { "sequence" };
     if spec.mode != Mode::Exclusive {
-        let problem = "only allowed for an exclusive lock, because others would run at the same time";
+        let problem = "requires an exclusive lock; other modes let jobs run concurrently";
         return Err(invalid(field, problem));
     }
     if spec.same_owner == SameOwner::Reenter {
         return Err(invalid(field, "not allowed if same_owner is REENTER; use WAIT"));
     }
     if sequence.is_some() && !spec.newest {
-        return Err(invalid("sequence", "only allowed together with newest"));
+        return Err(invalid("sequence", "requires newest to be set"));
     }
     let mut job = Job::default();
     if let Some(once) = once {
@@ -173,7 +173,7 @@ pub(in crate::grpc::convert) fn sequence_number(field: &'static str, value: u64)
 pub(super) fn enclosing(stated: &v1::EnclosingLocks, limits: &Limits) -> Result<Arc<EnclosingLocks>, Failure> {
     let count = stated.keys.len();
     if count > ENCLOSING_KEYS_MAX {
-        let problem = format!("{count} keys, the limit is {ENCLOSING_KEYS_MAX}; only name the innermost ones");
+        let problem = format!("expected at most {ENCLOSING_KEYS_MAX} keys, got {count}; list only the innermost ones");
         return Err(Failure::field(ErrorReason::InvalidItems, "enclosing", problem).with("limit", ENCLOSING_KEYS_MAX));
     }
     let mut locks = EnclosingLocks::default();
@@ -192,7 +192,7 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
         Ok(v1::OutcomeStatus::Success) => OutcomeStatus::Success,
         Ok(v1::OutcomeStatus::Failure) => OutcomeStatus::Failure,
         Ok(v1::OutcomeStatus::Lost) => {
-            let problem = "LOST, which only the server can set";
+            let problem = "only the server can set LOST";
             return Err(Failure::field(ErrorReason::InvalidOutcome, "outcome.status", problem));
         }
         Err(_) => return Err(unknown(ErrorReason::InvalidOutcome, "outcome.status", value.status)),
@@ -200,7 +200,7 @@ pub(super) fn outcome(value: v1::Outcome, limits: &Limits) -> Result<Outcome, Fa
 
     if value.note.len() > limits.note_bytes_max {
         let problem = format!(
-            "{} bytes, the limit is {} bytes",
+            "too long: {} bytes exceeds the limit of {} bytes",
             value.note.len(),
             limits.note_bytes_max
         );
@@ -221,7 +221,7 @@ pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Re
     }
     let bytes: usize = map.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > limits.metadata_bytes_max {
-        let problem = format!("{bytes} bytes in all, the limit is {} bytes", limits.metadata_bytes_max);
+        let problem = format!("expected at most {} bytes in total, got {bytes}", limits.metadata_bytes_max);
         let failure = Failure::field(ErrorReason::InvalidMetadata, "metadata", problem);
         return Err(failure.with("limit", limits.metadata_bytes_max));
     }
@@ -232,5 +232,5 @@ pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Re
 
 /// Returns the error for an unknown value of an enum.
 fn unknown(reason: ErrorReason, field: &'static str, value: i32) -> Failure {
-    Failure::field(reason, field, format!("{value} is not a known value"))
+    Failure::field(reason, field, format!("unknown enum value {value}"))
 }

@@ -54,7 +54,7 @@ fn names() {
     check_refused(ErrorReason::InvalidKey, "key: missing", |request| request.key.clear());
     check_refused(
         ErrorReason::InvalidKey,
-        "key: 513 bytes, must have 1 to 512",
+        "key: expected 1 to 512 bytes, got 513",
         |request| request.key = "k".repeat(513),
     );
     check_refused(
@@ -69,7 +69,7 @@ fn names() {
     check_refused(ErrorReason::InvalidOwner, "owner: missing", |request| {
         request.owner.clear()
     });
-    check_refused(ErrorReason::InvalidOwner, "owner: 257", |request| {
+    check_refused(ErrorReason::InvalidOwner, "owner: expected 1 to 256 bytes, got 257", |request| {
         request.owner = "o".repeat(257)
     });
 
@@ -134,14 +134,14 @@ fn durations() {
 /// Goal: unknown values of all enums are rejected.
 #[test]
 fn enums() {
-    check_refused(ErrorReason::InvalidMode, "mode: 9", |request| request.mode = 9);
-    check_refused(ErrorReason::InvalidOnDisconnect, "on_disconnect: -1", |request| {
+    check_refused(ErrorReason::InvalidMode, "mode: unknown enum value 9", |request| request.mode = 9);
+    check_refused(ErrorReason::InvalidOnDisconnect, "on_disconnect: unknown enum value -1", |request| {
         request.on_disconnect = -1
     });
-    check_refused(ErrorReason::InvalidSameOwner, "same_owner: 4", |request| {
+    check_refused(ErrorReason::InvalidSameOwner, "same_owner: unknown enum value 4", |request| {
         request.same_owner = 4
     });
-    check_refused(ErrorReason::InvalidAttach, "attach.mode: 3", |request| {
+    check_refused(ErrorReason::InvalidAttach, "attach.mode: unknown enum value 3", |request| {
         request.attach = Some(v1::Attach { number: 0, mode: 3 });
     });
 }
@@ -160,8 +160,8 @@ fn permits() {
             },
         );
     }
-    check_refused(ErrorReason::InvalidPermits, "permits: 1", |request| request.permits = 1);
-    check_refused(ErrorReason::InvalidPermits, "capacity: 1", |request| {
+    check_refused(ErrorReason::InvalidPermits, "permits: expected 0 unless", |request| request.permits = 1);
+    check_refused(ErrorReason::InvalidPermits, "capacity: expected 0 unless", |request| {
         request.capacity = 1
     });
     let most = v1::LockRequest {
@@ -176,13 +176,13 @@ fn permits() {
 /// Goal: request ids have the right length, and the size of the metadata is limited.
 #[test]
 fn ids_and_metadata() {
-    check_refused(ErrorReason::InvalidRequestId, "request_id: 15", |request| {
+    check_refused(ErrorReason::InvalidRequestId, "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 15", |request| {
         request.request_id = vec![0; 15]
     });
-    check_refused(ErrorReason::InvalidRequestId, "request_id: 17", |request| {
+    check_refused(ErrorReason::InvalidRequestId, "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 17", |request| {
         request.request_id = vec![0; 17]
     });
-    check_refused(ErrorReason::InvalidMetadata, "metadata: 1025", |request| {
+    check_refused(ErrorReason::InvalidMetadata, "metadata: expected at most 1024 bytes in total, got 1025", |request| {
         request.metadata.insert("n".into(), "v".repeat(1024));
     });
 }

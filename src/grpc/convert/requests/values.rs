@@ -47,11 +47,11 @@ pub(in crate::grpc) fn text(
 #[inline]
 pub(in crate::grpc::convert) fn check_text(value: &str, bytes_min: usize, bytes_max: usize) -> Result<(), String> {
     if value.len() < bytes_min {
-        return Err(format!("missing, must have {bytes_min} to {bytes_max} bytes"));
+        return Err(format!("missing; expected {bytes_min} to {bytes_max} bytes"));
     }
     if value.len() > bytes_max {
         return Err(format!(
-            "{} bytes, must have {bytes_min} to {bytes_max} bytes",
+            "expected {bytes_min} to {bytes_max} bytes, got {}",
             value.len()
         ));
     }
@@ -61,7 +61,7 @@ pub(in crate::grpc::convert) fn check_text(value: &str, bytes_min: usize, bytes_
     if let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
         let code = u32::from(control);
         return Err(format!(
-            "control character U+{code:04X} at byte {at}, which is not allowed"
+            "control character U+{code:04X} at byte {at} is not allowed"
         ));
     }
     Ok(())
@@ -91,7 +91,7 @@ pub(super) fn request_id(field: &'static str, value: &[u8]) -> Result<Option<Req
     }
     let Ok(bytes) = <[u8; 16]>::try_from(value) else {
         let problem = format!(
-            "{} bytes, must have 0 or 16 bytes (in JSON: a UUID, or Base64)",
+            "expected 0 or 16 bytes (in JSON, a UUID or Base64), got {}",
             value.len()
         );
         return Err(Failure::field(ErrorReason::InvalidRequestId, field, problem).with("limit", 16));
@@ -112,7 +112,7 @@ fn required_number(field: &'static str, value: u64) -> Result<u64, Failure> {
         return Err(Failure::field(
             ErrorReason::InvalidToken,
             field,
-            "0 or missing, must be at least 1",
+            "missing or 0; expected at least 1",
         ));
     }
     number_in_range(field, value)
@@ -131,7 +131,7 @@ pub(super) fn number_in_range(field: &'static str, value: u64) -> Result<u64, Fa
 #[inline]
 pub(super) fn check_number(value: u64) -> Result<(), String> {
     if value >= NUMBERS_END {
-        return Err(format!("{value}, the limit is 2^53 - 1"));
+        return Err(format!("expected at most 2^53 - 1, got {value}"));
     }
     Ok(())
 }

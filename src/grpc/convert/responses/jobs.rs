@@ -116,7 +116,7 @@ pub(super) fn describe_winner(winner: &Winner) -> String {
         && let Some(requested) = correction.requested.sequence
         && winner.job.sequence != Some(requested)
     {
-        text += &format!(" ({} has lowered it from {requested})", correction.notice.by);
+        text += &format!(" ({} lowered it from {requested})", correction.notice.by);
     }
-    text + ". If that sequence is wrong, an operator can lower it with `ticketlock forget`"
+    text + ". If that sequence number is wrong, an operator can lower it with `ticketlock forget`"
 }

@@ -40,6 +40,7 @@ pub(in crate::grpc) fn refusal(
         }
         Some(Cause::Replaced(winner)) => v1::Refused {
             reason,
+            // Released programs parse the message for the winner's owner, so `by` must remain that owner.
             obstacle: Some(operator(&winner.owner, jobs::describe_winner(winner))),
             winner: Some(Box::new(jobs::winner(winner))),
             ..v1::Refused::default()
@@ -63,7 +64,7 @@ pub(in crate::grpc) fn refusal(
             reason,
             obstacle: Some(match obstacle {
                 Some(obstacle) => visible_obstacle(obstacle, caller),
-                None => operator("server", "paused, because locks may have been forgotten".to_owned()),
+                None => operator("server", "grants are paused because the server may have lost locks".to_owned()),
             }),
             paused: true,
             ..v1::Refused::default()

@@ -164,7 +164,7 @@ impl OperatorApi {
 fn requested_end(request: &v1::FreezeRequest) -> Result<ManualEnd, Failure> {
     match (&request.duration, &request.at_least) {
         (Some(_), Some(_)) => {
-            let problem = "cannot be combined with duration; leave that out";
+            let problem = "cannot be combined with duration; remove one of them";
             Err(Failure::field(ErrorReason::InvalidTtl, "at_least", problem))
         }
         (None, Some(at_least)) => manual_end("at_least", Some(at_least)),

@@ -59,7 +59,7 @@ impl Shard {
         self.remember_end(index, claim_index, None, &EndReason::Lost(reason.clone()), None, step);
         let outcome = Outcome {
             status: OutcomeStatus::Failure,
-            note: "the client of the job has disconnected".into(),
+            note: "the job's client disconnected".into(),
         };
         self.keep_job_outcome(index, claim_index, outcome);
 

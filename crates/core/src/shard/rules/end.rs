@@ -298,10 +298,10 @@ impl Shard {
 
         let hold = self.remove_hold(index, step);
         let note = String::from(match &reason {
-            LostReason::Expired => "the lease has ended",
-            LostReason::Disconnected => "the client has disconnected",
+            LostReason::Expired => "the lease expired",
+            LostReason::Disconnected => "the client disconnected",
             LostReason::Revoked { message, .. } => &**message,
-            LostReason::MaxHold => "the maximum duration of the hold was reached",
+            LostReason::MaxHold => "the maximum hold time was reached",
             // A withdrawn grant causes no lock delay, and the next holder receives the outcome that was meant for this
             // one.
             LostReason::NotAcked => {
@@ -391,7 +391,7 @@ impl Shard {
     pub(crate) fn end_if_due(&mut self, index: TicketIndex, step: &mut Step) -> bool {
         match self.tickets[index].lost_reason(step.now) {
             Some(LostReason::NotAcked) => self.withdraw_grant(index, step),
-            Some(_) if self.tickets[index].is_manual => self.end_manual(index, "its time has ended".into(), step),
+            Some(_) if self.tickets[index].is_manual => self.end_manual(index, "the manual hold expired".into(), step),
             Some(reason) => self.end_lost(index, reason, step),
             None => return false,
         }

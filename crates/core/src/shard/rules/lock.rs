@@ -182,7 +182,7 @@ impl Shard {
         if let Some(left) = self.pause_left(now) {
             let seconds = left.as_secs() + 1;
             let message =
-                format!("nothing is granted for {seconds} s, because a crash may have made the server forget locks");
+                format!("grants are paused for {seconds} s because the server may have lost locks");
             return Some(Obstacle::Operator {
                 by: "server".into(),
                 message: message.into(),
@@ -202,7 +202,7 @@ impl Shard {
                 .pool(name)
                 .map(|pool| Arc::clone(&pool.notice.by))
                 .unwrap_or_default();
-            let message = "the members of the pool that fit this request are taken out".into();
+            let message = "the pool members that could satisfy this request are out of service".into();
             return Some(Obstacle::Operator { by, message });
         }
 

@@ -46,7 +46,7 @@ impl Shard {
         if step.unlock.was_at_work && unlock.outcome.status != OutcomeStatus::Failure {
             unlock.outcome = Outcome {
                 status: OutcomeStatus::Failure,
-                note: "unlocked by somebody else while the holder was still at work".into(),
+                note: "released by another process while the holder was still running".into(),
             };
         }
     }
