@@ -84,7 +84,7 @@ impl Counter {
         let (count, token) = text
             .trim()
             .split_once(' ')
-            .ok_or("the content of the file is not of the form `COUNT TOKEN`")?;
+            .ok_or("invalid file content; expected `COUNT TOKEN`")?;
         Ok(CounterValue {
             count: count.parse().map_err(|error| file_error(&self.file, &error))?,
             token: token.parse().map_err(|error| file_error(&self.file, &error))?,
@@ -94,7 +94,7 @@ impl Counter {
     fn write(&self, new: CounterValue) -> Result<(), Box<dyn std::error::Error>> {
         let latest = self.read()?.token;
         if new.token < latest {
-            return Err(format!("refused: token {} is older than {latest}", new.token).into());
+            return Err(format!("write rejected: fencing token {} is older than {latest}", new.token).into());
         }
         std::fs::write(&self.file, format!("{} {}\n", new.count, new.token))
             .map_err(|error| file_error(&self.file, &error))

@@ -32,7 +32,7 @@ async fn schedule() -> Result<(), Box<dyn std::error::Error>> {
     let period_ms: u64 = args.next().unwrap_or_else(|| "2000".to_owned()).parse()?;
     let runs: u32 = args.next().unwrap_or_else(|| "3".to_owned()).parse()?;
     if !(100..=3_600_000).contains(&period_ms) {
-        return Err(format!("PERIOD_MS: {period_ms} is not within 100 to 3600000").into());
+        return Err(format!("PERIOD_MS: expected 100 to 3600000, got {period_ms}").into());
     }
     let builder = Client::builder().use_environment().endpoints(endpoint);
     let client = builder.connect().await?;

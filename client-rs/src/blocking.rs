@@ -54,7 +54,7 @@ pub struct Client {
 /// Dropping the guard releases the lock in the background. If it is dropped during a panic, it reports a failure
 /// outcome and waits up to 1 s for the release.
 #[derive(Debug)]
-#[must_use = "dropping the guard gives the lock back"]
+#[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
     // Order: this is dropped first, so that the client can wait for its unlock.
     guard: crate::Guard,
@@ -167,7 +167,7 @@ impl Client {
 }
 
 fn new_runtime() -> Result<Runtime, Error> {
-    let failed = |error: std::io::Error| Error::Argument(format!("cannot start the client's runtime: {error}"));
+    let failed = |error: std::io::Error| Error::Argument(format!("failed to start the client's runtime: {error}"));
     Builder::new_current_thread().enable_all().build().map_err(failed)
 }
 

@@ -22,6 +22,7 @@ const UNKNOWN: &str = "unknown";
 pub enum Error {
     /// The server declined to grant the lock, for example because the key was busy or the wait timed out. This happens
     /// in normal operation, and does not indicate a fault.
+    // Parsed text: the GitLab template matches `not acquired:` and the owner after it in the CLI's output.
     #[error("not acquired: {reason}{}", in_parentheses(obstacle.as_ref()))]
     NotAcquired {
         /// Why the lock was not granted.
@@ -33,7 +34,7 @@ pub enum Error {
     #[error("{0}")]
     Failed(Box<Failure>),
     /// No server could be reached, so nothing was sent.
-    #[error("no server can be used: {}", join_failures(.0))]
+    #[error("cannot connect to any server: {}", join_failures(.0))]
     Connect(Vec<ConnectFailure>),
     /// An argument is invalid, and was not sent to the server.
     #[error("{0}")]
@@ -72,7 +73,7 @@ fn join_failures(failures: &[ConnectFailure]) -> String {
         // A refusal comes with long advice, which is the same for all addresses of a server.
         let is_repeated = !failure.is_retryable && previous == Some(&failure.message);
         let message = if is_repeated {
-            "the same problem"
+            "same error"
         } else {
             &failure.message
         };
@@ -294,7 +295,7 @@ impl Error {
 
     /// The server ended a stream that should have stayed open.
     pub(crate) fn stream_ended() -> Self {
-        Self::from_client(FailureKind::Unavailable, "", "the server ended the stream".to_owned())
+        Self::from_client(FailureKind::Unavailable, "", "the stream ended without a result".to_owned())
     }
 
     /// The server did not respond in time. The client has given up the request, so its id must not be used again.
@@ -304,7 +305,7 @@ impl Error {
 
     /// The server would ignore these options.
     pub(crate) fn too_old_for(options: &str) -> Self {
-        let message = format!("the server is too old for {options}: update it");
+        let message = format!("the server is too old for {options}; upgrade it");
         Self::from_client(FailureKind::Unimplemented, "UNIMPLEMENTED", message)
     }
 
@@ -327,9 +328,9 @@ impl Failure {
                 Some("Check the access token, or get a new one with `ticketlock invite` and `ticketlock join`")
             }
             // Released servers only tell by these words that a call had no access token.
+            // Parsed text: it must match the end of the server's message exactly.
             "PERMISSION_DENIED" if self.message.ends_with("clients without a token are anonymous") => Some(
-                "Get an access token with `ticketlock invite` and `ticketlock join`, \
-                 or name its file (token_file or TICKETLOCK_TOKEN_FILE)",
+                "Set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env",
             ),
             _ => None,
         }

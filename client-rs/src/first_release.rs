@@ -24,7 +24,7 @@ impl ClientState {
     pub(crate) fn check_server_knows(&self, option: &str) -> Result<(), Error> {
         if self.connections.is_first_release() {
             return Err(Error::Argument(format!(
-                "version 0.1 does not know {option}: update the server"
+                "server version 0.1 does not support {option}; upgrade the server"
             )));
         }
         Ok(())

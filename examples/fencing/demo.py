@@ -171,7 +171,7 @@ def run_rounds(ticketlock, folder, environment, fencing, rounds):
 
 def main():
     parser = argparse.ArgumentParser(description="A paused lock holder corrupts a file; a fencing token prevents it.")
-    parser.add_argument("--ticketlock", metavar="PATH", default="ticketlock", help="the command (default: on PATH)")
+    parser.add_argument("--ticketlock", metavar="PATH", default="ticketlock", help="path to the ticketlock binary (default: search PATH)")
     parser.add_argument("--rounds", type=int, default=20, help="stalled writers per mode (default: 20)")
     arguments = parser.parse_args()
     ticketlock = shutil.which(arguments.ticketlock)

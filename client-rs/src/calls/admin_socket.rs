@@ -28,7 +28,7 @@ impl ClientState {
         let failed = |problem: String| {
             Error::Connect(vec![ConnectFailure {
                 endpoint: info.admin_socket.clone(),
-                message: format!("{problem}. Run this command on the machine of the server, as its user"),
+                message: format!("{problem}. Run this command on the server's host, as the user that runs the server"),
                 is_retryable: false,
             }])
         };
@@ -49,7 +49,7 @@ impl ClientState {
         if boot_id != info.boot_id {
             let named = self.connections.url();
             return Err(failed(format!(
-                "this socket belongs to another server than {named}, so nothing was done"
+                "this admin socket belongs to a different server than {named}, so nothing was changed"
             )));
         }
         Ok(channel)

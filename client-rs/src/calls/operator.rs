@@ -313,12 +313,12 @@ impl Client {
         by: &str,
     ) -> Result<ManualHold, Error> {
         if permits == 0 {
-            return Err(Error::Argument("permits: 0, must be at least 1".to_owned()));
+            return Err(Error::Argument("permits: expected at least 1, got 0".to_owned()));
         }
         // An older server would take the whole pool.
         let get_info = |inner: Arc<ClientState>, ()| async move { inner.get_server_info().await };
         if !self.run_for(key, (), get_info).await?.knows_reservations {
-            return Err(Error::too_old_for("reserving members of a pool"));
+            return Err(Error::too_old_for("reserving pool members"));
         }
         self.send_hold(key, permits, duration, reason, by).await
     }

@@ -478,7 +478,7 @@ impl ClientBuilder {
             self.transport.token = environment::token()?;
         }
         if self.transport.token.is_some() && self.transport.headers.contains_key(AUTHORIZATION) {
-            return Err(conflict("the header authorization", "a token"));
+            return Err(conflict("the authorization header", "an access token"));
         }
         Ok(())
     }
@@ -486,7 +486,7 @@ impl ClientBuilder {
     fn choose_encryption(&mut self) -> Result<(), Error> {
         if let Some(config) = self.tls_config.take() {
             if self.tls.has_files() {
-                return Err(conflict("tls_config", "the files of tls"));
+                return Err(conflict("tls_config", "certificate files in tls"));
             }
             self.transport.tls = Arc::new(Encryption::from_config(config));
             return Ok(());
@@ -537,7 +537,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const OWNER_BYTES_MAX: usize = 256;
 
 fn conflict(first: &str, second: &str) -> Error {
-    Error::Argument(format!("{first} cannot be combined with {second}"))
+    Error::Argument(format!("{first} cannot be combined with {second}; remove one of them"))
 }
 
 /// Checks the owner name, because the server would reject the whole session if it is invalid.

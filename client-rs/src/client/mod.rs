@@ -224,12 +224,12 @@ impl Client {
     /// [`LockBuilder::run`] for those options.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.options.depends_on_runs() {
-            let problem = "once and sequence need the outcome of the work: \
+            let problem = "once and sequence require the job's outcome, which `with_lock` does not report; \
                            use `run`, or await the lock and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }
         if lock.options.timeout.is_some() {
-            let problem = "timeout: only `run` can tell its work to stop; use that, or limit the wait with `wait`";
+            let problem = "timeout: `with_lock` cannot cancel its callback; use `run`, or limit the wait with `wait`";
             return Err(Error::Argument(problem.to_owned()));
         }
 

@@ -69,8 +69,8 @@ impl ClientState {
         let urls: Vec<String> = endpoints.split(',').map(|url| url.trim().to_owned()).collect();
         if self.connections.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
             let text = format!(
-                "the key belongs to a partition with unencrypted servers ({endpoints}); \
-                 let them advertise https addresses"
+                "endpoint {endpoints:?}: cannot follow a partition redirect from TLS to plaintext; \
+                 advertise https addresses"
             );
             return Err(Error::Argument(text));
         }

@@ -64,7 +64,7 @@ impl Background {
             .on_thread_start(|| IS_CLIENT_THREAD.set(true))
             .enable_all()
             .build()
-            .map_err(|error| Error::Argument(format!("cannot start the client's thread: {error}")))?;
+            .map_err(|error| Error::Argument(format!("failed to start the client's background thread: {error}")))?;
         Ok(Self {
             handle: runtime.handle().clone(),
             owned: Some(runtime),

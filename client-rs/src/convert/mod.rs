@@ -250,7 +250,7 @@ pub(crate) fn force_unlock(wire: v1::ForceUnlockResponse) -> Result<ForceUnlockR
 /// The error for a response that this client version does not recognize.
 pub(crate) fn unknown_answer(what: &str) -> crate::Error {
     crate::Error::from(tonic::Status::unknown(format!(
-        "the response of the server has an unknown value, so it may be newer than this client: {what}"
+        "unrecognized {what} in the server's response; the server may be newer than this client"
     )))
 }
 
@@ -277,6 +277,7 @@ impl Holder {
     #[must_use]
     pub fn is_manual(&self) -> bool {
         // The server sends this instead of a network address.
+        // Parsed text: it must match the server's value exactly.
         self.address == "by hand"
     }
 }

@@ -63,7 +63,8 @@ impl Enclosing {
         if self.blocks(request, client) {
             tracing::warn!(
                 key = request.key,
-                "work requests a lock that it already holds, so it waits for itself"
+                "this task is waiting for lock {}, which it already holds; use `same_owner(SameOwner::Reenter)`",
+                request.key
             );
         }
     }

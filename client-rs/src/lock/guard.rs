@@ -20,7 +20,7 @@ use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, 
 ///
 /// Like any lease-based lock, it can be lost while the guard exists. Check [`is_held`](Self::is_held) or await
 /// [`lost`](Self::lost), and pass the [`fencing_token`](Self::fencing_token) to the protected resource.
-#[must_use = "dropping the guard gives the lock back"]
+#[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
     handle: LockHandle,
     grant: Grant,
@@ -377,7 +377,7 @@ impl Guard {
     pub async fn detach(mut self) -> Result<u64, Error> {
         if self.handle.options.on_disconnect != Some(crate::OnDisconnect::Lease) {
             return Err(Error::Argument(
-                "only a lock with the policy `OnDisconnect::Lease` can be detached".to_owned(),
+                "detach: requires a lock acquired with `OnDisconnect::Lease`".to_owned(),
             ));
         }
         // Order: nobody acknowledges a detached lock, and the server withdraws a grant that is not acknowledged.

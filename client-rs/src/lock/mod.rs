@@ -50,7 +50,7 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
     }
     if options.depends_on_runs() && options.mode != Mode::Exclusive {
         let problem =
-            "once and sequence: only allowed for an exclusive lock, because others would run at the same time";
+            "once or sequence: requires an exclusive lock; remove shared or permits";
         return Err(Error::Argument(problem.to_owned()));
     }
     options.check_size(&inner.owner)
@@ -58,14 +58,14 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
 
 /// A lock request that waits in the key's FIFO queue. Pass a callback to [`run`](Self::run) or [`lead`](Self::lead), or
 /// await the builder to get a [`Guard`]. Dropping the future cancels the request.
-#[must_use = "nothing is asked for until it is awaited"]
+#[must_use = "the lock is not requested until this is awaited"]
 pub struct LockBuilder {
     pub(crate) inner: Arc<ClientState>,
     pub(crate) options: Arc<LockOptions>,
 }
 
 /// A lock request that fails instead of queuing. Await it to get a [`Guard`].
-#[must_use = "nothing is asked for until it is awaited"]
+#[must_use = "the lock is not requested until this is awaited"]
 pub struct TryLockBuilder {
     inner: Arc<ClientState>,
     options: Arc<LockOptions>,

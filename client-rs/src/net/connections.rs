@@ -175,7 +175,7 @@ impl ConnectionsState {
             && known.id != info.store_id
             && known.url != url
         {
-            let message = format!("ignored, because it uses a different store than {}", known.url);
+            let message = format!("ignoring this server because it uses a different store than {}", known.url);
             tracing::warn!(endpoint = url, "{message}");
             return Err(message);
         }
@@ -497,7 +497,7 @@ impl Connections {
                 .is_some_and(|server| server.url.starts_with(HTTPS));
             if is_encrypted && added.is_exposed() && !self.transport.headers.is_empty() {
                 let message = format!(
-                    "the headers would be sent to {} without encryption; advertise https",
+                    "endpoint \"{}\": the headers would be sent unencrypted; advertise https addresses",
                     added.url
                 );
                 search.add_failure(standby, Problem::retryable(message));

@@ -185,7 +185,7 @@ pub(crate) fn servers(
         .collect();
     if urls.is_empty() {
         return Err(Error::Argument(
-            "no endpoint is configured, expected at least one http://HOST:PORT".to_owned(),
+            "no endpoint is configured; expected at least one http://HOST:PORT".to_owned(),
         ));
     }
     urls.iter().map(|url| server(url, transport, dial)).collect()
@@ -210,7 +210,7 @@ pub(crate) fn server(url: &str, transport: &TransportOptions, dial: Option<&Dial
         return Err(Error::Argument(format!("endpoint {shown:?}: {EXPECTED_URL}")));
     }
     if transport.token.is_some() && !url.starts_with(HTTPS) && !is_local(uri) {
-        let text = format!("endpoint {shown:?}: the token would be sent without encryption; use https");
+        let text = format!("endpoint {shown:?}: the access token would be sent unencrypted; use https");
         return Err(Error::Argument(text));
     }
 

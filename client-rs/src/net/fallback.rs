@@ -25,7 +25,7 @@ pub(crate) fn warn_of_unused_server(uses_environment: bool) {
     let cause = if uses_environment {
         "TICKETLOCK_ENDPOINT is not set"
     } else {
-        "the program calls neither `endpoint` nor `use_environment`"
+        "the application calls neither `endpoint` nor `use_environment`"
     };
     let warning = format!("{cause}, so the client uses {ENDPOINT}, although {unused}");
     tracing::warn!("{warning}");
@@ -37,7 +37,7 @@ pub(crate) fn warn_of_unused_server(uses_environment: bool) {
 
 fn describe_unused_server() -> Option<String> {
     if variable("TICKETLOCK_INVITATION").is_some() {
-        let text = "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env";
+        let text = "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
         return Some(text.to_owned());
     }
 
@@ -50,7 +50,7 @@ fn describe_unused_server() -> Option<String> {
     let mut files = folders_of_join.iter().flatten().map(|folder| folder.join("client.env"));
     let file = files.find(|file| names_other_server(file))?;
     Some(format!(
-        "{} names another server; load the variables of that file",
+        "{} points to another server; load its environment variables",
         file.display()
     ))
 }

@@ -29,7 +29,7 @@ pub(crate) fn parse_name(name: &str) -> Result<HeaderName, Error> {
         return Err(invalid(name, "this name is reserved for HTTP/2 and gRPC"));
     }
     if parsed.as_str().ends_with("-bin") {
-        return Err(invalid(name, "names that end with -bin are reserved for binary values"));
+        return Err(invalid(name, "names ending in -bin are reserved for binary values"));
     }
     Ok(parsed)
 }

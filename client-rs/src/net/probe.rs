@@ -49,7 +49,7 @@ impl Problem {
     pub(crate) fn timeout(server: &KnownServer, lookups: &Lookups) -> Self {
         match server.name().and_then(|name| lookups.unfinished(name)) {
             Some(lookup) => Self::retryable(lookup.to_string()),
-            None => Self::retryable("no answer in time".to_owned()),
+            None => Self::retryable("did not respond in time".to_owned()),
         }
     }
 
@@ -132,7 +132,7 @@ pub(crate) async fn probe_addresses(
     }
     let found = probe_each(server.for_each_address(remembered), Some(&store_id), transport).await;
     // Even a refusal is temporary, because it can come from another server.
-    found.map_err(|problem| Problem::retryable(format!("{reason}; at its last address: {}", problem.message)))
+    found.map_err(|problem| Problem::retryable(format!("{reason}; at the last known address: {}", problem.message)))
 }
 
 /// Returns the server with an address that a further connection may use.
@@ -221,10 +221,12 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     let message = if lacks_token || !error.reason().is_empty() {
         error.to_string()
     } else if has_responded {
-        format!("not a Ticketlock server: {error}")
+        format!("not a Ticketlock server, or a proxy cannot reach it: {error}")
     } else if !server.url.starts_with(HTTPS) {
         format!(
-            "not a Ticketlock server: {error}. If the server uses TLS, try https. The default port for clients is 8476"
+            "not a Ticketlock server, or the server or a proxy closed the connection: {error}. Check the port (8476 by \
+             default), and that any proxy can reach the server. If the server uses TLS, use an https:// endpoint; for \
+             the CLI on the server's host, set TICKETLOCK_CONFIG to the client.toml from `ticketlock init`"
         )
     } else if let Some(problem) = transport.tls.find_expired() {
         format!("{error}. {problem}")

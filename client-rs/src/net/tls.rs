@@ -161,7 +161,7 @@ fn add_ca_file(trust: &mut ServerTrust, path: &Path) -> io::Result<()> {
     }
     if !has_usable {
         return Err(io::Error::other(format!(
-            "{}: all certificates are damaged",
+            "{}: invalid content; expected a PEM file with certificates",
             shown_path(path)
         )));
     }
@@ -231,7 +231,7 @@ impl Encryption {
     /// Replaces the usual errors of a handshake by messages that tell the user what to change.
     fn add_advice(&self, error: io::Error) -> io::Error {
         let problem = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(rustls::Error::InvalidMessage(_)) => return io::Error::other("the server does not use TLS: try http"),
+            Some(rustls::Error::InvalidMessage(_)) => return io::Error::other("invalid TLS response; if the server does not use TLS, use an http:// endpoint"),
             Some(rustls::Error::InvalidCertificate(problem)) => problem,
             _ => return error,
         };
@@ -243,15 +243,15 @@ impl Encryption {
                 format!("invalid peer certificate: UnknownIssuer. {}", self.how_to_trust())
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                format!("{error}. Run `ticketlock init --renew` on the server, or check the clock of this machine")
+                format!("{error}. Run `ticketlock init --renew` on the server, or check this host's clock")
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                format!("{error}. Check the clocks of this machine and of the server")
+                format!("{error}. Check the clocks of this host and the server")
             }
             // rustls does not export the type of this cause.
             CertificateError::Other(cause) if self.own.is_none() && cause.to_string().contains("CaUsedAsEndEntity") => {
                 "invalid peer certificate: CaUsedAsEndEntity. The server's certificate is marked as a CA, as self-signed \
-                 ones often are. To trust it, pass exactly that certificate in ca or TICKETLOCK_CA"
+                 ones often are. To trust it, set ca (TICKETLOCK_CA) to that exact certificate"
                     .to_owned()
             }
             _ => return error,
@@ -262,11 +262,11 @@ impl Encryption {
     /// Names the setting from which this client has its authorities.
     fn how_to_trust(&self) -> &'static str {
         if self.own.is_some() {
-            "Add its certificate authority to your own TLS settings"
+            "Add the server's CA certificate to your TLS configuration"
         } else if self.files.ca_file.is_none() && !self.files.ca_certificates.is_empty() {
-            "The server has another authority than the given one; if that is from an invitation, ask for a new one"
+            "The server's CA is not the configured one; if that came from an invitation, ask for a new invitation"
         } else {
-            "Name the file of its certificate authority (ca or TICKETLOCK_CA), which `ticketlock join` saves"
+            "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` and load its client.env"
         }
     }
 
@@ -285,7 +285,7 @@ impl Encryption {
                 Ok(config)
             }
             (Err(error), Some(config)) => {
-                tracing::warn!("the previous certificates are used: {error}");
+                tracing::warn!("failed to reload the TLS certificates; keeping the current ones: {error}");
                 Ok(config)
             }
             (Err(error), None) => Err(error),

@@ -45,7 +45,7 @@ pub(crate) struct ProvidedToken {
 
 /// The reason that the function has not provided a token.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the token function has failed: {0}")]
+#[error("token_function: {0}")]
 pub(crate) struct TokenFunctionError(String);
 
 impl TokenFunctionError {
@@ -54,7 +54,7 @@ impl TokenFunctionError {
     }
 
     fn too_slow() -> Self {
-        Self::new("it has not returned in time")
+        Self::new("timed out")
     }
 }
 
@@ -79,7 +79,7 @@ impl TokenFunction {
         match (result, previous) {
             (Ok(header), _) => Ok(ProvidedToken { header, failure: None }),
             (Err(error), Some(header)) => {
-                tracing::warn!("the previous token is used: {error}");
+                tracing::warn!("failed to refresh the access token; keeping the current one: {error}");
                 let failure = Some(error);
                 Ok(ProvidedToken { header, failure })
             }
@@ -99,7 +99,7 @@ impl TokenFunction {
         // the locks.
         let running = tokio::spawn(Arc::clone(self).call());
         let task = running.abort_handle();
-        let result = running.unwrap_or_else(|_| Err(TokenFunctionError::new("it has panicked")));
+        let result = running.unwrap_or_else(|_| Err(TokenFunctionError::new("panicked")));
         let result = result.boxed().shared();
         let prompt_result = timeout(PATIENCE, result.clone()).unwrap_or_else(|_| Err(TokenFunctionError::too_slow()));
         let prompt_result = prompt_result.boxed().shared();
@@ -114,9 +114,9 @@ impl TokenFunction {
     async fn call(self: Arc<Self>) -> Result<HeaderValue, TokenFunctionError> {
         let returned = timeout(CALL_TIME_MAX, (self.function)()).await;
         let returned = returned.map_err(|_| TokenFunctionError::too_slow())?;
-        let token = returned.ok_or_else(|| TokenFunctionError::new("it has returned an error"))?;
+        let token = returned.ok_or_else(|| TokenFunctionError::new("returned an error"))?;
         if unwrapped(&token).is_empty() {
-            return Err(TokenFunctionError::new("the token is empty"));
+            return Err(TokenFunctionError::new("returned an empty token"));
         }
         let header = header(&token).map_err(|error| TokenFunctionError(error.to_string()))?;
         *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(header.clone());

@@ -451,7 +451,8 @@ impl<C: LockObserver> SessionState<C> {
                 if let Some(reason) = known_loss {
                     Ok(reason.into())
                 } else if needs_record {
-                    let message = "the lock has ended, but no server has confirmed the success of its job";
+                    let message = "the lock is no longer held, but no server acknowledged the job's success; \
+                                   the job may run again";
                     Err(Error::no_answer(message.to_owned()))
                 } else {
                     Ok(Unlocked::Unlocked)

@@ -169,18 +169,18 @@ impl LostReason {
 impl fmt::Display for LostReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Expired => f.write_str("its lease has expired"),
-            Self::Disconnected => f.write_str("the connection to the server was lost"),
-            Self::Revoked { by, message } if by.is_empty() => write!(f, "an operator took it away ({message})"),
-            Self::Revoked { by, message } => write!(f, "{by} took it away ({message})"),
+            Self::Expired => f.write_str("the lease expired"),
+            Self::Disconnected => f.write_str("the server no longer has this lock, for example after a disconnect or data loss in its store"),
+            Self::Revoked { by, message } if by.is_empty() => write!(f, "revoked by an operator: {message}"),
+            Self::Revoked { by, message } => write!(f, "revoked by {by}: {message}"),
             Self::MaxHold => f.write_str("its maximum hold time was reached"),
-            Self::NotAcked => f.write_str("its grant was not acknowledged in time"),
-            Self::StoreChanged => f.write_str("the server uses a different store than before"),
-            Self::Unconfirmed => f.write_str("its lease could not be renewed in time"),
-            Self::Superseded => f.write_str("another process has resumed the same request"),
-            Self::Unlocked => f.write_str("another program has released it"),
-            Self::Closed => f.write_str("the client was closed, or its runtime has ended"),
-            Self::Unknown => f.write_str("the server gave no reason"),
+            Self::NotAcked => f.write_str("the grant was not acknowledged in time"),
+            Self::StoreChanged => f.write_str("the server now uses a different store"),
+            Self::Unconfirmed => f.write_str("the lease could not be renewed in time"),
+            Self::Superseded => f.write_str("another process resumed the same request"),
+            Self::Unlocked => f.write_str("another process released it"),
+            Self::Closed => f.write_str("the client was closed, or its runtime shut down"),
+            Self::Unknown => f.write_str("unknown reason"),
         }
     }
 }

@@ -58,16 +58,16 @@ impl fmt::Display for RefusedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::WouldWait => "the lock is not free",
-            Self::WaitTimeout => "the wait timeout has passed",
+            Self::WaitTimeout => "the wait timed out",
             Self::Cancelled => "the request was cancelled",
-            Self::Deadlock => "it would cause a deadlock",
-            Self::Revoked => "an operator removed the ticket",
-            Self::NotHeld => "not held any more",
-            Self::Disconnected => "the request lost its place while its connection was broken",
-            Self::NotAcked => "the grant was not confirmed in time",
-            Self::Replaced => "a newer request took its place",
-            Self::AlreadyDone => "the job has already succeeded with this id",
-            Self::Unknown => "refused",
+            Self::Deadlock => "waiting would cause a deadlock",
+            Self::Revoked => "an operator cancelled the request",
+            Self::NotHeld => "the server no longer has this request",
+            Self::Disconnected => "the request lost its queue position, for example after a disconnect",
+            Self::NotAcked => "the grant was not acknowledged in time",
+            Self::Replaced => "superseded by another request",
+            Self::AlreadyDone => "a job with this ID has already succeeded",
+            Self::Unknown => "unknown reason",
         })
     }
 }
@@ -111,15 +111,16 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Holder(holder) if holder.owner.is_empty() => f.write_str("held by another client"),
-            Self::Holder(holder) => write!(f, "held by {} with token {}", holder.owner, holder.fencing_token),
-            Self::Waiter(waiter) if waiter.owner.is_empty() => f.write_str("another client waits"),
-            Self::Waiter(waiter) => write!(f, "{} waits with ticket {}", waiter.owner, waiter.ticket),
+            Self::Holder(holder) => write!(f, "held by {} with fencing token {}", holder.owner, holder.fencing_token),
+            Self::Waiter(waiter) if waiter.owner.is_empty() => f.write_str("another client is ahead in the queue"),
+            Self::Waiter(waiter) => write!(f, "{} is ahead in the queue with ticket {}", waiter.owner, waiter.ticket),
             Self::LockDelay(left) => {
                 write!(
                     f,
-                    "blocked for another {left:.1?} by the lock delay or minimum hold time of the last holder"
+                    "blocked for another {left:.1?} by the previous holder's lock delay or minimum hold time"
                 )
             }
+            // Parsed text: released pipelines search a replaced request's message for `by`, the winner's owner.
             Self::Operator { by, message } if message.is_empty() => f.write_str(by),
             Self::Operator { by, message } if by.is_empty() => f.write_str(message),
             Self::Operator { by, message } => write!(f, "{by}: {message}"),
@@ -136,7 +137,7 @@ fn write_deadlock(f: &mut fmt::Formatter<'_>, steps: &[DeadlockStep]) -> fmt::Re
         let owner = name_or(&step.owner, "another client");
         let key = name_or(&step.key, "another key");
         let holder = name_or(&holder.owner, "another client");
-        write!(f, "{separator}{owner} waits for {key}, held by {holder}")?;
+        write!(f, "{separator}{owner} is waiting for {key}, held by {holder}")?;
     }
     Ok(())
 }

@@ -151,7 +151,9 @@ impl<'a> WorkLocks<'a> {
         tokio::select! {
             biased;
             () = stop.nested_runs_ended() => {}
-            () = lease => tracing::warn!(key = guard.key(), "lock released before a nested run has ended"),
+            () = lease => {
+                tracing::warn!(key = guard.key(), "releasing the lock while a nested callback is still running");
+            }
         }
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::types::LostReason;
-use crate::types::refusal::RefusedReason;
 
 /// Why a [`Run`](crate::Run) did not succeed. `E` and `T` are the callback's error and value types.
 ///
@@ -128,15 +127,15 @@ impl fmt::Display for Interruption {
                 reason,
                 stalled_for,
             } => {
-                write!(f, "the lock {key} was lost: {reason}")?;
+                write!(f, "lock {key} was lost: {reason}")?;
                 match stalled_for {
-                    Some(stall) => write!(f, " (this program has stalled for {stall:.1?})"),
+                    Some(stall) => write!(f, " (this process stalled for {stall:.1?})"),
                     None => Ok(()),
                 }
             }
-            Self::Cancelled => f.write_str("its caller has cancelled it"),
+            Self::Cancelled => f.write_str("cancelled by the caller"),
             Self::Closed => f.write_str("the client was closed"),
-            Self::TimedOut => f.write_str("its time limit has passed"),
+            Self::TimedOut => f.write_str("the timeout expired"),
         }
     }
 }
@@ -144,21 +143,18 @@ impl fmt::Display for Interruption {
 impl<E: fmt::Display, T> fmt::Display for RunError<E, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotBegun(error) if error.reason() == RefusedReason::WaitTimeout.as_str() => {
-                write!(f, "the work has not begun, because its key was busy: {error}")
-            }
-            Self::NotBegun(error) => write!(f, "the work has not begun: {error}"),
+            Self::NotBegun(error) => write!(f, "callback did not start: {error}"),
             Self::Interrupted { cause, result } => {
-                write!(f, "the work was interrupted, because {cause}")?;
+                write!(f, "callback was interrupted: {cause}")?;
                 match result {
                     Ok(_) => Ok(()),
                     // In this form, anyhow includes the causes.
-                    Err(error) => write!(f, "; it has failed with: {error:#}"),
+                    Err(error) => write!(f, "; it returned: {error:#}"),
                 }
             }
             Self::Failed(error) => error.fmt(f),
             Self::Unconfirmed(_) => {
-                f.write_str("the work has finished, but no server has confirmed its success; the job may run again")
+                f.write_str("callback finished, but no server acknowledged its success; the job may run again")
             }
         }
     }

@@ -91,7 +91,12 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         if let Err(error) = &result
             && !(was_failing && is_failing)
         {
-            tracing::warn!(key = request.options.key, %error, "leader queues again");
+            tracing::warn!(
+                key = request.options.key,
+                %error,
+                "leader election for {}: requeuing after an error",
+                request.options.key
+            );
         }
 
         if term >= STABLE_TERM {
@@ -113,11 +118,11 @@ async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
 
 fn check_options(request: &LockBuilder) -> Result<(), Error> {
     let problem = if request.options.wait.is_some() {
-        "wait: a leader waits without a limit; remove this option, and end the call with `until`"
+        "wait: leader election waits indefinitely; remove the option, and use `until` to stop waiting"
     } else if request.options.timeout.is_some() {
-        "timeout: a leader has no time limit; remove this option, and end the call with `until`"
+        "timeout: leader election runs indefinitely; remove the option, and use `until` to stop it"
     } else if request.options.has_chosen_id {
-        "request_id: a leader needs a new id for each of its requests; remove this option"
+        "request_id: leader election needs a new ID for each request; remove the option"
     } else {
         return Ok(());
     };

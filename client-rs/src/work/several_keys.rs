@@ -52,7 +52,7 @@ impl Client {
         let requests = Vec::from_iter(keys.iter().map(|key| options(self.lock(key))));
         Run::new(Arc::clone(&self.inner), |caller| async move {
             if keys.is_empty() {
-                let problem = "keys: the list is empty, so no lock would protect the work; name at least one key";
+                let problem = "keys: the list is empty; pass at least one key";
                 return Err(RunError::NotBegun(Error::Argument(problem.to_owned())));
             }
             let work = |guards, stop| work(keys.into_iter().zip(guards).collect(), stop);

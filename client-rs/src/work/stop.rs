@@ -142,7 +142,7 @@ impl Caller {
         let is_told = self.enclosing_work.as_ref().is_some_and(|link| link.source.is_raised());
         let obstacle = is_told.then(|| Obstacle::Operator {
             by: String::new(),
-            message: "the enclosing work was told to stop".to_owned(),
+            message: "the enclosing callback was cancelled".to_owned(),
         });
         Error::NotAcquired {
             reason: RefusedReason::Cancelled,

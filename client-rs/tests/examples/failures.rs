@@ -15,7 +15,7 @@ async fn examples_report_connection_errors() {
     let unused = format!("http://127.0.0.1:{}", free_port());
     for name in EXAMPLES {
         for (endpoint, problem) in [
-            (unused.as_str(), "no server can be used: http://127.0.0.1:"),
+            (unused.as_str(), "cannot connect to any server: http://127.0.0.1:"),
             ("ftp://a", "ftp://a"),
         ] {
             let output = Command::from(isolated(example_path(name))).arg(endpoint).output();

@@ -69,8 +69,8 @@ impl HttpProxy {
         let head = read_head(&mut io).await?;
         match parse_status(&head) {
             Some(status) if status.is_success() => Ok(io),
-            Some(status) => Err(io::Error::other(format!("HTTP {status}"))),
-            None => Err(io::Error::other("the response is not HTTP")),
+            Some(status) => Err(io::Error::other(format!("the proxy responded with status {status}"))),
+            None => Err(io::Error::other("the proxy's response is not HTTP")),
         }
     }
 }
@@ -89,11 +89,11 @@ async fn read_head(io: &mut Box<dyn Io>) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
         if head.len() == HEAD_BYTES_MAX {
-            return Err(io::Error::other("the response is too long"));
+            return Err(io::Error::other("the proxy's response headers are too long"));
         }
         let mut byte = [0];
         if io.read(&mut byte).await? == 0 {
-            return Err(io::Error::other("the connection was closed without a response"));
+            return Err(io::Error::other("the proxy closed the connection"));
         }
         head.extend(byte);
     }
