@@ -13,46 +13,46 @@
 # - In a container or outside of Linux, it does not notice if the runner's process dies, and keeps renewing the lock. You then have to
 #   free it: see docs/reference/pipelines.md#freeing-the-lock-of-a-cancelled-pipeline.
 name: Ticketlock
-description: Waits for a lock, holds it for the following steps, and releases it with the result of the job.
+description: Acquires a lock, holds it for the remaining steps, and releases it with the job's outcome.
 
 inputs:
   invitation:
-    description: The line of `ticketlock invite`, which replaces `endpoint`, `token` and `ca`. Store it as a secret.
+    description: An invitation from `ticketlock invite`, used instead of `endpoint`, `token` and `ca`. Store it as a secret.
   endpoint:
-    description: The URL of the server, or several URLs separated by commas. Required without an invitation.
+    description: The server's URL, or a comma-separated list of URLs. Required unless `invitation` is set.
   token:
     description: The access token, if the server requires one. Store it as a secret.
   ca:
-    description: The certificates to trust, as PEM text. By default, those of the runner.
+    description: The CA certificates to trust, as PEM text. Defaults to the runner's trusted CAs.
   key:
-    description: The name of the lock. Each job of a matrix needs its own.
+    description: The key to lock. Each job in a matrix needs its own key.
     required: true
   sequence:
     description: >-
-      The number of this deployment, which is skipped if a higher one waits, runs or has succeeded. `commit` counts the commits of the
-      checkout, and `none` compares no numbers.
+      This deployment's sequence number. The job is skipped if one with a higher number is waiting, is running or has succeeded. Use
+      `commit` for the checkout's commit count, or `none` to disable ordering.
     default: none
   once:
-    description: An id, such as the date. The job is skipped if it has already succeeded with this key and id.
+    description: A job ID, such as the date. The job is skipped if one with the same key and ID has already succeeded.
   wait:
-    description: The longest time to wait for the lock, such as 10m. After that, the step fails. By default, there is no limit.
+    description: How long to wait for the lock before the step fails, such as 10m. By default, the step waits indefinitely.
   ttl:
-    description: The length of the lease, which the action renews. If the runner's machine dies, the lock ends after at most this time.
+    description: The lease TTL. The action renews the lease automatically. If the runner's host dies, the lock is released within this time.
     default: 30s
   pool-member:
-    description: With `true`, the key names a pool, and the job gets one of its members.
+    description: Set to `true` if the key is a pool. The job is assigned one of its members.
     default: "false"
   job-status:
-    description: Do not set this. The runner evaluates it again at the end of the job, which tells the action the result.
+    description: Do not set this input. The runner re-evaluates it when the job finishes, which gives the action the job's outcome.
     default: ${{ job.status }}
 
 outputs:
   acquired:
-    description: "`true` if the job has the lock, and `false` if it is skipped. Each step that needs the lock has to check this."
+    description: "`true` if the job acquired the lock, or `false` if it was skipped. Every step that needs the lock must check this output."
   fencing-token:
-    description: A number that is higher than that of all earlier holders of the key.
+    description: The fencing token, which is higher than that of every previous holder of the key.
   member:
-    description: With `pool-member`, the name of the member.
+    description: The name of the assigned pool member, if `pool-member` is `true`.
 
 runs:
   using: node24

@@ -57,7 +57,7 @@ export function acquire(
   show: (text: string) => void,
 ): Promise<Lock> {
   const { key, sequence } = inputs;
-  const number = sequence === undefined ? "" : ` with the sequence ${sequence}`;
+  const number = sequence === undefined ? "" : ` with sequence number ${sequence}`;
   show(`requesting ${key}${number} as ${client.owner}`);
   // The chain keeps the lines in the order of the events.
   let shown = Promise.resolve();
@@ -95,11 +95,11 @@ export function toRefusal(error: Error): Report {
     if (!error.metadata.winner?.includes(RUN)) {
       return { kind: "skipped", text: error.message };
     }
-    const problem = `another job of this run has replaced this one; give each job of a matrix its own key (${error.message})`;
+    const problem = `this job was superseded by another job in the same workflow run; give each job in a matrix its own key (${error.message})`;
     return { kind: "failed", text: invalid("key", problem).message };
   }
   if (error instanceof Unavailable) {
-    const text = `no server is available; check it, and the input \`invitation\`, or \`endpoint\` and \`ca\` (${error.message})`;
+    const text = `no server is available; check that the server is running, and check the \`invitation\` input, or \`endpoint\` and \`ca\` (${error.message})`;
     return { kind: "failed", text };
   }
   let name = INPUTS_BY_REASON[error.reason];
@@ -116,7 +116,7 @@ async function describeHolders(client: Client, key: string): Promise<string> {
     ({ holders } = await client.get(key));
   } catch (error) {
     // The wait does not need the permission `inspect`.
-    return `; its holder is unknown (${(error as Error).message})`;
+    return `; failed to look up the holder (${(error as Error).message})`;
   }
   const names = holders.map(({ owner, metadata }) =>
     metadata.url ? `${owner} (${metadata.url})` : owner,
@@ -132,12 +132,12 @@ function describeDetails(
   if (freeze) {
     const until = freeze.until.toISOString();
     lines.push(
-      `${freeze.by} has frozen ${key} until ${until}: ${freeze.reason}`,
+      `${key} is frozen until ${until} by ${freeze.by}: ${freeze.reason}`,
     );
   }
   if (promotion) {
     const owner = promotion.owner || "a request";
-    lines.push(`${promotion.by} has promoted ${owner}: ${promotion.reason}`);
+    lines.push(`${promotion.by} promoted ${owner}: ${promotion.reason}`);
   }
   return lines;
 }

@@ -37,7 +37,7 @@ export function readInputs(): Inputs {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
     ca: certificates() ?? invited?.ca,
-    key: required("key", "the name of the lock, such as deploy/web"),
+    key: required("key", "the key to lock, such as deploy/web"),
     sequence: sequence(),
     once: input("once") || undefined,
     waitMs: durationMs("wait"),
@@ -48,7 +48,7 @@ export function readInputs(): Inputs {
   if (inputs.takesMember && isJob) {
     throw invalid(
       "pool-member",
-      "a pool has several holders, which `sequence` and `once` do not allow; remove those inputs",
+      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove those inputs",
     );
   }
   return inputs;
@@ -61,7 +61,7 @@ export function invalid(name: string, problem: string): Error {
 function required(name: string, expected: string): string {
   const text = input(name);
   if (!text) {
-    throw invalid(name, `it is missing or empty; set it to ${expected}`);
+    throw invalid(name, `missing or empty; set it to ${expected}`);
   }
   return text;
 }
@@ -83,7 +83,7 @@ function invitation(): Invitation | undefined {
   if (invited.expires !== undefined && invited.expires * 1000 <= Date.now()) {
     throw invalid(
       "invitation",
-      "it has expired; create a new one with `ticketlock invite` on the server",
+      "the invitation has expired; create a new one with `ticketlock invite` on the server",
     );
   }
   return invited;
@@ -93,7 +93,7 @@ function endpoint(invited: Invitation | undefined): string {
   if (!invited) {
     return required(
       "endpoint",
-      "a URL such as https://HOST:8476, or set `invitation`, which is empty, too",
+      "a URL such as https://HOST:8476, or set `invitation`, which is also empty",
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
@@ -101,7 +101,7 @@ function endpoint(invited: Invitation | undefined): string {
   if (!urls.every((url) => invited.endpoints.includes(url))) {
     throw invalid(
       "endpoint",
-      "the invitation is for another server; remove one of the two inputs",
+      "the invitation is for a different server; remove either `endpoint` or `invitation`",
     );
   }
   return text;
@@ -117,7 +117,7 @@ function certificates(): string | undefined {
   } catch {
     throw invalid(
       "ca",
-      "it is not a certificate; set it to the content of the PEM file, with its line breaks",
+      "invalid certificate; set it to the contents of the PEM file, including line breaks",
     );
   }
   return text;
@@ -126,7 +126,7 @@ function certificates(): string | undefined {
 function flag(name: string): boolean {
   const text = input(name);
   if (!["", "true", "false"].includes(text)) {
-    throw invalid(name, `expected true or false, but got "${text}"`);
+    throw invalid(name, `expected true or false, got "${text}"`);
   }
   return text === "true";
 }
@@ -140,7 +140,7 @@ function durationMs(name: string): number | undefined {
   if (number === undefined) {
     throw invalid(
       name,
-      `expected a duration such as 30s, 10m or 1h, but got "${text}"`,
+      `expected a duration such as 30s, 10m or 1h, got "${text}"`,
     );
   }
   return Number(number) * UNITS_MS[unit];
@@ -158,7 +158,7 @@ function sequence(): number | undefined {
   if (!/^\d+$/.test(text) || !Number.isSafeInteger(Number(text))) {
     throw invalid(
       "sequence",
-      `expected commit, none, or a whole number below 2^53, but got "${text}"`,
+      `expected commit, none, or a whole number below 2^53, got "${text}"`,
     );
   }
   return Number(text);
@@ -168,7 +168,7 @@ function countCommits(): number {
   if (askGit("rev-parse", "--is-shallow-repository") !== "false") {
     throw invalid(
       "sequence",
-      "the commits of a shallow clone cannot be counted; set `fetch-depth: 0` for actions/checkout",
+      "cannot count commits in a shallow clone; set `fetch-depth: 0` for actions/checkout",
     );
   }
   return Number(askGit("rev-list", "--count", "HEAD"));
@@ -181,7 +181,7 @@ function askGit(...command: string[]): string {
     const { stderr, message } = error as Error & { stderr?: string };
     throw invalid(
       "sequence",
-      `git cannot count the commits (${stderr?.trim() || message}); run actions/checkout with \`fetch-depth: 0\` before this step`,
+      `failed to count commits with git (${stderr?.trim() || message}); run actions/checkout with \`fetch-depth: 0\` before this step`,
     );
   }
 }

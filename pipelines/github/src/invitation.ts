@@ -20,19 +20,19 @@ interface Content {
 
 const BYTES_MAX = 64 * 1024;
 const START = "tli1_";
-const DAMAGED = "it is cut off or damaged; copy the whole line again";
+const DAMAGED = "the invitation is truncated or corrupt; copy the whole line again";
 
 export function parseInvitation(text: string): Invitation {
   if (Buffer.byteLength(text) > BYTES_MAX) {
-    throw new Error(`it is larger than the limit of ${BYTES_MAX / 1024} KiB`);
+    throw new Error(`the invitation exceeds the size limit of ${BYTES_MAX / 1024} KiB`);
   }
   const line = text.replace(/[^\w.-]/g, "");
   const start = line.indexOf(START);
   if (start < 0) {
     throw new Error(
       /^tli\d+_/.test(line)
-        ? "it has a newer format; update the action"
-        : `it does not start with ${START}; set it to the whole line of \`ticketlock invite\``,
+        ? "the invitation uses a newer format; upgrade the action"
+        : `the invitation does not start with ${START}; use the whole line printed by \`ticketlock invite\``,
     );
   }
 
@@ -44,7 +44,7 @@ export function parseInvitation(text: string): Invitation {
     throw new Error(DAMAGED);
   }
   if (rest.includes(START)) {
-    throw new Error("there are several invitations; use only one");
+    throw new Error("found multiple invitations; use only one");
   }
 
   try {

@@ -36,7 +36,7 @@ async function keep(order: Order): Promise<void> {
   const server = createServer().listen(socketIn(order.folder));
   const ending = Promise.race([postStep(server), abandonment(order)]);
   const waiting = new AbortController();
-  const giveUp = () => waiting.abort(new Error("the job has ended"));
+  const giveUp = () => waiting.abort(new Error("the job finished or was cancelled while waiting for the lock"));
   process.once("disconnect", giveUp);
   void ending.then(giveUp);
   if (!process.connected) {
@@ -101,7 +101,7 @@ async function abandonment({ runner, steps }: Order): Promise<Ending> {
     process.on("SIGTERM", () => resolve("the job was terminated"));
     setInterval(() => {
       if (runner && !isAlive(runner)) {
-        resolve("the runner has died");
+        resolve("the runner died");
       }
     }, RUNNER_POLL_MS);
   });
@@ -116,7 +116,7 @@ async function release(lock: Lock, end: JobEnd): Promise<Release> {
   try {
     if (!end.haveStepsEnded) {
       lock.checkHeld();
-      const text = `${lock.key} stays locked until its lease ends, because a step may still run`;
+      const text = `${lock.key} stays locked until its lease expires because a step may still be running`;
       return { hasFailed: false, text };
     }
     await lock.unlock({ success: end.isSuccess, note: end.note });
@@ -126,7 +126,7 @@ async function release(lock: Lock, end: JobEnd): Promise<Release> {
     const text =
       error instanceof LockLost
         ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message})`
-        : `the server has not confirmed the result of this job; run the job again (${message})`;
+        : `no server acknowledged this job's outcome; rerun the job (${message})`;
     return { hasFailed: true, text };
   }
 }

@@ -44,9 +44,9 @@ async function main(): Promise<void> {
   runner.setOutput("member", result.member ?? "");
   runner.setOutput("acquired", "true");
   runner.saveState("acquired", "true");
-  const member = result.member ? `, and the member ${result.member}` : "";
+  const member = result.member ? ` and pool member ${result.member}` : "";
   runner.log(
-    `acquired ${inputs.key} with the fencing token ${result.fencingToken}${member}`,
+    `acquired ${inputs.key} with fencing token ${result.fencingToken}${member}`,
   );
 }
 
@@ -72,7 +72,7 @@ async function startKeeper(order: Order): Promise<Result> {
     keeper.on("error", reject);
     keeper.on("disconnect", () => {
       const text =
-        "the process that waits for the lock has ended; run the job again";
+        "the background process that was waiting for the lock exited unexpectedly; rerun the job";
       resolve({ kind: "failed", text });
     });
     keeper.send(order);
