@@ -51,7 +51,7 @@ macro_rules! limits {
             pub fn set(&mut self, name: &str, value: LimitValue) -> Result<(), InvalidLimit> {
                 match name {
                     $(stringify!($name) => self.$name = value.try_into()?,)+
-                    _ => return Err(InvalidLimit(format!("there is no limit {name:?}"))),
+                    _ => return Err(InvalidLimit(format!("unknown limit {name:?}"))),
                 }
                 Ok(())
             }

@@ -32,7 +32,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 pub fn parse_positive(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text)?;
     if duration.is_zero() {
-        return Err("must be longer than 0".to_owned());
+        return Err("must be greater than 0".to_owned());
     }
     Ok(duration)
 }
@@ -41,7 +41,7 @@ pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     let limits = Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
     let ttl = parse_duration(text)?;
     if !limits.contains(&ttl) {
-        return Err("must be 100ms to 24h".to_owned());
+        return Err("must be between 100ms and 24h".to_owned());
     }
     Ok(ttl)
 }
@@ -105,15 +105,15 @@ pub fn parse_store(url: &str) -> Result<StoreUrl, String> {
 
     match url.split_once(':').unwrap_or((url, "")) {
         ("memory", "") => Ok(StoreUrl::Memory),
-        ("file", "") => Err("the directory is missing: expected file:DIR".to_owned()),
+        ("file", "") => Err("no directory specified; expected file:DIR".to_owned()),
         ("file", dir) => Ok(StoreUrl::File(file::resolve(dir.as_ref())?)),
         ("postgres" | "postgresql", address) if address.starts_with("//") => Ok(StoreUrl::Postgres(url.to_owned())),
         ("postgres" | "postgresql", _) => Err("expected postgres://USER@HOST/DATABASE".to_owned()),
         ("etcd", address) if address.starts_with("//") => Ok(StoreUrl::Etcd(url.to_owned())),
         ("etcd", _) => Err("expected etcd://HOST:PORT,HOST:PORT".to_owned()),
         (name @ ("redis" | "mysql"), _) => Err(format!(
-            "the {name} store is not available: use file:DIR, postgres://…, etcd://… or memory:"
+            "{name} is not supported as a store; use file:DIR, postgres://…, etcd://… or memory:"
         )),
-        _ => Err("unknown store: use file:DIR, postgres://…, etcd://… or memory:".to_owned()),
+        _ => Err("unknown store type; use file:DIR, postgres://…, etcd://… or memory:".to_owned()),
     }
 }

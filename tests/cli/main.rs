@@ -38,4 +38,5 @@ mod setup;
 mod store;
 mod texts;
 mod unlock;
+mod usage_errors;
 mod words;

@@ -163,7 +163,7 @@ fn explain_token_file(path: &Path, error: Error) -> Error {
     }
     let name = whoami::username().unwrap_or_else(|_| "NAME".to_owned());
     Error::Argument(format!(
-        "{error}; use sudo, or run `ticketlock join` as this user, or `sudo ticketlock join --user {name}`"
+        "{error}; use sudo, or configure this user with `ticketlock join` or `sudo ticketlock join --user {name}`"
     ))
 }
 

@@ -18,7 +18,7 @@ pub fn parse_every(text: &str) -> Result<String, String> {
     let time = in_local_zone(*STARTED_AT)?;
     schedule
         .id_at(&time)
-        .map_err(|error| format!("{error}; check the clock of this host"))
+        .map_err(|error| format!("{error}; check this host's clock"))
 }
 
 pub fn complete_periods() -> Vec<CompletionCandidate> {
@@ -33,7 +33,7 @@ pub fn parse_once(text: &str) -> Result<String, String> {
     // A variable from a file with CRLF must give the same id on all hosts.
     match text.trim() {
         "" => Err(
-            "the id is empty; if it comes from a variable or a command, check that. In a crontab, write % as \\%, \
+            "the job ID is empty; check the variable or command that produces it. In a crontab, escape % as \\%, \
              or use --every"
                 .to_owned(),
         ),

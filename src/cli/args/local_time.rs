@@ -8,7 +8,7 @@ use jiff::{Timestamp, Zoned};
 use ticketlock::config::values::parse_duration;
 
 const FORMS: &str =
-    "expected a date or a time that exists, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";
+    "expected a valid date or time, such as 2030-12-24, 18:00, \"2030-12-24 18:00\" or 2030-12-24T18:00+01:00";
 
 /// A number from here on is more likely a Unix time or a date such as 20301224 than an age in seconds.
 const UNLIKELY_AGE_SECONDS: f64 = 10_000_000.0;
@@ -64,7 +64,7 @@ pub fn parse_since(text: &str) -> Result<Since, String> {
     };
     if since > now() {
         return Err(format!(
-            "{} is in the future; choose an earlier date, and note that a time without a date means today",
+            "{} is in the future; specify an earlier time (a time without a date means today)",
             local_text(since)
         ));
     }
@@ -74,8 +74,8 @@ pub fn parse_since(text: &str) -> Result<Since, String> {
     let number = text.trim().parse::<f64>().ok();
     let warning = number.filter(|number| *number >= UNLIKELY_AGE_SECONDS).map(|number| {
         format!(
-            "--since: {number} counts as seconds before now, so this shows everything since {}. For a point in \
-             time, write it as in \"2030-12-24 18:00\"",
+            "--since: {number} is interpreted as seconds ago, so this shows everything since {}. For an absolute \
+             time, use the format \"2030-12-24 18:00\"",
             local_text(time)
         )
     });
@@ -106,7 +106,7 @@ fn local_zone() -> Result<TimeZone, String> {
     match (TimeZone::try_system(), std::env::var("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), Ok(name)) => Err(format!(
-            "the time zone {name:?} of the variable TZ is unknown; use a name such as Europe/Berlin or UTC"
+            "unknown time zone {name:?} in the TZ environment variable; use a name such as Europe/Berlin or UTC"
         )),
         // Containers often have no time zone.
         (Err(_), Err(_)) => Ok(TimeZone::UTC),

@@ -9,6 +9,7 @@ use clap::builder::ArgPredicate;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use rustix::process::Signal;
 use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
+use ticketlock::limits::Limits;
 
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::job_id::{complete_periods, parse_every, parse_once};
@@ -83,7 +84,7 @@ Exit status:
   69   no server is available
   75   the lock was not acquired (see -E and --skip-exit-code)
   76   the lock was acquired, but lost, or a success was not recorded, for
-       example because the job was told to stop (--once, --sequence)
+       example because the job was interrupted (--once, --sequence)
   77   the server denied access
   126  the command cannot be run
   127  the command was not found";
@@ -111,7 +112,7 @@ pub struct LockArgs {
     ///
     /// If the key has a pool, this option only restricts the command to the slots below this number, and it waits while
     /// those are in use.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = parse_capacity)]
     pub capacity: Option<u32>,
     /// Lease duration, 100ms to 24h. The lease is renewed while the command runs. If this host fails, the key stays
     /// locked until the lease expires.
@@ -176,8 +177,9 @@ pub struct LockArgs {
     pub lock_delay: Option<Duration>,
     /// What happens to the lock if `ticketlock` is killed or disconnected: release, grace=DURATION or lease.
     ///
-    /// By default, the lock survives a broken connection until its lease expires. If `ticketlock` is killed, the lock
-    /// is released as soon as the child process is dead.
+    /// By default, the lock survives a broken connection until its lease expires. If `ticketlock` is killed, its
+    /// supervisor process kills the child process and then releases the lock. If the supervisor dies too, as when the
+    /// whole container is killed, the lock is held until its lease expires.
     ///
     /// `release` frees the lock as soon as the connection closes, even if a proxy closed it and the command is still
     /// running. `grace=DURATION` gives the client that long to reconnect, or until the lease expires if that is later.
@@ -202,7 +204,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Hold the lock until the command's whole process tree has exited, including background processes. If the command
-    /// is told to stop, they get the full `--grace` to clean up, or 10 minutes if that option is not given.
+    /// is interrupted, they get the full `--grace` to clean up, or 10 minutes if that option is not given.
     #[arg(long)]
     pub tree: bool,
     /// Exit status if the key is held or frozen, or a newer request replaces this one. Other causes, such as
@@ -280,6 +282,17 @@ impl LockArgs {
     /// Returns true if only its time of arrival says how new the request is.
     pub fn depends_on_arrival(&self) -> bool {
         self.newest && self.sequence.is_none()
+    }
+}
+
+/// Accepts capacities above the default limit, because the server's `--permits-max` can be higher.
+fn parse_capacity(text: &str) -> Result<u32, String> {
+    match text.parse::<u32>() {
+        Ok(capacity) if capacity > 0 => Ok(capacity),
+        _ => Err(format!(
+            "expected a number of permits; by default, the server allows 1 to {}",
+            Limits::default().permits_max
+        )),
     }
 }
 

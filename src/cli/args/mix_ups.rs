@@ -15,12 +15,12 @@ const GUESSED_NAMES: [(&str, &[&str]); 5] = [
 /// Returns a sentence about the subcommand with which this one is easily confused.
 pub fn counterpart(subcommand: &str) -> Option<&'static str> {
     match subcommand {
-        "unlock" => Some("To end a lock from `ticketlock hold`, use `ticketlock release`."),
-        "release" => Some("To end a lock from `ticketlock lock --detach`, use `ticketlock unlock`."),
-        "renew" => Some("To prolong a lock from `ticketlock hold`, use `ticketlock extend`."),
-        "extend" => Some("To prolong a lock from `ticketlock lock --detach`, use `ticketlock renew`."),
-        "hold" => Some("To stop all keys with a prefix, use `ticketlock freeze`."),
-        "freeze" => Some("To take a single lock for your own work, use `ticketlock hold`."),
+        "unlock" => Some("To release a manual hold, use `ticketlock release`."),
+        "release" => Some("To release a lock acquired with `ticketlock lock --detach`, use `ticketlock unlock`."),
+        "renew" => Some("To extend a manual hold, use `ticketlock extend`."),
+        "extend" => Some("To renew a lock acquired with `ticketlock lock --detach`, use `ticketlock renew`."),
+        "hold" => Some("To block new grants for all keys with a prefix, use `ticketlock freeze`."),
+        "freeze" => Some("To hold a single lock yourself, use `ticketlock hold`."),
         _ => None,
     }
 }

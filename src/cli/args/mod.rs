@@ -110,7 +110,7 @@ pub enum Command {
     Init(setup::InitArgs),
     /// Create an invitation: a secret with a client's endpoint and credentials.
     Invite(setup::InviteArgs),
-    /// Configure this machine or user as a client, from an invitation.
+    /// Configure this host or user as a client, from an invitation.
     Join(setup::JoinArgs),
     /// Create a bare access token, without the rules and configuration of `invite`.
     NewToken(super::setup::new_token::NewTokenArgs),

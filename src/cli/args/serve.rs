@@ -232,7 +232,7 @@ const ADDRESS_BYTES_MAX: usize = 512;
 
 fn parse_address(url: &str) -> Result<String, String> {
     if url.len() > ADDRESS_BYTES_MAX {
-        return Err(format!("has {} bytes, but the limit is {ADDRESS_BYTES_MAX}", url.len()));
+        return Err(format!("is {} bytes long; the limit is {ADDRESS_BYTES_MAX}", url.len()));
     }
     let parsed: http::Uri = url
         .parse()
@@ -245,9 +245,9 @@ fn parse_address(url: &str) -> Result<String, String> {
 
 fn parse_prefix(text: &str) -> Result<String, String> {
     match text.trim() {
-        "" => Err("must not be empty, because that would select all keys".to_owned()),
+        "" => Err("must not be empty because an empty prefix matches all keys".to_owned()),
         prefix if prefix.ends_with('*') => {
-            Err("a prefix needs no `*`, because it selects all keys that begin with it".to_owned())
+            Err("remove the `*`; a prefix already matches all keys that start with it".to_owned())
         }
         prefix => Ok(prefix.to_owned()),
     }
@@ -255,9 +255,9 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 
 fn parse_job_key(text: &str) -> Result<String, String> {
     match text.trim() {
-        "" => Err("must not be empty; name the key of a job, such as jobs/nightly".to_owned()),
+        "" => Err("must not be empty; specify a job's key, such as jobs/nightly".to_owned()),
         key if key.ends_with(['*', '/']) => Err(
-            "must be a whole key, such as jobs/nightly, because a job that has never run is noticed, too".to_owned(),
+            "must be an exact key, such as jobs/nightly; a prefix cannot detect a job that has never run".to_owned(),
         ),
         key => Ok(key.to_owned()),
     }
@@ -267,7 +267,7 @@ fn parse_job_key(text: &str) -> Result<String, String> {
 pub fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
     let (key, time) = text.trim().rsplit_once('=').unwrap_or_default();
     if !time.ends_with(char::is_alphabetic) {
-        return Err("expected a key and a time with a unit, as in jobs/weekly=8d".to_owned());
+        return Err("expected KEY=DURATION with a unit, such as jobs/weekly=8d".to_owned());
     }
     if has_months(time) {
         return Err("`M` could mean minutes or months; write minutes as 5m, and a month as 32d".to_owned());
@@ -277,7 +277,7 @@ pub fn parse_overdue_after(text: &str) -> Result<(String, Duration), String> {
     let time = parse_duration(time)?;
     let limits = Duration::from_secs(1)..=Duration::from_secs(3_650 * 24 * 60 * 60);
     if !limits.contains(&time) {
-        return Err("the time without a success must be 1s to 3650d, as in jobs/weekly=8d".to_owned());
+        return Err("the duration must be between 1s and 3650d, as in jobs/weekly=8d".to_owned());
     }
     Ok((key, time))
 }

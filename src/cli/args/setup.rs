@@ -16,7 +16,7 @@ use crate::cli::invitation::is_endpoint;
     Existing private keys and configuration are kept, so it is safe to rerun. See docs/reference/setup.md.")]
 pub struct InitArgs {
     /// Hostnames or IP addresses at which clients reach this server and its standbys, each with an optional :PORT. List
-    /// this machine first.
+    /// this host first.
     #[arg(value_name = "NAME", required_unless_present = "renew")]
     pub names: Vec<ServerAddress>,
     /// Write all files to this directory, which does not require root. Default: configure the packaged system service.
@@ -124,7 +124,7 @@ impl FromStr for ServerAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let expected = "expected a host name in ASCII or an IP address, such as locks.example.com or 192.0.2.7:8476";
+        let expected = "expected an ASCII hostname or an IP address, such as locks.example.com or 192.0.2.7:8476";
         let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
@@ -135,7 +135,9 @@ impl FromStr for ServerAddress {
         };
 
         let host = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(address) if address.is_unspecified() => return Err("expected the address to which clients connect"),
+            Ok(address) if address.is_unspecified() => {
+                return Err("expected an address that clients can connect to, not a wildcard address");
+            }
             Ok(address) => address.to_canonical().to_string(),
             Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
         };
@@ -147,8 +149,8 @@ impl FromStr for ServerAddress {
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     if text.contains(['*', ',']) || text.trim() != text {
         return Err(
-            "expected the literal start of keys, such as deploy/, without *, commas or surrounding spaces. \
-            Repeat the option for several prefixes",
+            "expected a literal key prefix, such as deploy/, without *, commas or surrounding spaces. \
+            Repeat --prefix for multiple prefixes",
         );
     }
     Ok(text.to_owned())

@@ -30,7 +30,7 @@ const OTHER_NAMES: [(&[&str], &str); 4] = [
 ];
 /// Endings that people add to the name of a variable.
 const GUESSED_SUFFIXES: [&str; 5] = ["_FILE", "_PATH", "_DIR", "_URL", "_LEVEL"];
-pub const EMPTY: &str = "must not be empty: set it, or remove it to use the default";
+pub const EMPTY: &str = "must not be empty; set a value, or unset it to use the default";
 
 /// Ignores variables that are empty, invalid or replaced by one of the `given` options. Returns the variable of each
 /// applied setting.
@@ -62,7 +62,8 @@ pub fn apply(command: &mut Command, given: &ArgMatches, problems: &mut Vec<Strin
             Ok(accepted) => {
                 sources.insert(name.to_owned(), variable);
                 if accepted == value {
-                    option
+                    // Otherwise, the usage line would ask for an option that the variable already provides.
+                    option.required(false)
                 } else {
                     // The parser must use the trimmed value instead of the variable.
                     ignored.default_value(accepted)
@@ -98,7 +99,7 @@ pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
             && let Some(intended) = intended_variable(name, &known)
             && std::env::var_os(intended).is_none()
         {
-            warnings.push(format!("the variable {name:?} is ignored. Did you mean {intended}?"));
+            warnings.push(format!("ignoring unknown environment variable {name:?}. Did you mean {intended}?"));
         }
     }
     warnings

@@ -40,7 +40,7 @@ pub fn apply(
     for error in errors.iter().take(PROBLEMS_MAX) {
         let source = place(error.span().unwrap_or_default().start);
         let problem = without_values(error.message());
-        problems.push(format!("{source}: {problem}. Put texts in straight quotes"));
+        problems.push(format!("{source}: {problem}. Enclose strings in straight quotes"));
     }
     if !errors.is_empty() {
         // Report nothing of its content, because a file that is not TOML can be a key or a password.
@@ -60,13 +60,13 @@ pub fn apply(
         let source = format!("{}: {shown_option}", place(key.span().start));
         let result = match text_of(value.get_ref()) {
             _ if setting.is_none() => Err(
-                "there is no such setting; settings are the options that --help shows with an environment variable, \
-                                   without a [section]"
+                "unknown setting; the file accepts the options that have an environment variable in --help, \
+                 without a [section]"
                     .to_owned(),
             ),
             _ if setting.is_some_and(|setting| lists_no_keys(setting, value.get_ref())) => continue,
             Some(value) => set_default(command, &option, &value),
-            None => Err("must be text, a number, true, false, or a list of these".to_owned()),
+            None => Err("must be a string, number, boolean, or an array of these".to_owned()),
         };
         match result {
             Ok(()) => {

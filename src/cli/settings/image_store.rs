@@ -36,8 +36,8 @@ pub fn find_overridden(command: &Command, given: &ArgMatches) -> Option<StoreUrl
 /// Neither store is safe to choose: other servers use the database, and the volume can have locks that are held.
 pub fn describe_conflict(source: &str) -> String {
     format!(
-        "{source} names a database, but the image's variable TICKETLOCK_STORE={IMAGE_STORE} would override it, so \
-         two servers could grant the same lock. To use the database, put its URL into --store or TICKETLOCK_STORE; \
+        "{source} specifies a database, but the image's TICKETLOCK_STORE={IMAGE_STORE} would override it, so \
+         two servers could grant the same lock. To use the database, set --store or TICKETLOCK_STORE to its URL; \
          docs/operate/backups.md shows how to move existing locks there. To keep a single server on its volume, \
          add --store {IMAGE_STORE}, or remove the setting"
     )
@@ -45,7 +45,7 @@ pub fn describe_conflict(source: &str) -> String {
 
 pub fn describe_unused(source: &str) -> String {
     format!(
-        "{source} names a folder with a store, but the image's variable TICKETLOCK_STORE={IMAGE_STORE} overrides it. \
-         To use that folder, name it with --store"
+        "{source} specifies a directory that contains a store, but the image's TICKETLOCK_STORE={IMAGE_STORE} \
+         overrides it. To use that directory, pass it to --store"
     )
 }

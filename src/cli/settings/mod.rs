@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use ticketlock_input::{MONTHS, has_months, read_text, shown_path, without_secrets};
@@ -78,7 +79,7 @@ impl Settings {
                 }
                 let urls = invitation.endpoints.join(",");
                 Some(format!(
-                    "it is for {urls}, but another endpoint is set; remove one of the two"
+                    "the invitation is for {urls}, but a different endpoint is configured; remove one of them"
                 ))
             }
             Err(error) => Some(error.to_string()),
@@ -184,7 +185,10 @@ impl Settings {
 
         let matches = match settings.parse(&mut command, arguments) {
             Ok(matches) => matches,
-            Err(error) => return Err(with_tip(hide_secrets(error), first_pass.subcommand_name())),
+            Err(error) => {
+                let error = with_general_usage(error, &mut command, &first_pass);
+                return Err(with_tip(hide_secrets(error), first_pass.subcommand_name()));
+            }
         };
         if let Some((name, matches)) = matches.subcommand()
             && let Some(subcommand) = command.find_subcommand(name)
@@ -268,14 +272,14 @@ impl Settings {
         }
         if name == "store" && value.contains("prefix=") && value.trim_end() != value {
             self.warnings.push(format!(
-                "{source}: the space or line end is a part of the last parameter"
+                "{source}: trailing whitespace is treated as part of the URL's last parameter"
             ));
         }
         if name == "monitored-jobs"
             && let Some(key) = values.iter().find(|key| parse_overdue_after(key).is_ok())
         {
             self.warnings.push(format!(
-                "{source}: all of {key:?} counts as the key; to give a job its own time, move this to overdue-after"
+                "{source}: all of {key:?} is treated as the key; for a per-job threshold, move it to overdue-after"
             ));
         }
 
@@ -337,12 +341,30 @@ impl Settings {
     }
 }
 
+/// Replaces the usage line of a validation error with the one from `--help`. clap builds that line from every option
+/// that is set, so options from the environment would look required.
+fn with_general_usage(mut error: clap::Error, command: &mut Command, given: &ArgMatches) -> clap::Error {
+    if let Some((name, given)) = given.subcommand()
+        && let Some(subcommand) = command.find_subcommand_mut(name)
+    {
+        return with_general_usage(error, subcommand, given);
+    }
+    // clap raises all other errors before it reads the environment, or without a usage line.
+    if matches!(
+        error.kind(),
+        ErrorKind::MissingRequiredArgument | ErrorKind::ArgumentConflict
+    ) {
+        error.insert(ContextKind::Usage, ContextValue::StyledStr(command.render_usage()));
+    }
+    error
+}
+
 fn describe_missing_endpoint(file: &Path) -> String {
     let name = shown_path(file);
     let mut later_files = client_files().skip_while(|other| other != file).skip(1);
     match later_files.find(|other| other.exists()) {
         Some(hidden) => format!(
-            "{name} sets no endpoint and hides {}; add endpoint = \"URL\" to it, or delete it",
+            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to the former, or delete it",
             hidden.display()
         ),
         None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to it"),
@@ -366,6 +388,6 @@ pub fn comparable_url(url: &str) -> &str {
 pub fn list_problems(problems: &[String]) -> String {
     match problems {
         [problem] => problem.clone(),
-        _ => format!("there are {} problems:\n  {}", problems.len(), problems.join("\n  ")),
+        _ => format!("found {} problems:\n  {}", problems.len(), problems.join("\n  ")),
     }
 }

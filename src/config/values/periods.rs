@@ -135,8 +135,8 @@ impl FromStr for Schedule {
             None => (text.as_str(), None),
         };
         let period = Period::from_str(name, false).map_err(|_| {
-            "expected hour, day, week or month, which can have a start, as in hour@:30, day@23:00, week@sun@23:00 or \
-             month@15"
+            "expected hour, day, week or month, optionally with a scheduled time, such as hour@:30, day@23:00, \
+             week@sun@23:00 or month@15"
         })?;
         let start = match start {
             Some(start) => Some(parse_start(period, start).ok_or(expected_start(period))?),
@@ -158,10 +158,10 @@ fn parse_start(period: Period, text: &str) -> Option<Start> {
 
 fn expected_start(period: Period) -> &'static str {
     match period {
-        Period::Hour => "an hour starts at a minute from 0 to 59, as in hour@:30",
-        Period::Day => "a day starts at a time from 00:00 to 23:59, as in day@23:00; the variable TZ selects the zone",
-        Period::Week => "a week starts on a day from mon to sun, as in week@sun, or with a time, as in week@sun@23:00",
-        Period::Month => "a month starts on a day from 1 to 31, as in month@15, or with a time, as in month@15@23:00",
+        Period::Hour => "expected a minute from 0 to 59, such as hour@:30",
+        Period::Day => "expected a time from 00:00 to 23:59, such as day@23:00; set TZ to choose the time zone",
+        Period::Week => "expected a day from mon to sun and an optional time, such as week@sun or week@sun@23:00",
+        Period::Month => "expected a day from 1 to 31 and an optional time, such as month@15 or month@15@23:00",
     }
 }
 
