@@ -11,6 +11,7 @@ use crate::config::toml_text::{with_lines, without_spans};
 use crate::system::clock::unix_seconds;
 
 /// Follows the header of each rule that `invite` writes. It is a comment, because servers refuse unknown fields.
+/// Released versions of `ticketlock invite` parse this text, so do not reword it.
 const INVITE_MARK: &str = " # written by `ticketlock invite`";
 
 /// The valid text of an access file.
@@ -237,7 +238,7 @@ impl AccessText {
     }
 
     fn replace(&mut self, text: String) -> Result<(), String> {
-        let problem = "the access file can only be changed if its entries have the headers [[token]] and [[rule]]";
+        let problem = "cannot edit the access file unless its entries use [[token]] and [[rule]] headers";
         *self = Self::parse(text).map_err(|_| problem)?;
         Ok(())
     }

@@ -54,7 +54,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         check_identity(name).map_err(|problem| at(identity.span(), problem))?;
         if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let problem =
-                "sha256 must have 64 hexadecimal digits: the hash that `ticketlock invite` adds, not the token itself";
+                "sha256 must be 64 hexadecimal digits: the hash that `ticketlock invite` adds, not the token itself";
             return Err(rejected(sha256.span(), problem));
         }
         let expires = match expires {
@@ -69,14 +69,14 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         if tokens.insert(digits, token).is_some() {
             warn(at(
                 sha256.span(),
-                "an earlier entry has the same hash, and is ignored. Give each identity its own token",
+                "ignoring an earlier [[token]] with the same hash; give each identity its own access token",
             ));
         }
     }
 
     check_rules(&file.rule, &tokens, |rule, problem| warn(at(rule.span(), problem)));
     if file.rule.is_empty() {
-        warn("there is no [[rule]], so all requests for locks are refused".to_owned());
+        warn("no [[rule]] is defined, so all lock requests will be rejected".to_owned());
     }
 
     let rules: Vec<_> = file.rule.into_iter().map(Spanned::into_inner).collect();
@@ -86,7 +86,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
 
 pub(super) fn check_identity(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
-        return Err("identity must be a name without / and *, and not anonymous");
+        return Err("identity must not be empty or `anonymous`, or contain /, * or control characters");
     }
     Ok(())
 }
@@ -109,29 +109,30 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if identity == ANONYMOUS && allow.iter().any(needs_token) {
             warn(
                 rule,
-                "revoke, cancel, hold, freeze, pool, promote and forget need a token, so this rule does not allow them",
+                "anonymous clients cannot revoke, cancel, hold, freeze, pool, promote or forget: these permissions \
+                 require an access token",
             );
         }
         if prefix.contains('*') {
             warn(
                 rule,
-                "the * in the prefix of this rule only matches a *. For all keys below deploy/, write \"deploy/\"",
+                "the * in this rule's prefix is not a wildcard; to match all keys under deploy/, write \"deploy/\"",
             );
         }
         if !identities.contains(identity.as_str()) {
             warn(
                 rule,
-                "no token has exactly the identity of this rule, so it allows nothing",
+                "this rule has no effect because no access token has exactly its identity",
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {
             let problem =
-                format!("the identity or prefix of this rule contains {name}; retype it unless that is intended");
+                format!("this rule's identity or prefix contains {name}; retype it unless that is intended");
             warn(rule, &problem);
         } else if identity.trim() != identity || prefix.trim() != prefix {
             warn(
                 rule,
-                "the spaces around the identity or the prefix of this rule are a part of it",
+                "this rule's identity or prefix has leading or trailing whitespace, which is matched literally",
             );
         }
     }

@@ -19,15 +19,17 @@ pub(super) fn unwrapped(token: &str) -> &str {
 /// Returns the message for a token that is not in the access file, with the likely mistake if its form shows one.
 pub(super) fn explain_unknown(token: &str) -> &'static str {
     match token.find("tl1_") {
-        _ if token.starts_with("tli1_") => "this is an invitation: `ticketlock join` saves the token that it contains",
-        None if token.is_empty() => "the token is empty: check its file or variable",
-        None if token.starts_with(['$', '%']) => "the token looks like a variable that was not replaced by its value",
-        None if token.starts_with(['/', '.', '~']) => {
-            "the token looks like the name of a file: use TICKETLOCK_TOKEN_FILE"
+        _ if token.starts_with("tli1_") => {
+            "this is an invitation, not an access token; pass it to `ticketlock join`, which saves the token"
         }
-        None if token.len() == 64 => "the token looks like a hash from the access file: tokens start with tl1_",
-        Some(0) if token.len() < TOKEN_BYTES => "the token looks cut off: it must have 68 characters",
-        Some(start) if start > 0 || token.len() > TOKEN_BYTES => "the token has other text before or after it",
-        _ => "the token is unknown or has expired (a new one can take 5 s to work)",
+        None if token.is_empty() => "the access token is empty; check its file or environment variable",
+        None if token.starts_with(['$', '%']) => "the access token looks like an unexpanded variable",
+        None if token.starts_with(['/', '.', '~']) => {
+            "the access token looks like a file path; use TICKETLOCK_TOKEN_FILE for a token file"
+        }
+        None if token.len() == 64 => "the access token looks like a hash from the access file; tokens start with tl1_",
+        Some(0) if token.len() < TOKEN_BYTES => "the access token looks truncated; expected 68 characters",
+        Some(start) if start > 0 || token.len() > TOKEN_BYTES => "the access token has extra text before or after it",
+        _ => "the access token is unknown or has expired (a new one can take 5 s to become valid)",
     }
 }

@@ -39,15 +39,15 @@ pub enum InvitationError {
     Empty,
     #[error("the invitation is larger than the limit of {} KiB", BYTES_MAX >> 10)]
     TooLarge,
-    #[error("this is no invitation, or its start is cut off; `ticketlock invite` prints a line that starts with tli1_")]
+    #[error("not an invitation, or its start is missing; `ticketlock invite` prints a line that starts with tli1_")]
     NoStart,
-    #[error("the invitation has a newer format; update ticketlock on this machine")]
+    #[error("the invitation uses a newer format; upgrade ticketlock on this host")]
     NewerVersion,
-    #[error("the invitation is cut off; copy the whole line again")]
+    #[error("the invitation is truncated; copy the whole line again")]
     CutOff,
-    #[error("the invitation is damaged, because a part is cut out or changed; copy the whole line again")]
+    #[error("the invitation is corrupt: part of it is missing or was modified; copy the whole line again")]
     Damaged,
-    #[error("there are several invitations; use only one")]
+    #[error("the input contains multiple invitations; use only one")]
     Several,
     #[error("the invitation has expired; create a new one with `ticketlock invite` on the server")]
     Expired,

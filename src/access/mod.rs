@@ -182,10 +182,10 @@ impl Access {
             match self.read() {
                 Ok(rules) => {
                     self.replace(rules);
-                    tracing::info!("the new tokens and rules apply");
+                    tracing::info!("reloaded the access file; the new tokens and rules apply");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new tokens and rules are ignored, and the earlier ones still apply");
+                    tracing::error!(%error, "failed to reload the access file; keeping the current tokens and rules");
                     self.reload_problem.store(Some(Arc::new(error.to_string())));
                 }
             }
@@ -247,7 +247,7 @@ impl AccessRules {
     fn find(&self, authorization: &str) -> Result<String, Failure> {
         let refused = |text| Failure::new(ErrorReason::Unauthenticated, text);
         let token = header::after_scheme(authorization);
-        let token = token.ok_or_else(|| refused("the header authorization must have the form `Bearer TOKEN`"))?;
+        let token = token.ok_or_else(|| refused("the authorization header must have the form `Bearer TOKEN`"))?;
         let unwrapped = header::unwrapped(token);
         let known = [token, unwrapped]
             .into_iter()
@@ -271,7 +271,7 @@ impl AccessRules {
             Some(found) if found.expires.is_none_or(|end| unix_seconds() < end) => Ok(Arc::clone(&found.identity)),
             _ => Err(Failure::new(
                 ErrorReason::Unauthenticated,
-                "the token is unknown or has expired",
+                "the access token is unknown or has expired",
             )),
         }
     }
@@ -319,13 +319,13 @@ impl Identified {
             other => format!("{other:?}").to_lowercase(),
         };
         let mut text = match prefix {
-            "" => format!("{:?} may not {name} all keys", self.identity),
-            _ => format!("{:?} may not {name} {prefix:?}", self.identity),
+            "" => format!("identity {:?} may not {name} all keys", self.identity),
+            _ => format!("identity {:?} may not {name} {prefix:?}", self.identity),
         };
 
         for (index, start) in allowed.iter().enumerate() {
             if index == 0 {
-                text += &format!("; it is allowed for keys that start with {start:?}");
+                text += &format!("; it has this permission only for keys that start with {start:?}");
             } else if text.len() + start.len() < MESSAGE_BYTES {
                 text += &format!(" or {start:?}");
             } else {
@@ -334,6 +334,7 @@ impl Identified {
             }
         }
         if self.token.is_none() {
+            // Released clients parse this suffix: do not reword it or append anything after it.
             text += "; clients without a token are anonymous";
         }
 
@@ -410,12 +411,13 @@ impl Caller {
     pub(crate) fn check_action(&self, action: Action, prefix: &str) -> Result<&str, Failure> {
         let Some(identity) = self.identity() else {
             let way_out = match self.0 {
-                Some(_) => "this request has none",
+                Some(_) => "the request has no access token",
                 None => "this server has no access file (--access)",
             };
             let name = action.name();
             let text = format!(
-                "this needs a token with the permission {name}, but {way_out}. The command only works without one on the machine of the active server, as root or its user"
+                "this action requires an access token with the {name} permission, but {way_out}. Without a token, run \
+                 the command on the active server's host, as root or the server's user"
             );
             return Err(Failure::new(ErrorReason::PermissionDenied, text));
         };
@@ -487,7 +489,7 @@ impl Caller {
         };
         let owner = format!("{}/{stated}", caller.identity);
         if owner.len() > bytes_max {
-            let problem = format!("{} bytes with the identity, the limit is {bytes_max}", owner.len());
+            let problem = format!("{} bytes including the identity prefix; the limit is {bytes_max}", owner.len());
             return Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem).with("limit", bytes_max));
         }
         Ok(owner.into())
