@@ -149,13 +149,13 @@ func (h *hold) reenter(request *lockRequest) (*Lock, error) {
 		return nil, ErrClosed
 	case first.isJob():
 		// Only the outcome of the last entry would reach the server.
-		problem := " is held with Once, Sequence or RecordRun, so it cannot be re-entered; pass on the existing lock"
-		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
+		problem := " is held with Once, Sequence or RecordRun, so it cannot be reentered; reuse the existing lock"
+		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: lock " + h.ticket.key + problem}
 	case isUpgrade || options.Permits != first.Permits || options.Capacity != first.Capacity:
-		problem := " is already held with other values of Shared, PoolMember, Permits or Capacity; use the same ones"
-		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: " + h.ticket.key + problem}
+		problem := " is already held with different values of Shared, PoolMember, Permits or Capacity; use the same values"
+		return nil, &Error{Reason: "MODE_MISMATCH", Message: "Reentrant: lock " + h.ticket.key + problem}
 	case h.validFor() == 0:
-		return nil, h.ticket.expired("has ended")
+		return nil, h.ticket.expired("is no longer held")
 	}
 	lock := h.enter(request, request.outer)
 	lock.token = h.ticket.token
@@ -194,7 +194,7 @@ func (h *hold) onQueued(status WaitStatus) {
 	t := &h.ticket
 	if !h.hasQueued && t.options.Permits == 0 && h.client.findHold(h.next(), t.key) != nil {
 		l.callBack(func() {
-			log.Printf("ticketlock: a request waits for %s, which its own context holds; use Reentrant", t.key)
+			log.Printf("ticketlock: this context is waiting for lock %s, which it already holds; use Reentrant", t.key)
 		})
 	}
 	h.hasQueued = true
@@ -261,7 +261,7 @@ func (h *hold) onEnded(err error) {
 }
 
 func (h *hold) onUnlockOverdue() {
-	h.tellUnlockers(unavailable("no server has confirmed the release of " + h.ticket.key + "; the client tries until it is closed"))
+	h.tellUnlockers(unavailable("no server acknowledged the release of " + h.ticket.key + "; retrying until the client is closed"))
 }
 
 func (h *hold) tellUnlockers(err error) {

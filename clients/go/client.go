@@ -169,7 +169,8 @@ func (c *Client) Close() error {
 		if c.hasUnlocks() {
 			err = ErrUnavailable
 		} else if len(c.working) > 0 {
-			err = &Error{Reason: "CLOSED", Message: "work is still running, so its locks end with their leases", kind: ErrWorkInterrupted}
+			const message = "a callback is still running; its locks will be released when their leases expire"
+			err = &Error{Reason: "CLOSED", Message: message, kind: ErrWorkInterrupted}
 		}
 		c.detachWork()
 		c.eachConnection((*connection).close)

@@ -184,7 +184,7 @@ func TestReentryFollowsTheContext(t *testing.T) {
 	check(t, reasonOf(errorOf(client.TryLock(background, "k", again))), "WOULD_WAIT")
 	check(t, reasonOf(errorOf(other.TryLock(outer.Context(), "k", again))), "WOULD_WAIT")
 	check(t, reasonOf(errorOf(client.Lock(outer.Context(), "k", LockOptions{Reentrant: true, Capacity: 2}))), "MODE_MISMATCH")
-	check(t, strings.Contains(reasonOf(errorOf(inner.Detach())), "re-entered"), true)
+	check(t, strings.Contains(reasonOf(errorOf(inner.Detach())), "other reentrant claims"), true)
 	check(t, []bool{must(outer.Release()), must(outer.Release()), outer.IsHeld(), inner.IsHeld()}, []bool{true, false, false, true})
 	check(t, reasonOf(errorOf(other.TryLock(background, "k", LockOptions{}))), "WOULD_WAIT")
 	check(t, inner.Unlock(), nil)
@@ -226,7 +226,7 @@ func TestWaitForAnOwnLockIsLogged(t *testing.T) {
 	enqueue(must(client.Lock(background, "own", LockOptions{})).Context(), client, "own")
 	must(client.Lock(background, "foreign", LockOptions{}))
 	enqueue(background, client, "foreign")
-	check(t, []bool{warnings.contains("waits for own,"), warnings.contains("waits for foreign")}, []bool{true, false})
+	check(t, []bool{warnings.contains("waiting for lock own,"), warnings.contains("waiting for lock foreign")}, []bool{true, false})
 }
 
 func TestErrorsNameTheOption(t *testing.T) {

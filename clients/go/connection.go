@@ -175,7 +175,7 @@ func (c *connection) step(now time.Duration) {
 // replaceToken first waits for the responses on the stream, because only they can confirm the success of a job.
 func (c *connection) replaceToken() {
 	if len(c.session.outbox.inFlight) == 0 || c.session.hasWaited(c.link.oldTokenSince, silenceMax) {
-		c.fail(unavailable("the token has changed"), true)
+		c.fail(unavailable("reconnecting because the access token changed"), true)
 	}
 }
 
@@ -248,7 +248,7 @@ func (c *connection) connect(now time.Duration) {
 func (c *connection) onStreamEnd(cause error) {
 	err := fromGRPC(cause)
 	if errors.Is(cause, io.EOF) {
-		err = unavailable("the stream has ended without a result")
+		err = unavailable("the stream ended without a result")
 	}
 	if err.Reason != noReason {
 		c.keepWay(c.link)
@@ -262,7 +262,7 @@ func (l *link) silenceError() *Error {
 	if l.awaited != nil {
 		return l.explain(unavailable(l.awaited.unfinished().Error()))
 	}
-	return l.explain(unavailable(l.endpoint + " does not respond"))
+	return l.explain(unavailable(l.endpoint + " is not responding"))
 }
 
 // explain adds what the link knows to an error of the network.

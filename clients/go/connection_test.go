@@ -50,7 +50,7 @@ func TestRenewedCertificatesAndAuthoritiesAreUsed(t *testing.T) {
 	startServer(t, flags...)
 	must(0, os.Truncate(key, 50))
 	check(t, must(client.Lock(background, "k", LockOptions{})).Unlock(), nil)
-	check(t, warnings.contains("the previous certificates are used"), true)
+	check(t, warnings.contains("failed to reload the TLS certificates"), true)
 }
 
 func TestNewTokenIsUsedOnAnOpenConnection(t *testing.T) {
@@ -220,7 +220,7 @@ func TestClientDoesNotFollowFromTLSToAPlainServer(t *testing.T) {
 	client := newTestClient(t, ClientOptions{Endpoints: "https://" + first.address, CA: cert, FollowPartitions: true})
 	awaitSession(client)
 	check(t, reasonOf(errorOf(client.Lock(background, "orders/1", LockOptions{}))), "WRONG_PARTITION")
-	check(t, warnings.contains("does not change from TLS"), true)
+	check(t, warnings.contains("from TLS to plaintext"), true)
 }
 
 // Nothing connects here. The standby has another name for the active server than the list.

@@ -96,7 +96,7 @@ func (c *connection) openAnother(ctx context.Context, l *link, to *route) (net.C
 		l.hasSeveralSockets = true
 	})
 	if !welcomed {
-		return nil, errors.New(to.authority + " closes the connection")
+		return nil, errors.New(to.authority + " closed the connection")
 	}
 	var dialer net.Dialer
 	socket, err := dialer.DialContext(ctx, "tcp", to.address)
@@ -205,7 +205,7 @@ func (c *connection) openWay(ctx context.Context, l *link, via *proxy, authority
 	}
 	socket, err := c.openSocket(ctx, l, via.address)
 	if err != nil {
-		return nil, fmt.Errorf("the proxy %s: %w", via.address, err)
+		return nil, fmt.Errorf("proxy %s: %w", via.address, err)
 	}
 	return openTunnel(ctx, socket, via, authority)
 }
@@ -261,13 +261,13 @@ func openTunnel(ctx context.Context, socket net.Conn, via *proxy, authority stri
 	}
 	_ = socket.Close()
 	if err != nil {
-		return nil, fmt.Errorf("the proxy %s: %w", via.address, err)
+		return nil, fmt.Errorf("proxy %s: %w", via.address, err)
 	}
 	advice := "add the server to no_proxy"
 	if status == http.StatusProxyAuthRequired {
-		advice = "check the user and password for the proxy"
+		advice = "check the proxy username and password"
 	}
-	return nil, fmt.Errorf("the proxy %s refuses with status %d; %s", via.address, status, advice)
+	return nil, fmt.Errorf("the proxy %s responded with status %d; %s", via.address, status, advice)
 }
 
 // tunnel keeps the first bytes of the server, which can arrive together with the response of the proxy.

@@ -10,7 +10,7 @@ import (
 )
 
 // errReleasedByWork is the lapse of a lock that was not lost.
-var errReleasedByWork = errors.New("the work has released or detached the lock itself")
+var errReleasedByWork = errors.New("the callback released or detached the lock itself")
 
 // ending does not change after its run has returned it.
 type ending struct {
@@ -133,14 +133,14 @@ func (e ending) checkConfirmation() error {
 	if cause == nil || !e.isJob {
 		return nil
 	}
-	message := fmt.Sprintf("the work has finished, but no server has confirmed its success (%v); the job may run again", cause)
+	message := fmt.Sprintf("callback finished, but no server acknowledged its success (%v); the job may run again", cause)
 	return &Error{Reason: "UNCONFIRMED", Message: message, kind: ErrWorkUnconfirmed}
 }
 
 func (e ending) interrupted(cause, workErr error) error {
-	message := fmt.Sprintf("the work under the lock %s was interrupted: %v", e.releases[0].key, cause)
+	message := fmt.Sprintf("callback for lock %s was interrupted: %v", e.releases[0].key, cause)
 	if workErr != nil && !errors.Is(cause, workErr) {
-		message += fmt.Sprintf("; it has returned: %v", workErr)
+		message += fmt.Sprintf("; it returned: %v", workErr)
 	}
 	return &Error{Reason: reasonFor(cause), Message: message, kind: &interruption{causes: []error{workErr, cause, e.callerErr}}}
 }

@@ -16,12 +16,12 @@ import (
 
 // Sentinel errors, for use with [errors.Is].
 var (
-	ErrUnavailable = errors.New("no server has accepted the request in time")
-	ErrNotAcquired = errors.New("the request has ended without a lock")
-	ErrLockLost    = errors.New("the lock has ended before it was released")
+	ErrUnavailable = errors.New("no server accepted the request in time")
+	ErrNotAcquired = errors.New("the lock was not acquired")
+	ErrLockLost    = errors.New("the lock was lost")
 	ErrClosed      = errors.New("the client is closed")
 	// ErrAlreadyDone means that a job with the same key and LockOptions.Once ID has already succeeded. It also matches ErrNotAcquired.
-	ErrAlreadyDone = fmt.Errorf("%w, because the job has already succeeded", ErrNotAcquired)
+	ErrAlreadyDone = fmt.Errorf("%w: a job with this ID has already succeeded", ErrNotAcquired)
 	// ErrWorkInterrupted means that the callback of WithLock, WithLocks or Lead started, but may not have completed under its lock. Some or
 	// all of its side effects may have happened. It is returned in these cases:
 	//
@@ -31,10 +31,10 @@ var (
 	//
 	// errors.Is also matches the causes, such as ErrLockLost or the callback's error. The exceptions are ErrNotAcquired, ErrAlreadyDone,
 	// ErrUnavailable and ErrWorkUnconfirmed, so that you cannot mistake a nested call's error for the outer call's result.
-	ErrWorkInterrupted = errors.New("the work was interrupted")
+	ErrWorkInterrupted = errors.New("callback was interrupted")
 	// ErrWorkUnconfirmed means that the callback of a job (a lock with Once, Sequence or RecordRun) returned nil, but the server may not
 	// have recorded the success, so the job may run again.
-	ErrWorkUnconfirmed = errors.New("the work has finished, but the job may run again")
+	ErrWorkUnconfirmed = errors.New("callback finished, but no server acknowledged its success; the job may run again")
 )
 
 // The reason of the errors that come from the network or a proxy.

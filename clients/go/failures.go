@@ -258,7 +258,7 @@ func (s *session) failRequest(t *ticket, err error, now time.Duration) {
 
 func orSilence(err *Error) *Error {
 	if err == nil {
-		return unavailable("no server has responded in time")
+		return unavailable("no server responded in time")
 	}
 	return err
 }

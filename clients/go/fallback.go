@@ -33,11 +33,11 @@ func fallbackEndpoint() string {
 
 func describeUnusedServer() string {
 	if strings.TrimSpace(os.Getenv("TICKETLOCK_INVITATION")) != "" {
-		return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env"
+		return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env"
 	}
 	for _, folder := range foldersOfJoin() {
 		if file := filepath.Join(folder, "client.env"); namesOtherServer(file) {
-			return file + " names another server; load the variables of that file"
+			return file + " points to another server; load its environment variables"
 		}
 	}
 	return ""

@@ -60,10 +60,10 @@ var (
 // checkConflicts refuses options that a hook would replace.
 func (h Hooks) checkConflicts(options ClientOptions) error {
 	if h.Token != nil && (options.Token != "" || options.TokenFile != "") {
-		return errors.New("Hooks.Token: the function replaces Token and TokenFile; remove them")
+		return errors.New("Hooks.Token cannot be combined with Token or TokenFile; remove one of them")
 	}
 	if h.TLS != nil && (options.CA != "" || options.Cert != "" || options.CertKey != "") {
-		return errors.New("Hooks.TLS: the configuration replaces CA, Cert and CertKey; remove them")
+		return errors.New("Hooks.TLS cannot be combined with CA, Cert or CertKey; remove one of them")
 	}
 	return nil
 }
@@ -89,9 +89,9 @@ func newHeaders(given map[string]string, hasToken bool) (headers, error) {
 	for name, value := range given {
 		name = strings.ToLower(name)
 		if problem := headerProblem(name, value, hasToken); problem != "" {
-			return headers{}, fmt.Errorf("Hooks.Headers: the header %q %s", withoutValue(name), problem)
+			return headers{}, fmt.Errorf("Hooks.Headers: header %q %s", withoutValue(name), problem)
 		} else if seen[name] {
-			return headers{}, fmt.Errorf("Hooks.Headers: the header %q is given twice, with different capitals; remove one", name)
+			return headers{}, fmt.Errorf("Hooks.Headers: header %q is specified more than once; header names are case-insensitive", name)
 		}
 		seen[name] = true
 		// HTTP/2 forbids spaces around a value.
@@ -121,9 +121,9 @@ func headerProblem(name, value string, hasToken bool) string {
 	case !headerName.MatchString(name):
 		return "has an invalid name; use letters, digits, '-', '_' and '.'"
 	case reservedHeader.MatchString(name):
-		return "is reserved for HTTP/2 or gRPC; remove it"
+		return "is reserved for gRPC or HTTP/2; remove it"
 	case name == "authorization" && hasToken:
-		return "carries the token; remove the header or the token"
+		return "cannot be combined with an access token; remove one of them"
 	case !printable.MatchString(value):
 		return "has an invalid value; use one line of printable ASCII"
 	}

@@ -70,11 +70,11 @@ func TestRequestsFailUntilTheTokenFunctionWorks(t *testing.T) {
 	client, token, _ := connectWithSupply(t, &supply)
 	lockError := func() error { return errorOf(client.Lock(background, "k", LockOptions{})) }
 	supply.set("", errors.New("secret"))
-	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: the function has failed with *errors.errorString")
+	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: failed with *errors.errorString")
 	supply.set("secret", nil)
 	check(t, eventually(func() bool { return reasonOf(lockError()) == "UNAUTHENTICATED" }), true)
 	supply.set("", nil)
-	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: the token is empty, and the server refuses the previous token")
+	checkError(t, lockError(), "UNAVAILABLE: Hooks.Token: returned an empty token, and the server rejected the previous token")
 	supply.set(token, nil)
 	check(t, lockError(), nil)
 }
@@ -92,7 +92,7 @@ func TestLockOutlivesATokenFunctionThatFailsOrHangs(t *testing.T) {
 	}
 	supply.set("", &url.Error{URL: "?client_secret=a", Err: io.EOF})
 	checkWorks()
-	const warning = "the previous token is used: Hooks.Token: the function has failed with *url.Error\n"
+	const warning = "failed to refresh the access token; keeping the current one: Hooks.Token: failed with *url.Error\n"
 	check(t, eventually(func() bool { return warnings.contains(warning) }), true)
 
 	var hanging atomic.Int32
@@ -129,7 +129,7 @@ func TestHooksAreCheckedAndNeverPrinted(t *testing.T) {
 		return errorOf(NewClient(ClientOptions{Hooks: &Hooks{Headers: headers}}))
 	}
 	checkError(t, withHeaders(map[string]string{"Authorization: Bearer secret": ""}), `"authorization:" has an invalid name`)
-	checkError(t, withHeaders(map[string]string{"X-Team": "secret", "x-team": "secret"}), `"x-team" is given twice`)
+	checkError(t, withHeaders(map[string]string{"X-Team": "secret", "x-team": "secret"}), `"x-team" is specified more than once`)
 	hooks := Hooks{Headers: map[string]string{"X-Team": " secret ", "User-Agent": "secret/1"}}
 	options := ClientOptions{Hooks: &hooks}
 	client := newTestClient(t, options)

@@ -41,7 +41,7 @@ func (o *LockOptions) completeJob() error {
 		o.Sequence = &number
 		o.Newest = true
 		if number > sequenceMax {
-			return invalidJob(field, fmt.Sprintf("Sequence: expected a number from 0 to 2^53 - 1, not %d", number))
+			return invalidJob(field, fmt.Sprintf("Sequence: expected a number from 0 to 2^53 - 1, got %d", number))
 		}
 	}
 	if o.Once != nil {
@@ -50,18 +50,18 @@ func (o *LockOptions) completeJob() error {
 		option = "Once"
 		o.Once = &id
 		if id == "" || len(id) > onceBytesMax || !utf8.ValidString(id) || strings.IndexFunc(id, unicode.IsControl) >= 0 {
-			const expected = "an id of 1 to 128 bytes of UTF-8 without control characters, such as a date"
-			return invalidJob(field, fmt.Sprintf("Once: expected %s, not %q", expected, id))
+			const expected = "an ID of 1 to 128 bytes of UTF-8 without control characters, such as a date"
+			return invalidJob(field, fmt.Sprintf("Once: expected %s, got %q", expected, id))
 		}
 		if strings.Contains(id, "$(") || strings.Contains(id, "%F") {
-			const problem = "is not expanded, so the job is skipped after its first success; pass the date itself"
-			log.Printf("ticketlock: Once: the id %q %s", id, problem)
+			const problem = "looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date"
+			log.Printf("ticketlock: Once: the ID %q %s", id, problem)
 		}
 	}
 	if o.dependsOnRuns() && (o.Shared || o.Permits != 0) {
-		return invalidJob(field, option+": only allowed for an exclusive lock; remove Shared, Permits and Capacity")
+		return invalidJob(field, option+": requires an exclusive lock; remove Shared, Permits and Capacity")
 	} else if o.isJob() && o.Reentrant {
-		return invalidJob(field, option+": a re-entry does not reach the server, so it would skip this option; remove Reentrant")
+		return invalidJob(field, option+": has no effect on a reentrant acquisition, which does not reach the server; remove Reentrant")
 	}
 	return nil
 }

@@ -82,6 +82,6 @@ func TestUnexpandedIDWorksWithAWarning(t *testing.T) {
 	client, _ := connect(t)
 	for _, id := range []string{"$(date)", "day-%F"} {
 		check(t, must(client.Lock(background, "k", once(id))).Unlock(), nil)
-		check(t, warnings.contains(id+`" is not expanded`), true)
+		check(t, warnings.contains(id+`" looks like an unexpanded template`), true)
 	}
 }

@@ -33,7 +33,8 @@ const (
 // outage, Lead returns instead of retrying.
 func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work func(context.Context, *Lock) error) error {
 	if options.WaitTimeout != 0 {
-		return invalid("wait_timeout", "WaitTimeout", "Lead waits without a limit; remove the option, and end the context to stop waiting")
+		const problem = "leader election waits indefinitely; remove the option, and cancel the context to stop waiting"
+		return invalid("wait_timeout", "WaitTimeout", problem)
 	} else if err := options.complete(key); err != nil {
 		return err
 	}
@@ -54,7 +55,7 @@ func (c *Client) Lead(ctx context.Context, key string, options LockOptions, work
 		}
 
 		if e.refusal == nil || e.stop.cause == stoppedByRevocation || !hasWarned {
-			log.Printf("ticketlock: the candidate for %s queues again after: %v", key, endOfTerm(e))
+			log.Printf("ticketlock: leader election for %s: requeuing after %v", key, endOfTerm(e))
 		}
 		hasWarned = e.refusal != nil
 

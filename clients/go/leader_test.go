@@ -60,7 +60,8 @@ func TestLeaderLogsARevokeAndNoCancellation(t *testing.T) {
 		receive(ctx.Done())
 		return results[terms-1]
 	}), nil)
-	for _, text := range []string{"for revoked queues again after: REVOKED", "asks for the lock: move 1\n", "asks for the lock: move 2\n"} {
+	const asked = "requested release of the lock: "
+	for _, text := range []string{"for revoked: requeuing after REVOKED", asked + "move 1\n", asked + "move 2\n"} {
 		check(t, warnings.contains(text), true)
 	}
 }

@@ -164,7 +164,7 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 		if t.hasMissedGrant(reason, now) {
 			s.onGrantMissed(t)
 		} else {
-			s.lose(t, t.expired("has ended"))
+			s.lose(t, t.expired("was lost: the lease expired"))
 		}
 		return
 	}
@@ -220,11 +220,11 @@ func (s *session) giveUp(t *ticket, now time.Duration) {
 	}
 
 	if t.options.NoAutoRenew {
-		t.observer.onEnded(t.expired("was not extended in time"))
+		t.observer.onEnded(t.expired("was lost: the lease expired before it was extended"))
 	} else if t.stall.length > 0 {
-		t.observer.onEnded(t.expired("could not be renewed"))
+		t.observer.onEnded(t.expired("was lost: the lease could not be renewed in time"))
 	} else {
-		t.observer.onEnded(t.expired("could not be renewed: " + s.withLookup(s.problem).Error()))
+		t.observer.onEnded(t.expired("was lost: the lease could not be renewed in time: " + s.withLookup(s.problem).Error()))
 	}
 	s.outbox.addLater(t.abandonment(), t.leaseEnd)
 }

@@ -135,7 +135,7 @@ func TestEndOfMaxHoldDoesNotBlameTheServer(t *testing.T) {
 		r := m.request("k", LockOptions{MaxHold: 5 * second, NoAutoRenew: isManual})
 		m.answer(m.onlyCall(), grantEvent(7, 5*second))
 		m.runFor(5 * second)
-		check(t, r.end.Error(), "MAX_HOLD: the lock k has reached the end of MaxHold")
+		check(t, r.end.Error(), "MAX_HOLD: lock k was lost: its maximum hold time was reached")
 	}
 }
 

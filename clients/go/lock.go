@@ -139,7 +139,7 @@ func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 	l.hold.client.mu.Lock()
 	defer l.hold.client.mu.Unlock()
 	if t := &l.hold.ticket; err == nil && t.options.isJobSuccess(outcome) && !t.options.isJobSuccess(l.outcome) {
-		return t.lost("UNLOCKED", "was released or detached before the success was reported; the job may run again")
+		return t.lost("UNLOCKED", "is no longer held, but no server acknowledged the job's success; the job may run again")
 	}
 	return err
 }
@@ -177,7 +177,7 @@ func (l *Lock) Detach() (uint64, error) {
 	if err != nil {
 		return 0, err
 	} else if renewal.Status != pb.RenewStatus_RENEW_STATUS_RENEWED {
-		return 0, l.hold.ticket.lost("EXPIRED", "has ended")
+		return 0, l.hold.ticket.lost("EXPIRED", "is no longer held")
 	}
 	return l.token, nil
 }
@@ -189,7 +189,7 @@ func (l *Lock) stopRenewing() error {
 	if err := l.notHeld(); err != nil {
 		return err
 	} else if len(h.entries) > 1 {
-		return errors.New("the lock " + l.Key() + " has been re-entered; unlock the other entries before Detach")
+		return errors.New("lock " + l.Key() + " has other reentrant claims; unlock them before Detach")
 	}
 	h.connection.session.detach(&h.ticket)
 	h.onEnded(nil)
@@ -286,7 +286,7 @@ func (l *Lock) notHeld() error {
 	} else if l.err != nil {
 		return l.err
 	}
-	return l.hold.ticket.lost("EXPIRED", "has ended")
+	return l.hold.ticket.lost("EXPIRED", "is no longer held")
 }
 
 // callBack runs a function in another goroutine, after the earlier ones. It can block without delaying the end of the lock.

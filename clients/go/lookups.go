@@ -74,7 +74,7 @@ func (s *shared) addName(host string) *hostName {
 func (c *connection) runLookup(q *lookup) {
 	addresses, err := c.settings.lookUpHost(c.ctx, q.name.host)
 	if err == nil && len(addresses) == 0 {
-		err = errors.New(q.name.host + " has no address")
+		err = errors.New("DNS resolution of " + q.name.host + " failed: no addresses found")
 	}
 
 	c.mu.Lock()
@@ -91,7 +91,7 @@ func (c *connection) runLookup(q *lookup) {
 func (q *lookup) isRunning() bool { return q != nil && q.finished == never }
 
 func (q *lookup) unfinished() error {
-	return errors.New("the lookup of " + q.name.host + " has not finished")
+	return errors.New("DNS resolution of " + q.name.host + " is still pending")
 }
 
 // lookUpOthers asks for the unknown names of the list, so that a take-over does not have to wait for them. It needs the mutex.
@@ -207,7 +207,8 @@ func (l *link) verifyStore(ctx context.Context, server pb.LockServiceClient, mes
 		if bytes.Equal(message.GetWelcome().GetStoreId(), l.requiredStore) {
 			return nil
 		}
-		return fmt.Errorf("the remembered address of %s has another store, and its lookup is slow or fails", l.endpoint)
+		const format = "DNS resolution of %s is slow or failed, and the server at the last known address uses a different store"
+		return fmt.Errorf(format, l.endpoint)
 	}
 
 	err := fromGRPC(cause)
@@ -218,7 +219,9 @@ func (l *link) verifyStore(ctx context.Context, server pb.LockServiceClient, mes
 	if bytes.Equal(info.GetStoreId(), l.requiredStore) {
 		return cause
 	}
-	return fmt.Errorf("the remembered address of %s does not show the known store, and its lookup is slow or fails: %v", l.endpoint, err)
+	const format = "DNS resolution of %s is slow or failed, " +
+		"and the server at the last known address did not report the expected store ID: %v"
+	return fmt.Errorf(format, l.endpoint, err)
 }
 
 // explainDeadline logs once that a lookup has outlasted a caller's context. Programs compare the error of a context with ==, so that
@@ -236,6 +239,6 @@ func (c *connection) explainDeadline(err error) {
 	}
 	c.mu.Unlock()
 	if isNews {
-		log.Printf("ticketlock: a call has reached the deadline of its context, and %v", q.unfinished())
+		log.Printf("ticketlock: a call exceeded its context deadline; %v", q.unfinished())
 	}
 }

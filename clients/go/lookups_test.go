@@ -40,7 +40,7 @@ func TestLookupOutlivesADeadlineAndClose(t *testing.T) {
 		ctx, cancel := context.WithTimeout(background, 2*promptLookup)
 		defer cancel()
 		check(t, errorOf(client.Lock(ctx, "k", LockOptions{})), context.DeadlineExceeded)
-		return warnings.contains("the lookup of hanging.test has not finished")
+		return warnings.contains("DNS resolution of hanging.test is still pending")
 	}), true)
 
 	closed := make(chan error)

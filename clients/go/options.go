@@ -146,7 +146,7 @@ type ReleaseRequest struct {
 // complete checks the options that are not about connections, and sets their defaults.
 func (o *ClientOptions) complete() error {
 	if o.Timeout < 0 {
-		return fmt.Errorf("Timeout: expected a positive time, or 0 for the default, not %s", o.Timeout)
+		return fmt.Errorf("Timeout: expected a positive duration or 0 for the default, got %s", o.Timeout)
 	} else if o.Timeout == 0 {
 		o.Timeout = 30 * time.Second
 	}
@@ -176,7 +176,8 @@ func (o *LockOptions) complete(keys ...string) error {
 		{"lock_delay", "LockDelay", o.LockDelay},
 	} {
 		if duration.value < 0 {
-			return invalid(duration.field, duration.option, "expected a positive time, or 0 for the default, not "+duration.value.String())
+			problem := "expected a positive duration or 0 for the default, got " + duration.value.String()
+			return invalid(duration.field, duration.option, problem)
 		}
 	}
 	if o.MaxHold == never {
@@ -184,12 +185,12 @@ func (o *LockOptions) complete(keys ...string) error {
 	}
 	if o.PoolMember {
 		if o.Shared || o.Permits > 1 || o.Capacity != 0 || o.dependsOnRuns() {
-			return invalid("permits", "PoolMember", "takes one permit of a pool; remove Shared, Permits, Capacity, Once and Sequence")
+			return invalid("permits", "PoolMember", "cannot be combined with Shared, Permits, Capacity, Once or Sequence; remove them")
 		}
 		o.Permits = 1
 	}
 	if o.Shared && (o.Permits != 0 || o.Capacity != 0) {
-		return errors.New("Shared: a shared lock has no permits; remove Shared, or Permits and Capacity")
+		return errors.New("Shared cannot be combined with Permits or Capacity; remove one of them")
 	} else if o.Capacity != 0 && o.Permits == 0 {
 		o.Permits = 1
 	}
@@ -207,7 +208,7 @@ func (o *LockOptions) copyMetadata() error {
 	}
 	for name, value := range given {
 		if !utf8.ValidString(name) || !utf8.ValidString(value) {
-			return invalid("metadata", "Metadata", fmt.Sprintf("the entry %q is not valid UTF-8", name))
+			return invalid("metadata", "Metadata", fmt.Sprintf("entry %q is not valid UTF-8", name))
 		}
 		o.Metadata[name] = value
 	}

@@ -85,10 +85,10 @@ func (s *settings) safeEndpoints(list string, needsTLS bool) string {
 	for _, text := range splitEndpoints(list) {
 		endpoint, err := s.parse(text)
 		if err == nil && needsTLS && !isTLS(endpoint) {
-			err = fmt.Errorf("endpoint %q: the client does not change from TLS to a plain connection; use https", text)
+			err = fmt.Errorf("endpoint %q: cannot follow a partition redirect from TLS to plaintext; advertise https addresses", text)
 		}
 		if err != nil {
-			log.Printf("ticketlock: a partition is not followed to %v", err)
+			log.Printf("ticketlock: ignoring a partition redirect: %v", err)
 			continue
 		}
 		safe = append(safe, endpoint)

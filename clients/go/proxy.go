@@ -51,7 +51,7 @@ func findProxy(authority string, getenv func(string) string) *proxy {
 	// In the standard variables, any scheme means http.
 	if parsed == nil || !standard && parsed.Scheme != "http" {
 		// The value can contain a password.
-		found.problem = errors.New(variable + ": expected http://[USER:PASSWORD@]HOST[:PORT]")
+		found.problem = errors.New(variable + ": invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT]")
 		return found
 	}
 	port := parsed.Port()

@@ -153,8 +153,8 @@ func TestOptionalProxyIsBypassed(t *testing.T) {
 		{"http_proxy", "ann:se/cret", server.host(), "<nil>"},
 		{"http_proxy", "silent:s%40cret", server.host(), "<nil>"},
 		{"http_proxy", "broken:s%40cret", server.host(), "<nil>"},
-		{"grpc_proxy", "ann:secret", "", "407; check the user and password for the proxy; directly: locks.test is unknown"},
-		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: expected http://"},
+		{"grpc_proxy", "ann:secret", "", "407; check the proxy username and password; directly: locks.test is unknown"},
+		{"grpc_proxy", "ann:se/cret", "", "grpc_proxy: invalid URL; expected http://"},
 	} {
 		test := test
 		t.Run(test.variable+" "+test.login, func(t *testing.T) {

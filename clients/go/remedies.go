@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	useHTTPS = "if the server uses TLS, use https in the endpoint"
+	useHTTPS = "if the server uses TLS, use an https:// endpoint"
 	// With TLS 1.3, a server rejects a client certificate after the client has completed its handshake.
 	seeServerLog = `if the server uses mutual TLS, search its log for "client certificate rejected"`
 	// Released servers only tell by these words that a call had no access token.
@@ -26,14 +26,14 @@ func withHandshakeRemedy(err error) error {
 	var remedy string
 	switch {
 	case errors.As(err, &tls.RecordHeaderError{}):
-		remedy = "if the server has no TLS, use http in the endpoint"
+		remedy = "if the server does not use TLS, use an http:// endpoint"
 	case errors.As(err, &x509.UnknownAuthorityError{}), errors.As(err, &x509.SystemRootsError{}):
-		remedy = "name the file of the server's authority in CA (TICKETLOCK_CA) or in your own TLS settings, " +
-			"or run `ticketlock join`, and load its client.env"
+		remedy = "set CA (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, " +
+			"or run `ticketlock join` and load its client.env"
 	case isOutsideValidity && refusal.Cert != nil && time.Now().Before(refusal.Cert.NotBefore):
-		remedy = "check the clocks of this machine and of the server"
+		remedy = "check the clocks of this host and the server"
 	case isOutsideValidity:
-		remedy = "run `ticketlock init --renew` on the server, or check the clock of this machine"
+		remedy = "run `ticketlock init --renew` on the server, or check this host's clock"
 	default:
 		return err
 	}
@@ -46,7 +46,7 @@ func withTokenRemedy(reason, message string) string {
 		return message + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock join`"
 	}
 	if reason == "PERMISSION_DENIED" && strings.HasSuffix(message, anonymousSuffix) {
-		return message + "; name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env"
+		return message + "; set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env"
 	}
 	return message
 }

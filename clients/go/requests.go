@@ -10,7 +10,7 @@ import (
 )
 
 // errSessionFull answers a request that the session has dropped before it was sent.
-var errSessionFull = errors.New("the session has reached the limits of the server")
+var errSessionFull = errors.New("the session reached the server's limits")
 
 func (s *session) lock(t *ticket) {
 	s.requested++
@@ -231,14 +231,14 @@ func (s *session) onLastEvent(t *ticket, c *call, event *pb.SessionEvent, now ti
 		} else if t.phase == waiting {
 			s.refuse(t, t.refusal(body.Refused))
 		} else {
-			s.lose(t, t.lost("EXPIRED", "has ended while the connection was lost"+t.stall.explanation()))
+			s.lose(t, t.lost("EXPIRED", "was lost: the lock was no longer held when the client reconnected"+t.stall.explanation()))
 		}
 	}
 }
 
 func (s *session) onGrantMissed(t *ticket) {
 	if t.dependsOnArrival() {
-		s.refuse(t, t.notAcquired("NOT_ACKED", ", because the program was stalled when it was granted"))
+		s.refuse(t, t.notAcquired("NOT_ACKED", ": this process was stalled when the lock was granted"))
 		return
 	}
 	s.leaveStream(t)

@@ -129,7 +129,7 @@ func (s *settings) parse(text string) (string, error) {
 		return "", fmt.Errorf("endpoint %q: expected http://HOST:PORT or https://HOST:PORT", text)
 	}
 	if host := endpoint.Hostname(); endpoint.Scheme == "http" && s.hasToken && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-		return "", fmt.Errorf("endpoint %q: the token would be sent without encryption; use https", text)
+		return "", fmt.Errorf("endpoint %q: the access token would be sent unencrypted; use https", text)
 	}
 	return endpoint.Scheme + "://" + endpoint.Host, nil
 }
@@ -150,7 +150,7 @@ func newTLSSource(options ClientOptions) func() (*tls.Config, error) {
 		} else if previous.Load() == nil {
 			return nil, err
 		} else if !warned.Swap(true) {
-			log.Printf("ticketlock: the previous certificates are used: %v", err)
+			log.Printf("ticketlock: failed to reload the TLS certificates; keeping the current ones: %v", err)
 		}
 		return previous.Load(), nil
 	}
@@ -182,7 +182,7 @@ func loadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		return nil, errors.New(setting + ": invalid content; expected PEM files of a certificate and its unencrypted key")
+		return nil, errors.New(setting + ": invalid content; expected a PEM certificate and its unencrypted private key")
 	}
 	config.Certificates = []tls.Certificate{pair}
 	return config, nil
@@ -203,7 +203,7 @@ func (t accessToken) explain(cause error) error {
 	if t.problem == nil || status.Code(cause) != codes.Unauthenticated {
 		return cause
 	}
-	return fmt.Errorf("%w, and the server refuses the previous token", t.problem)
+	return fmt.Errorf("%w, and the server rejected the previous token", t.problem)
 }
 
 // newTokenReader returns a function for the token of the options or the variables.
@@ -246,7 +246,8 @@ func cleanToken(text, setting string) (string, error) {
 	// Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
 	token := wrapping.ReplaceAllString(strings.ReplaceAll(text, "\x00", ""), "")
 	if !printable.MatchString(token) {
-		return "", errors.New(setting + ": the token has several lines or invalid characters; use the one that `ticketlock join` saves")
+		const problem = ": the access token contains line breaks or invalid characters; use the one that `ticketlock join` saves"
+		return "", errors.New(setting + problem)
 	}
 	return token, nil
 }

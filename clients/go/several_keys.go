@@ -34,7 +34,7 @@ func (c *Client) WithLocks(
 	ctx context.Context, keys []string, options LockOptions, work func(context.Context, map[string]*Lock) error,
 ) error {
 	if len(keys) == 0 {
-		return invalid("key", "keys", "the list is empty; name at least one key")
+		return invalid("key", "keys", "the list is empty; pass at least one key")
 	}
 	r := c.newRun(ctx)
 	e := r.attempt(inLockingOrder(keys), options, func(ctx context.Context) error {
@@ -172,6 +172,6 @@ func withKey(err error, key string) error {
 		return err
 	}
 	named := details.copy()
-	named.Message += fmt.Sprintf(" (for the key %.200q)", key)
+	named.Message += fmt.Sprintf(" (for key %.200q)", key)
 	return named
 }

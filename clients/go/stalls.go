@@ -38,5 +38,5 @@ func (s stall) explanation() string {
 	if s.length == 0 {
 		return ""
 	}
-	return fmt.Sprintf(": this program has stalled for %.1f s or more", s.length.Truncate(100*time.Millisecond).Seconds())
+	return fmt.Sprintf(" (this process stalled for at least %.1f s)", s.length.Truncate(100*time.Millisecond).Seconds())
 }

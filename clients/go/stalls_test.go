@@ -30,7 +30,7 @@ func TestStallIsNamedWhoeverNoticesTheLoss(t *testing.T) {
 			m.answer(call, lostEvent(pb.LostReason_LOST_REASON_EXPIRED))
 		}
 		check(t, reasonOf(r.end), "EXPIRED")
-		check(t, strings.Contains(r.end.Error(), "this program has stalled for 40.0 s"), true)
+		check(t, strings.Contains(r.end.Error(), "this process stalled for at least 40.0 s"), true)
 		check(t, strings.Contains(r.end.Error(), "no server"), false)
 	}
 }
@@ -44,5 +44,5 @@ func TestStallBeforeARenewalIsNotNamed(t *testing.T) {
 	m.answerHeartbeat(&pb.HeartbeatDone{})
 	m.delayTick(second)
 	m.runFor(30 * second)
-	check(t, strings.HasSuffix(r.end.Error(), "no server has responded in time"), true)
+	check(t, strings.HasSuffix(r.end.Error(), "no server responded in time"), true)
 }

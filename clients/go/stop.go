@@ -63,7 +63,8 @@ func (r *run) noteStop(cause stopCause, err error) {
 // onReleaseRequested needs the mutex. It is no callback, because a callback of the application could delay it.
 func (r *run) onReleaseRequested(request ReleaseRequest) {
 	if r.yields {
-		r.noteStop(stoppedByRevocation, &Error{Reason: "REVOKED", Message: request.By + " asks for the lock: " + request.Message})
+		message := request.By + " requested release of the lock: " + request.Message
+		r.noteStop(stoppedByRevocation, &Error{Reason: "REVOKED", Message: message})
 		r.cancel()
 	}
 }
@@ -73,8 +74,8 @@ func (r *run) onLost(key string, loss error) {
 	r.noteStop(stoppedByLoss, loss)
 	if _, isWorking := r.client.working[r]; isWorking && r.overrun == nil {
 		r.overrun = time.AfterFunc(overrunPatience, func() {
-			const format = "ticketlock: the work under the lock %s still runs %s after that lock was lost; it has to check its context"
-			log.Printf(format, key, overrunPatience)
+			const format = "ticketlock: callback still running %s after losing lock %s; it should return when its context is cancelled"
+			log.Printf(format, overrunPatience, key)
 		})
 	}
 }
@@ -132,7 +133,7 @@ func explainCancellation(ctx context.Context, err error, key string) {
 		stop := outer.stop
 		outer.client.mu.Unlock()
 		if stop.cause == stoppedByLoss || stop.cause == stoppedByRevocation {
-			log.Printf("ticketlock: the lock %s was not acquired, because the enclosing work was told to stop: %v", key, stop.err)
+			log.Printf("ticketlock: lock %s was not acquired: the enclosing callback was cancelled: %v", key, stop.err)
 			return
 		}
 	}

@@ -252,19 +252,19 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 }
 
 func (t *ticket) lost(reason, problem string) *Error {
-	return &Error{Reason: reason, Message: "the lock " + t.key + " " + problem, kind: ErrLockLost}
+	return &Error{Reason: reason, Message: "lock " + t.key + " " + problem, kind: ErrLockLost}
 }
 
 // expired returns the loss at the end of a lease. At the end of MaxHold, the problem is not the cause.
 func (t *ticket) expired(problem string) *Error {
 	if t.atMaxHold {
-		return t.lost("MAX_HOLD", "has reached the end of MaxHold")
+		return t.lost("MAX_HOLD", "was lost: its maximum hold time was reached")
 	}
 	return t.lost("EXPIRED", problem+t.stall.explanation())
 }
 
 func (t *ticket) forgotten() error {
-	loss := t.lost("DISCONNECTED", "is not known to the server any more")
+	loss := t.lost("DISCONNECTED", "was lost: the server no longer has this lock, for example after a disconnect or data loss in its store")
 	loss.isForgotten = true
 	return loss
 }
@@ -280,13 +280,13 @@ func (t *ticket) noteLateLoss(event *pb.SessionEvent) {
 }
 
 func (t *ticket) unlockedByOther() error {
-	return t.lost("UNLOCKED", "was released by another program")
+	return t.lost("UNLOCKED", "was lost: another process released it")
 }
 
 func (t *ticket) loss(lost *pb.Lost) error {
 	problem := "was lost"
 	if lost.By != "" {
-		problem += ": " + lost.By + ": " + lost.Message
+		problem += ": revoked by " + lost.By + ": " + lost.Message
 	} else if lost.Reason == pb.LostReason_LOST_REASON_EXPIRED || lost.Reason == pb.LostReason_LOST_REASON_DISCONNECTED {
 		problem += t.stall.explanation()
 	}
@@ -294,20 +294,20 @@ func (t *ticket) loss(lost *pb.Lost) error {
 }
 
 func (t *ticket) notAcquired(reason, cause string) error {
-	return &Error{Reason: reason, Message: "the lock " + t.key + " was not acquired" + cause, kind: ErrNotAcquired}
+	return &Error{Reason: reason, Message: "lock " + t.key + " was not acquired" + cause, kind: ErrNotAcquired}
 }
 
 func (t *ticket) refusal(refused *pb.Refused) error {
 	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_ALREADY_DONE {
-		message := "the lock " + t.key + " was not acquired, because the job has already succeeded with this id"
+		message := "lock " + t.key + " was not acquired: a job with this ID has already succeeded"
 		return &Error{Reason: "ALREADY_DONE", Message: message, kind: ErrAlreadyDone}
 	}
 	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_NOT_HELD {
-		return t.notAcquired("DISCONNECTED", ", because the request has lost its place while the connection was lost")
+		return t.notAcquired("DISCONNECTED", ": the request lost its queue position, for example after a disconnect")
 	}
 	cause := ""
 	if holder := refused.GetObstacle().GetHolder(); holder != nil {
-		cause = ", because " + holder.Owner + " holds it"
+		cause = ": held by " + holder.Owner
 	} else if operator := refused.GetObstacle().GetOperator(); operator != nil {
 		cause = ": " + operator.By + ": " + operator.Message
 	}
@@ -317,7 +317,7 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 // failure returns the error of a lock call for its caller.
 func (t *ticket) failure(event *pb.SessionError) *Error {
 	if event.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
-		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence: update it"}
+		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence; upgrade it"}
 	}
 	return fromEvent(event)
 }
@@ -434,7 +434,7 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 		return t.unlockedByOther()
 	case t.options.isJobSuccess(c.outcome):
 		// The earlier attempt has probably released the lock, but the response does not prove that.
-		return unavailable("the lock " + t.key + " has ended, but no server has confirmed the success; the job may run again")
+		return unavailable("lock " + t.key + " is no longer held, but no server acknowledged the job's success; the job may run again")
 	}
 	// The response to an earlier attempt was lost.
 	return nil

@@ -45,7 +45,7 @@ func (f *tokenFunction) get(ctx context.Context, patience time.Duration) accessT
 	defer f.mu.Unlock()
 	token := f.latest
 	if f.finished == finished && token.problem == nil {
-		token.problem = errors.New("Hooks.Token: the function has not returned yet")
+		token.problem = errors.New("Hooks.Token: has not returned yet")
 	}
 	return token
 }
@@ -57,7 +57,7 @@ func (f *tokenFunction) call() {
 	if err == nil {
 		f.latest.value = value
 	} else if f.latest.value != "" && f.latest.problem == nil && f.ctx.Err() == nil {
-		log.Printf("ticketlock: the previous token is used: %v", err)
+		log.Printf("ticketlock: failed to refresh the access token; keeping the current one: %v", err)
 	}
 	f.latest.problem = err
 	close(f.finished)
@@ -70,11 +70,11 @@ func (f *tokenFunction) fetch() (string, error) {
 	text, err := f.supply(ctx)
 	if err != nil {
 		// The text can contain secrets, such as the URL of a request or its response.
-		return "", fmt.Errorf("Hooks.Token: the function has failed with %T", err)
+		return "", fmt.Errorf("Hooks.Token: failed with %T", err)
 	}
 	value, err := cleanToken(text, "Hooks.Token")
 	if err == nil && value == "" {
-		err = errors.New("Hooks.Token: the token is empty")
+		err = errors.New("Hooks.Token: returned an empty token")
 	}
 	return value, err
 }

@@ -170,7 +170,7 @@ func TestWorkNamesTheKeyThatTheServerRefuses(t *testing.T) {
 	client, _ := connect(t)
 	err := client.WithLocks(background, []string{"a", strings.Repeat("b", 2000)}, LockOptions{}, nil)
 	checkKinds(t, err, "INVALID_KEY")
-	check(t, strings.Contains(err.Error(), `for the key "bbb`), true)
+	check(t, strings.Contains(err.Error(), `for key "bbb`), true)
 }
 
 // loseEarly does what the timer does if no renewal is confirmed.
@@ -211,7 +211,7 @@ func TestWorkFreesItsLostLockAfterTheLastEntry(t *testing.T) {
 func TestWorkLogsWhyANestedCallIsRefused(t *testing.T) {
 	t.Parallel()
 	client, other := connect(t)
-	const warning = " was not acquired, because the enclosing work was told to stop"
+	const warning = " was not acquired: the enclosing callback was cancelled"
 	for key, isLost := range map[string]bool{"after-loss": true, "after-cancellation": false} {
 		caller, cancel := context.WithCancel(background)
 		_ = client.WithLock(caller, "outer", LockOptions{}, func(ctx context.Context, outer *Lock) error {
