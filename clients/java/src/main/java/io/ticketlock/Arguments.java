@@ -26,7 +26,7 @@ final class Arguments {
   private Arguments() {}
 
   static <T> T required(String name, T value) {
-    return Objects.requireNonNull(value, () -> name + ": expected a value, not null");
+    return Objects.requireNonNull(value, () -> name + ": expected a value, got null");
   }
 
   static com.google.protobuf.Duration duration(String name, Duration value) {
@@ -40,7 +40,8 @@ final class Arguments {
       sorted.put(required("key", key).getBytes(StandardCharsets.UTF_8), key);
     }
     if (sorted.isEmpty()) {
-      throw new TicketlockException("INVALID_KEY", "keys: expected at least one key");
+      throw new TicketlockException(
+          "INVALID_KEY", "keys: the list is empty; pass at least one key");
     }
     return List.copyOf(sorted.values());
   }
@@ -53,18 +54,18 @@ final class Arguments {
             && id.chars().noneMatch(Character::isISOControl);
     if (bytes == 0 || bytes > ONCE_BYTES_MAX || !isText) {
       throw new IllegalArgumentException(
-          "once: expected an id of 1 to 128 bytes of UTF-8 without control characters, such as a"
-              + " date, not \""
+          "once: expected an ID of 1 to 128 bytes of UTF-8 without control characters, such as a"
+              + " date, got \""
               + id
               + "\"");
     }
     if (id.contains("$(") || id.contains("%F")) {
       Settings.LOG.log(
           System.Logger.Level.WARNING,
-          "once: the id \""
+          "once: the ID \""
               + id
-              + "\" is not expanded, so the job is skipped after its first success; pass the date"
-              + " itself");
+              + "\" looks like an unexpanded template, so the job will be skipped after its first"
+              + " success; pass the actual date");
     }
     return id;
   }
@@ -72,7 +73,7 @@ final class Arguments {
   static long sequence(long number) {
     if (number < 0 || number > SEQUENCE_MAX) {
       throw new IllegalArgumentException(
-          "sequence: expected a number from 0 to 2^53 - 1, not " + number);
+          "sequence: expected a number from 0 to 2^53 - 1, got " + number);
     }
     return number;
   }

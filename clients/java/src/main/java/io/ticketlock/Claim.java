@@ -213,24 +213,27 @@ final class Claim {
 
     Hold lost = sessions.lost.find(place);
     if (lost != null) {
-      String text = lost.loss.text() + "; unlock it before this thread locks it again";
+      String text = lost.loss.text() + "; unlock it before this thread acquires it again";
       end(null, new LockLostException(lost.loss.reason(), text));
     } else if (own == null || own.loss != null) {
       send();
     } else if (own.isJob()) {
       // Only the outcome of the last entry would reach the server.
       String problem =
-          " is held with once, sequence or recordRun, so it cannot be re-entered; pass on the"
+          " is held with once, sequence or recordRun, so it cannot be reentered; reuse the"
               + " existing lock";
-      end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + place.key() + problem));
+      end(
+          null,
+          new TicketlockException("MODE_MISMATCH", "reentrant: lock " + place.key() + problem));
     } else if (options.isAttempt && own.needsUpgradeFor(options.terms)) {
-      end(null, new NotAcquiredException("MODE_MISMATCH", "this thread reads " + place.key()));
+      String text = "this thread already holds lock " + place.key() + " in shared mode";
+      end(null, new NotAcquiredException("MODE_MISMATCH", text));
     } else if (!own.covers(options.terms)) {
       String problem =
           place.key()
-              + " is already held with other values of shared, poolMember or permits; use the same"
-              + " ones";
-      end(null, new TicketlockException("MODE_MISMATCH", "reentrant: " + problem));
+              + " is already held with different values of shared, poolMember or permits; use the"
+              + " same values";
+      end(null, new TicketlockException("MODE_MISMATCH", "reentrant: lock " + problem));
     } else {
       hold = own;
       own.claims.add(this);
@@ -283,9 +286,7 @@ final class Claim {
     if (hold.claims.size() > 1) {
       result.completeExceptionally(
           new IllegalStateException(
-              "the lock "
-                  + place.key()
-                  + " has been re-entered; unlock the other entries before detach"));
+              "lock " + place.key() + " has other reentrant claims; unlock them before detach"));
     } else {
       hold.detach();
       result.complete(null);
@@ -373,7 +374,7 @@ final class Claim {
       result.completeExceptionally(Sessions.closedError());
     } else if (isStopped) {
       result.completeExceptionally(
-          reason == null ? hold.ticket.loss("EXPIRED", "has ended") : reason);
+          reason == null ? hold.ticket.loss("EXPIRED", "is no longer held") : reason);
     }
     return !result.isDone();
   }

@@ -38,7 +38,7 @@ public final class ClientOptions {
    * A program can inherit variables that are meant for the command. If it cannot use them, it logs
    * this instead of failing.
    */
-  static final String IGNORED = "a variable is ignored: ";
+  static final String IGNORED = "ignoring an environment variable: ";
 
   private static final int HOST_NAME_BYTES_MAX = 256;
 
@@ -115,7 +115,7 @@ public final class ClientOptions {
    */
   public ClientOptions certificate(Path cert, Path key) {
     this.cert = required("certificate", cert).toString();
-    certKey = required("the key of the certificate", key).toString();
+    certKey = required("certificate key", key).toString();
     isCertInherited = false;
     return this;
   }
@@ -167,7 +167,8 @@ public final class ClientOptions {
    */
   public ClientOptions timeout(Duration timeout) {
     if (required("timeout", timeout).isNegative()) {
-      throw new IllegalArgumentException("timeout: expected zero or more, not " + timeout);
+      throw new IllegalArgumentException(
+          "timeout: expected a non-negative duration, got " + timeout);
     }
     this.timeout = timeout;
     return this;

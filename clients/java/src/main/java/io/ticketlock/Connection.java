@@ -150,7 +150,7 @@ final class Connection implements Transport.Listener {
     // Order: at a welcome, the session sends its calls, or declares the locks of another store
     // lost.
     if (attempt.lookupProblem != null && !isExpectedStore(message.getWelcome().getStoreId())) {
-      fail(unavailable("UNAVAILABLE", "the server has another store"), false);
+      fail(unavailable("UNAVAILABLE", "the server uses a different store"), false);
       return;
     }
     attempt.lookupProblem = null;
@@ -225,7 +225,7 @@ final class Connection implements Transport.Listener {
   /** This is not final, because the function can still supply a valid token. */
   private UnavailableException previousTokenRefused() {
     String problem =
-        settings.token.function.problem() + ", and the server refuses the previous token";
+        settings.token.function.problem() + ", and the server rejected the previous token";
     return new UnavailableException("UNAVAILABLE", problem);
   }
 
@@ -235,9 +235,9 @@ final class Connection implements Transport.Listener {
     } else if (attempt != null && session.runTime() > attempt.tunnelDeadline) {
       // If the proxy is only slow, it has more time as the last route of the next attempt.
       settings.proxies.prefer(servers.current(), Route.DIRECT);
-      failRoute(timeoutError("the proxy does not respond"));
+      failRoute(timeoutError("the proxy is not responding"));
     } else if (silentSince != Clock.NEVER && session.runTime() - silentSince > SILENCE_NANOS) {
-      String problem = "the server does not respond";
+      String problem = "the server is not responding";
       if (attempt.isConnected) {
         fail(unavailable("DEADLINE_EXCEEDED", problem), false);
       } else {
@@ -341,7 +341,7 @@ final class Connection implements Transport.Listener {
   private void replaceToken() {
     if (!session.outbox.hasInFlight()) {
       letCallsFinish();
-      fail(unavailable("UNAVAILABLE", "the token has changed"), true);
+      fail(unavailable("UNAVAILABLE", "reconnecting because the access token changed"), true);
     }
   }
 
@@ -496,7 +496,7 @@ final class Connection implements Transport.Listener {
       String reason = cause instanceof UnavailableException ? cause.reason() : "UNAVAILABLE";
       error =
           new UnavailableException(
-              reason, attempt.lookupProblem + "; at the last address: " + cause.text());
+              reason, attempt.lookupProblem + "; at the last known address: " + cause.text());
     }
 
     if (session.isWelcomed()) {

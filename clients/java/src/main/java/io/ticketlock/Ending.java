@@ -29,7 +29,7 @@ record Ending<T>(
 
   /** Why a caller has given up. The names are the reasons of the errors. */
   enum Cause {
-    CANCELLED("the call was cancelled, or has reached its timeout"),
+    CANCELLED("the call was cancelled or timed out"),
     CLOSED("the client was closed");
 
     private final String text;

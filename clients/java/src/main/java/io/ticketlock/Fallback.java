@@ -35,13 +35,13 @@ final class Fallback {
 
   private static String describeUnusedServer() {
     if (!ClientOptions.variable("TICKETLOCK_INVITATION").isEmpty()) {
-      return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load"
-          + " its client.env";
+      return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and"
+          + " load its client.env";
     }
     for (String folder : foldersOfJoin()) {
       File file = new File(folder, "client.env");
       if (namesOtherServer(file)) {
-        return file + " names another server; load the variables of that file";
+        return file + " points to another server; load its environment variables";
       }
     }
     return "";

@@ -62,19 +62,19 @@ final class Headers {
 
   private static void check(String name, String value, boolean hasToken) {
     if (name.startsWith(":") || name.startsWith("grpc-") || RESERVED.contains(name)) {
-      throw refusal(name, "gRPC or HTTP/2 reserves this name");
+      throw refusal(name, "this name is reserved for gRPC or HTTP/2; remove the header");
     }
     if (!name.matches("[a-z0-9_.-]+")) {
-      throw refusal(name, "expected a name of letters, digits, and the characters _ . -");
+      throw refusal(name, "invalid name; use letters, digits, '-', '_' and '.'");
     }
     if (name.endsWith(Metadata.BINARY_HEADER_SUFFIX)) {
-      throw refusal(name, "gRPC reserves the ending -bin for binary values");
+      throw refusal(name, "gRPC reserves the -bin suffix for binary values");
     }
     if (!value.matches("[ -~]*")) {
-      throw refusal(name, "expected a value of printable ASCII");
+      throw refusal(name, "invalid value; use one line of printable ASCII");
     }
     if (hasToken && name.equals(AUTHORIZATION.name())) {
-      throw refusal(name, "the client also has a token; use only one of them");
+      throw refusal(name, "cannot be combined with an access token; remove one of them");
     }
   }
 

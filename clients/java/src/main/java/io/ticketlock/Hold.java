@@ -185,7 +185,7 @@ final class Hold implements Ticket.Observer {
 
   private LockLostException closedLoss() {
     return new LockLostException(
-        "CLOSED", "the client was closed while it held the lock " + place.key());
+        "CLOSED", "the client was closed while holding lock " + place.key());
   }
 
   @Override
@@ -195,11 +195,11 @@ final class Hold implements Ticket.Observer {
         && options.terms.getMode() != LockMode.LOCK_MODE_PERMITS) {
       Settings.LOG.log(
           System.Logger.Level.WARNING,
-          "the thread "
+          "thread "
               + place.thread().getName()
-              + " waits for "
+              + " is waiting for lock "
               + place.key()
-              + ", which it holds itself; use reentrant()");
+              + ", which it already holds; use reentrant()");
     }
     hasQueued = true;
     claims.forEach(claim -> claim.onQueued(status));
@@ -258,9 +258,9 @@ final class Hold implements Ticket.Observer {
   @Override
   public void onUnlockOverdue() {
     String text =
-        "no server has confirmed the release of "
+        "no server acknowledged the release of "
             + place.key()
-            + "; the client tries until it is closed";
+            + "; retrying until the client is closed";
     claims.forEach(claim -> claim.onUnlockResult(new UnavailableException("UNAVAILABLE", text)));
   }
 

@@ -109,9 +109,9 @@ final class HostLookup {
 
   /** Says why an attempt has no new answer. */
   String problem() {
-    return "the lookup of "
+    return "DNS resolution of "
         + host
-        + (isRunning() ? " has not finished" : " has failed: " + failure);
+        + (isRunning() ? " is still pending" : " failed: " + failure);
   }
 
   /** Runs in a thread of its own. */

@@ -99,7 +99,7 @@ final class Interrupter {
   /** Returns the error for a wait that an interrupt has ended. */
   static InterruptedException explain(InterruptedException error) {
     boolean isNested = WORKING.get() != null;
-    return isNested ? new InterruptedException("the enclosing work was told to stop") : error;
+    return isNested ? new InterruptedException("the enclosing callback was cancelled") : error;
   }
 
   void throwIfCancelled() throws InterruptedException {

@@ -27,8 +27,8 @@ final class Leader {
     this.options = Arguments.required("options", options).copy();
     if (options.terms.hasWaitTimeout()) {
       throw new IllegalArgumentException(
-          "waitTimeout: a leader waits without a limit; remove the option, and interrupt the thread"
-              + " to end the wait");
+          "waitTimeout: leader election waits indefinitely; remove the option, and interrupt the"
+              + " thread to stop waiting");
     }
   }
 
@@ -82,7 +82,7 @@ final class Leader {
   }
 
   private void warn(RuntimeException cause, Throwable failure) {
-    String text = "the candidate for " + key + " queues again after " + cause.getMessage();
+    String text = "leader election for " + key + ": requeuing after " + cause.getMessage();
     // This is the expected response to the signal, and needs no stack trace.
     Throwable logged = failure instanceof InterruptedException ? null : failure;
     Settings.LOG.log(System.Logger.Level.WARNING, text, logged);

@@ -149,7 +149,7 @@ public final class Lock implements AutoCloseable {
     RenewItem item =
         RenewItem.newBuilder().setKey(key()).setFencingToken(fencingToken).setDetach(true).build();
     if (claim.sessions.askToRenew(item).getStatus() != RenewStatus.RENEW_STATUS_RENEWED) {
-      throw ticket.loss("EXPIRED", "has ended");
+      throw ticket.loss("EXPIRED", "is no longer held");
     }
     return fencingToken;
   }
@@ -249,7 +249,8 @@ public final class Lock implements AutoCloseable {
     boolean isFirst = claim.sessions.<Boolean>ask(result -> claim.unlock(outcome, result));
     if (Messages.isJobSuccess(ticket.terms, outcome)
         && !Messages.isJobSuccess(ticket.terms, claim.confirmedOutcome)) {
-      String problem = "has ended without a confirmed success; the job may run again";
+      String problem =
+          "is no longer held, but no server acknowledged the job's success; the job may run again";
       throw claim.reason == null ? ticket.loss("UNLOCKED", problem) : claim.reason.copy();
     }
     return isFirst;

@@ -205,7 +205,7 @@ public final class LockOptions {
   public LockOptions metadata(Map<String, String> metadata) {
     required("metadata", metadata)
         .forEach(
-            (name, value) -> required("metadata " + required("a name in metadata", name), value));
+            (name, value) -> required("metadata " + required("metadata name", name), value));
     return with(terms.toBuilder().putAllMetadata(metadata));
   }
 
@@ -263,15 +263,13 @@ public final class LockOptions {
     String name = terms.hasOnce() ? "once" : terms.hasSequence() ? "sequence" : "recordRun";
     if (Messages.dependsOnRuns(terms) && terms.getMode() != LockMode.LOCK_MODE_UNSPECIFIED) {
       throw new IllegalArgumentException(
-          name
-              + ": only allowed for an exclusive lock; remove shared(), poolMember() and"
-              + " permits()");
+          name + ": requires an exclusive lock; remove shared(), poolMember() and permits()");
     }
     if (Messages.isJob(terms) && isReentrant) {
       throw new IllegalArgumentException(
           name
-              + ": a re-entry does not reach the server, so it would skip this option; use lock()"
-              + " without reentrant()");
+              + ": has no effect on a reentrant acquisition, which does not reach the server; use"
+              + " lock() without reentrant()");
     }
     return this;
   }

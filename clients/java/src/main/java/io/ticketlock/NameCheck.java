@@ -70,7 +70,7 @@ final class NameCheck extends X509ExtendedTrustManager {
 
   @Override
   public void checkClientTrusted(X509Certificate[] chain, String type) throws CertificateException {
-    throw new CertificateException("only servers are checked");
+    throw new CertificateException("this trust manager only verifies server certificates");
   }
 
   @Override

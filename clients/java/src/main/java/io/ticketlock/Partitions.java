@@ -75,12 +75,15 @@ final class Partitions {
         Endpoint endpoint = settings.parseReferral(url, source);
         if (source.isEncrypted() && !endpoint.isEncrypted()) {
           throw new IllegalArgumentException(
-              "endpoint \"" + url + "\": the client does not leave TLS; use https");
+              "endpoint \""
+                  + url
+                  + "\": cannot follow a partition redirect from TLS to plaintext; advertise https"
+                  + " addresses");
         }
         endpoints.add(endpoint);
       } catch (IllegalArgumentException problem) {
         Settings.LOG.log(
-            System.Logger.Level.WARNING, "a partition is not followed to " + problem.getMessage());
+            System.Logger.Level.WARNING, "ignoring a partition redirect: " + problem.getMessage());
       }
     }
     return endpoints;

@@ -138,7 +138,7 @@ final class Proxies {
       }
     }
     // The value can contain a password.
-    return Route.invalid(variable + ": expected http://[USER:PASSWORD@]HOST[:PORT]");
+    return Route.invalid(variable + ": invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT]");
   }
 
   private static byte[] decodeLogin(String encoded) {

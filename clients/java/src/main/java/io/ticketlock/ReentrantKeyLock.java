@@ -117,7 +117,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   /** Always throws {@link UnsupportedOperationException}: Ticketlock has no condition variables. */
   @Override
   public Condition newCondition() {
-    throw new UnsupportedOperationException("a lock of Ticketlock has no conditions");
+    throw new UnsupportedOperationException("Ticketlock locks do not support conditions");
   }
 
   /** Returns whether the current thread acquired the lock and is guaranteed to still hold it. */
@@ -196,7 +196,8 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
       holder = new Holder(Thread.currentThread(), key, LockMode.LOCK_MODE_PERMITS);
     }
     if (!entries.containsKey(holder)) {
-      throw new IllegalMonitorStateException("this thread has not locked " + key + " in this mode");
+      throw new IllegalMonitorStateException(
+          "this thread does not hold lock " + key + " in this mode");
     }
     return holder;
   }

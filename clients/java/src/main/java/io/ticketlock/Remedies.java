@@ -13,8 +13,9 @@ import java.security.cert.PKIXReason;
 
 /** Says what to change after the usual mistakes with TLS and access tokens. */
 final class Remedies {
-  private static final String USE_HTTPS = "if the server uses TLS, use https in the endpoint";
-  private static final String USE_HTTP = "if the server has no TLS, use http in the endpoint";
+  private static final String USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
+  private static final String USE_HTTP =
+      "if the server does not use TLS, use an http:// endpoint";
   private static final String SEE_SERVER_LOG =
       "if the server uses mutual TLS, search its log for \"client certificate rejected\"";
 
@@ -32,7 +33,7 @@ final class Remedies {
     }
     if (reason.equals("PERMISSION_DENIED") && message.endsWith(ANONYMOUS)) {
       return message
-          + "; name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`,"
+          + "; set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join`"
           + " and load its client.env";
     }
     return message;
@@ -75,14 +76,14 @@ final class Remedies {
   /** Returns null if the cause has no known remedy. */
   private static String forCertificate(Throwable cause) {
     if (cause instanceof CertificateNotYetValidException) {
-      return "check the clocks of this machine and of the server";
+      return "check the clocks of this host and the server";
     }
     if (cause instanceof CertificateExpiredException) {
-      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+      return "run `ticketlock init --renew` on the server, or check this host's clock";
     }
     if (isUnknownAuthority(cause)) {
-      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS"
-          + " settings, or run `ticketlock join`, and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS"
+          + " configuration, or run `ticketlock join` and load its client.env";
     }
     return null;
   }

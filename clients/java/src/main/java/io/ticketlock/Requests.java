@@ -25,7 +25,7 @@ import java.util.concurrent.TimeUnit;
  */
 final class Requests {
   static final long RETRY_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
-  static final String NO_RESPONSE = "no server has responded in time";
+  static final String NO_RESPONSE = "no server responded in time";
 
   /**
    * Until a request has had no server for this time, its waits for lookups only count against the
@@ -331,7 +331,10 @@ final class Requests {
       endRequest(
           ticket,
           new NotAcquiredException(
-              "NOT_ACKED", "the program was stalled when " + ticket.key + " was granted"));
+              "NOT_ACKED",
+              "lock "
+                  + ticket.key
+                  + " was not acquired: this process was stalled when the lock was granted"));
     } else {
       queueAgain(ticket);
     }
@@ -389,12 +392,14 @@ final class Requests {
 
   private String expiryCause(Ticket ticket) {
     if (ticket.expiryReason.equals("MAX_HOLD")) {
-      return "has reached its maxHold";
+      return "was lost: its maximum hold time was reached";
     }
     if (!ticket.autoRenew) {
-      return "was not extended in time";
+      return "was lost: the lease expired before it was extended";
     }
-    return ticket.hasStalled() ? "could not be renewed" : "could not be renewed: " + problem;
+    return ticket.hasStalled()
+        ? "was lost: the lease could not be renewed in time"
+        : "was lost: the lease could not be renewed in time: " + problem;
   }
 
   void answer(Call call, Message response, TicketlockException error) {

@@ -187,7 +187,8 @@ final class Responses {
     } else if (ticket.phase == Phase.WAITING) {
       requests.endRequest(ticket, ticket.refusal(event.getRefused()));
     } else if (!event.hasError() || ticket.phase != Phase.GIVEN_UP) {
-      requests.lose(ticket, ticket.forgotten("EXPIRED", "has ended while the connection was lost"));
+      String problem = "was lost: the lock was no longer held when the client reconnected";
+      requests.lose(ticket, ticket.forgotten("EXPIRED", problem));
     }
   }
 
@@ -262,7 +263,8 @@ final class Responses {
       }
     } else {
       // If there is another reason, it has arrived before as an event.
-      requests.loseOrQueueAgain(ticket, ticket.loss(ticket.expiryReason, "has ended"), now);
+      requests.loseOrQueueAgain(
+          ticket, ticket.loss(ticket.expiryReason, "was lost: the lease expired"), now);
     }
     requests.answer(call, null, null);
   }

@@ -149,12 +149,10 @@ final class Run {
   }
 
   private static NotAcquiredException timeoutError(String key, WaitStatus status) {
-    String text = "the lock " + key + " was not acquired within the timeout of the call";
+    String text = "lock " + key + " was not acquired before the call timed out";
     WaitStatus.Freeze freeze = status == null ? null : status.freeze().orElse(null);
     if (freeze != null) {
-      text +=
-          ", because %s has frozen it until %s: %s"
-              .formatted(freeze.by(), freeze.until(), freeze.reason());
+      text += ": frozen until %s by %s: %s".formatted(freeze.until(), freeze.by(), freeze.reason());
     }
     return new NotAcquiredException("WAIT_TIMEOUT", text);
   }

@@ -217,7 +217,8 @@ final class Sessions {
       if (connections.stream().anyMatch(connection -> connection.session.hasUnlocks())) {
         Settings.LOG.log(
             System.Logger.Level.WARNING,
-            "no server has confirmed all releases; such locks end with their leases");
+            "no server acknowledged the release of some locks; they will be released when their"
+                + " leases expire");
       }
       connections.forEach(
           connection -> connection.close(new UnavailableException("UNAVAILABLE", CLOSED_TEXT)));

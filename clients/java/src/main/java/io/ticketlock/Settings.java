@@ -46,7 +46,7 @@ final class Settings {
     boolean leavesTls = source.isEncrypted() && !endpoint.isEncrypted();
     if (headers.hasFurther && leavesTls && !endpoint.isLoopback()) {
       throw new IllegalArgumentException(
-          "endpoint \"" + endpoint + "\": the headers would be sent without encryption; use https");
+          "endpoint \"" + endpoint + "\": the headers would be sent unencrypted; use https");
     }
     return endpoint;
   }

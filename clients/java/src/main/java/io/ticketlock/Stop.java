@@ -105,7 +105,7 @@ final class Stop implements Claim.Listener {
   @Override
   public void onReleaseRequested(ReleaseRequest asked) {
     if (isLeader && revocation == null) {
-      String text = asked.by() + " asks for the lock: " + asked.message();
+      String text = asked.by() + " requested release of the lock: " + asked.message();
       revocation = new NotAcquiredException("REVOKED", text);
       stop(revocation);
     }
@@ -136,9 +136,9 @@ final class Stop implements Claim.Listener {
   private void warnIfWorking(String key) {
     if (interrupter.isWorking()) {
       String text =
-          "the work under the lock %s still runs %d s after that lock was lost; it has to check"
-              + " isStopRequested() of its lock";
-      Settings.LOG.log(System.Logger.Level.WARNING, text.formatted(key, WARNING_SECONDS));
+          "callback still running %ds after losing lock %s; it should return when"
+              + " isStopRequested() is true";
+      Settings.LOG.log(System.Logger.Level.WARNING, text.formatted(WARNING_SECONDS, key));
     }
   }
 }

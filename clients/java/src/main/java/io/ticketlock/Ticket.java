@@ -265,11 +265,11 @@ final class Ticket {
   }
 
   LockLostException loss(String reason, String problem) {
-    String text = "the lock " + key + " " + problem;
+    String text = "lock " + key + " " + problem;
     if (hasStalled() && (reason.equals("EXPIRED") || reason.equals("DISCONNECTED"))) {
       // The stall may have begun before the tick that it has delayed.
       text +=
-          String.format(Locale.ROOT, ": this program has stalled for %.1f s or more", stall / 1e9);
+          String.format(Locale.ROOT, " (this process stalled for at least %.1f s)", stall / 1e9);
     }
     return new LockLostException(reason, text);
   }
@@ -278,11 +278,16 @@ final class Ticket {
     return loss(
         name(lost.getReason()),
         "was lost"
-            + (lost.getBy().isEmpty() ? "" : ": " + lost.getBy() + ": " + lost.getMessage()));
+            + (lost.getBy().isEmpty()
+                ? ""
+                : ": revoked by " + lost.getBy() + ": " + lost.getMessage()));
   }
 
   LockLostException forgotten() {
-    return forgotten("DISCONNECTED", "is not known to the server any more");
+    return forgotten(
+        "DISCONNECTED",
+        "was lost: the server no longer has this lock, for example after a disconnect or data loss"
+            + " in its store");
   }
 
   /** Returns a loss for which the server has no reason, so it can have come at any time. */
@@ -293,21 +298,22 @@ final class Ticket {
   }
 
   LockLostException unlockedByOther() {
-    return new LockLostException("UNLOCKED", "another program has released the lock " + key);
+    return new LockLostException(
+        "UNLOCKED", "lock " + key + " was lost: another process released it");
   }
 
   NotAcquiredException refusal(Refused refused) {
-    String text = "the lock " + key + " was not acquired";
+    String text = "lock " + key + " was not acquired";
     if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
-      text += ", because the request has lost its place while the connection was lost";
+      text += ": the request lost its queue position, for example after a disconnect";
       return new NotAcquiredException("DISCONNECTED", text);
     }
     if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
-      text += ", because the job has already succeeded with this id";
+      text += ": a job with this ID has already succeeded";
       return new AlreadyDoneException("ALREADY_DONE", text);
     }
     if (refused.getObstacle().hasHolder()) {
-      text += ", because " + refused.getObstacle().getHolder().getOwner() + " holds it";
+      text += ": held by " + refused.getObstacle().getHolder().getOwner();
     } else if (refused.getObstacle().hasOperator()) {
       Operator operator = refused.getObstacle().getOperator();
       text += ": " + operator.getBy() + ": " + operator.getMessage();
@@ -320,7 +326,7 @@ final class Ticket {
     boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
     return isTooOld
         ? new TicketlockException(
-            "UNIMPLEMENTED", "the server is too old for once and sequence: update it")
+            "UNIMPLEMENTED", "the server is too old for once and sequence; upgrade it")
         : error;
   }
 
@@ -353,9 +359,10 @@ final class Ticket {
     // The response to an earlier attempt may have been lost.
     if (Messages.isJobSuccess(terms, ((UnlockRequest) call.body).getOutcome())) {
       String text =
-          "the lock "
+          "lock "
               + key
-              + " has ended, but no server has confirmed the success; the job may run again";
+              + " is no longer held, but no server acknowledged the job's success; the job may run"
+              + " again";
       return new UnavailableException("UNAVAILABLE", text);
     }
     return null;

@@ -91,7 +91,7 @@ public class TicketlockException extends RuntimeException {
       return copy();
     }
     String suffix =
-        " (for the key \"" + key.substring(0, Math.min(key.length(), KEY_LENGTH_MAX)) + "\")";
+        " (for key \"" + key.substring(0, Math.min(key.length(), KEY_LENGTH_MAX)) + "\")";
     return copyAs((name, message) -> new TicketlockException(name, message + suffix));
   }
 

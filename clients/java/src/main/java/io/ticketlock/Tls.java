@@ -76,13 +76,13 @@ final class Tls {
   private static ChannelCredentials ownCredentials(ClientOptions options) {
     if (!options.isCaInherited || !options.isCertInherited) {
       throw new IllegalArgumentException(
-          "sslContext: it replaces ca and certificate; use only one kind of TLS settings");
+          "sslContext cannot be combined with ca or certificate; remove one of them");
     }
     SSLParameters defaults;
     try {
       defaults = options.sslContext.getDefaultSSLParameters();
     } catch (IllegalStateException | UnsupportedOperationException error) {
-      throw new IllegalArgumentException("sslContext: it is not initialized; call its init first");
+      throw new IllegalArgumentException("sslContext: not initialized; call its init() first");
     }
     ApplicationProtocolConfig alpn =
         new ApplicationProtocolConfig(
@@ -113,7 +113,8 @@ final class Tls {
       if (credentials == null) {
         throw error;
       }
-      warn("the previous files remain in use: " + error.getMessage());
+      warn(
+          "failed to reload the TLS certificates; keeping the current ones: " + error.getMessage());
     }
     return credentials;
   }
@@ -146,14 +147,14 @@ final class Tls {
     } catch (IOException | RuntimeException error) {
       throw new IllegalArgumentException(
           setting
-              + ": invalid content; expected PEM files of a certificate and its unencrypted key in"
-              + " PKCS #8");
+              + ": invalid content; expected a PEM certificate and its unencrypted private key in"
+              + " PKCS #8 format");
     }
   }
 
   private TrustManager[] trusted() {
     String setting =
-        ca.isEmpty() ? "authorities of the system (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
+        ca.isEmpty() ? "system CA certificates (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
     String file = ca.isEmpty() ? systemFile() : ca;
     String text =
         file.isEmpty()

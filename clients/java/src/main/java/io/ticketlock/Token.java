@@ -21,7 +21,7 @@ final class Token {
     if (options.tokenFunction != null) {
       if (!options.isTokenFileInherited || !options.isTokenInherited && !options.token.isEmpty()) {
         throw new IllegalArgumentException(
-            "tokenFunction: it replaces token and tokenFile; use only one of them");
+            "tokenFunction cannot be combined with token or tokenFile; remove one of them");
       }
       function = new TokenFunction(options.tokenFunction, Clock.nanos(options.timeout));
       endpoints.forEach(this::checkEncryption);
@@ -52,7 +52,7 @@ final class Token {
   void checkEncryption(Endpoint endpoint) {
     if (exists() && !endpoint.isEncrypted() && !endpoint.isLoopback()) {
       throw new IllegalArgumentException(
-          "endpoint \"" + endpoint + "\": the token would be sent without encryption; use https");
+          "endpoint \"" + endpoint + "\": the access token would be sent unencrypted; use https");
     }
   }
 
@@ -89,8 +89,8 @@ final class Token {
     if (!token.matches("[ -~]*")) {
       throw new IllegalArgumentException(
           setting
-              + ": the token has several lines or invalid characters; use the one that `ticketlock"
-              + " join` saves");
+              + ": the access token contains line breaks or invalid characters; use the one that"
+              + " `ticketlock join` saves");
     }
     return token;
   }

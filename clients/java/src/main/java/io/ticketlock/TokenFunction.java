@@ -18,7 +18,7 @@ final class TokenFunction {
   /** Limits the threads of calls that hang and ignore their interrupt. */
   private static final int THREADS_MAX = 16;
 
-  private static final Result LATE = Result.failure("tokenFunction: it has not returned in time");
+  private static final Result LATE = Result.failure("tokenFunction: timed out");
 
   /** Either the token or the problem is empty. */
   private record Result(String token, String problem) {
@@ -82,12 +82,12 @@ final class TokenFunction {
       result = function.call();
     } catch (Exception | Error error) {
       // The message could quote a token or the credentials for it.
-      return Result.failure("tokenFunction: it has thrown " + error.getClass().getName());
+      return Result.failure("tokenFunction: failed with " + error.getClass().getName());
     }
     try {
       String cleaned = Token.clean(result == null ? "" : result, "tokenFunction");
       if (cleaned.isEmpty()) {
-        return Result.failure("tokenFunction: it has returned no token");
+        return Result.failure("tokenFunction: returned an empty token");
       }
       return new Result(cleaned, "");
     } catch (IllegalArgumentException error) {
@@ -104,7 +104,8 @@ final class TokenFunction {
     } else if (!token.isEmpty() && !result.problem().equals(problem)) {
       // Without a previous token, the errors of the requests report the problem.
       Settings.LOG.log(
-          System.Logger.Level.WARNING, "the previous token remains in use: " + result.problem());
+          System.Logger.Level.WARNING,
+          "failed to refresh the access token; keeping the current one: " + result.problem());
     }
     problem = result.problem();
   }

@@ -34,7 +34,7 @@ import java.util.concurrent.atomic.AtomicReference;
  */
 final class Transport {
   private static final Status ENDED_EARLY =
-      Status.UNKNOWN.withDescription("the call has ended without a result");
+      Status.UNKNOWN.withDescription("the stream ended without a result");
 
   /**
    * A proxy can send a unary call to a server that hangs, while the session works. The call is
@@ -190,7 +190,7 @@ final class Transport {
    */
   void closeAfterCalls() {
     isSessionClosed = true;
-    stream.cancel("the client replaces the stream", null);
+    stream.cancel("the client replaced the stream", null);
     channel.shutdown();
     if (secondChannel != null) {
       secondChannel.shutdown();
@@ -228,7 +228,7 @@ final class Transport {
   /** Converts the status of a session that has never become ready. */
   private TicketlockException connectError(Status status, Metadata trailers) {
     if (status.getCause() instanceof ConnectTimeoutException) {
-      return new UnavailableException("DEADLINE_EXCEEDED", "the server does not respond");
+      return new UnavailableException("DEADLINE_EXCEEDED", "the server is not responding");
     }
     TicketlockException error = error(status, trailers);
     // A status without a cause can come from a peer that speaks HTTP/2, for example with GOAWAY.

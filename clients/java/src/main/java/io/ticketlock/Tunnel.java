@@ -43,7 +43,7 @@ final class Tunnel extends ByteToMessageDecoder {
 
   @Override
   public void channelInactive(ChannelHandlerContext context) throws Exception {
-    fail(context, "the proxy has closed the connection");
+    fail(context, "the proxy closed the connection");
     super.channelInactive(context);
   }
 
@@ -57,14 +57,14 @@ final class Tunnel extends ByteToMessageDecoder {
     }
     Matcher status = STATUS.matcher(text);
     if (!isComplete || !status.lookingAt()) {
-      fail(context, "the proxy has sent an invalid response");
+      fail(context, "the proxy sent an invalid response");
     } else if (status.group(1).equals("407")) {
       fail(
           context,
-          "the proxy has responded with the status 407; check the user and password for the proxy");
+          "the proxy responded with status 407; check the proxy username and password");
     } else if (!status.group(1).startsWith("2")) {
       // The rest of the response could quote the login.
-      fail(context, "the proxy has responded with the status " + status.group(1));
+      fail(context, "the proxy responded with status " + status.group(1));
     } else {
       input.skipBytes(end.end());
       onOpened.run();

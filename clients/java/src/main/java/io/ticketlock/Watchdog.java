@@ -105,6 +105,6 @@ final class Watchdog {
   }
 
   private static UnavailableException noResponse() {
-    return new UnavailableException("DEADLINE_EXCEEDED", "the server does not respond");
+    return new UnavailableException("DEADLINE_EXCEEDED", "the server is not responding");
   }
 }

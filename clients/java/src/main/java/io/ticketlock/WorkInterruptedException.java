@@ -17,7 +17,7 @@ public final class WorkInterruptedException extends TicketlockException {
   private static final long serialVersionUID = 3535209665692684105L;
 
   WorkInterruptedException(String key, String reason, String problem, Throwable cause) {
-    super(reason, "the work under the lock " + key + " was interrupted: " + problem);
+    super(reason, "callback for lock " + key + " was interrupted: " + problem);
     initCause(cause);
   }
 }

@@ -16,7 +16,7 @@ public final class WorkUnconfirmedException extends TicketlockException {
   WorkUnconfirmedException(String key, Object value) {
     super(
         "UNCONFIRMED",
-        "the work has finished, but no server has confirmed the success of "
+        "callback finished, but no server acknowledged its success for lock "
             + key
             + "; the job may run again");
     this.value = value;

@@ -59,7 +59,7 @@ class ConnectionsIT extends WithServers {
     server.kill();
     serve(flags + " --listen " + server.address());
     Files.writeString(key, Files.readString(key).substring(0, 50));
-    Future<String> warning = warning("previous files");
+    Future<String> warning = warning("failed to reload the TLS certificates");
     assertTrue(client.lock("k").release());
     assertTrue(warning.isDone());
   }

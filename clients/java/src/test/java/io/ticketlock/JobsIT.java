@@ -41,7 +41,7 @@ class JobsIT extends WithServers {
   void anUnexpandedIdWorksWithAWarning() throws Exception {
     Client client = connect(serve("").address());
     for (String id : List.of("$(date)", "day-%F")) {
-      var warned = warning(id + "\" is not expanded");
+      var warned = warning(id + "\" looks like an unexpanded template");
       client.lock("k", new LockOptions().once(id)).unlock();
       assertTrue(warned.isDone());
     }

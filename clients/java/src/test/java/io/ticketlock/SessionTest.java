@@ -395,7 +395,8 @@ class SessionTest extends ScriptedSession {
     pause(seconds(40));
     assertEquals(List.of("k lost EXPIRED"), events());
     assertEquals(
-        "the lock k could not be renewed: this program has stalled for 40.0 s or more",
+        "lock k was lost: the lease could not be renewed in time (this process stalled for at least"
+            + " 40.0 s)",
         lastError.text());
   }
 
@@ -406,7 +407,7 @@ class SessionTest extends ScriptedSession {
     receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ticket.callId);
     assertEquals(List.of("k lost EXPIRED"), events());
     assertEquals(
-        "the lock k was lost: this program has stalled for 40.0 s or more", lastError.text());
+        "lock k was lost (this process stalled for at least 40.0 s)", lastError.text());
   }
 
   @Test
@@ -420,7 +421,9 @@ class SessionTest extends ScriptedSession {
     sent();
     runFor(seconds(30));
     assertEquals(List.of("k lost EXPIRED"), events());
-    assertEquals("the lock k could not be renewed: " + Requests.NO_RESPONSE, lastError.text());
+    assertEquals(
+        "lock k was lost: the lease could not be renewed in time: " + Requests.NO_RESPONSE,
+        lastError.text());
   }
 
   @Test
@@ -429,7 +432,8 @@ class SessionTest extends ScriptedSession {
     answer(onlyCall(), "granted { fencing_token: 7 ttl { seconds: 2 } }");
     runFor(seconds(2));
     assertEquals(List.of("k answer", "k lost MAX_HOLD"), events());
-    assertEquals("MAX_HOLD: the lock k has reached its maxHold", lastError.getMessage());
+    assertEquals(
+        "MAX_HOLD: lock k was lost: its maximum hold time was reached", lastError.getMessage());
   }
 
   @Test

@@ -102,7 +102,7 @@ class TokenFunctionIT extends WithServers {
   @Test
   void aLockSurvivesARestartWhileTheFunctionFails() throws Exception {
     Lock lock = connect(server.address(), options).lock("k");
-    Future<String> warning = warning("previous token");
+    Future<String> warning = warning("failed to refresh the access token");
     function = this::throwSecret;
     server.kill();
     serve(FLAGS + " --listen " + server.address());

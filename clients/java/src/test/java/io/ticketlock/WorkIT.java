@@ -120,7 +120,7 @@ class WorkIT extends WithServers {
       CompletableFuture<Void> cleanUp = new CompletableFuture<>();
       CompletableFuture<Void> interrupt = cleanUp.thenRunAsync(leader::interrupt, later);
       // On a busy machine, the interrupting thread could stall for longer than the leader's pause.
-      warning("for cleaner queues again").thenRun(interrupt::join);
+      warning("for cleaner: requeuing").thenRun(interrupt::join);
       Client.Work<Void, InterruptedException> work =
           lock -> {
             assertFalse(cleanUp.isDone(), "the leader has queued again");
@@ -338,7 +338,7 @@ class WorkIT extends WithServers {
 
   @Test
   void aLeaderLogsWhoHasAskedAndWhy() throws Exception {
-    Future<String> logged = warning("the candidate for revoked ");
+    Future<String> logged = warning("leader election for revoked:");
     CompletableFuture<Void> began = new CompletableFuture<>();
     Client.Work<Void, RuntimeException> work =
         lock -> {
@@ -352,7 +352,8 @@ class WorkIT extends WithServers {
     began.get();
     run(PROGRAM, "revoke", "revoked", "--reason=update", "--endpoint", server.address());
     leader.get();
-    assertTrue(logged.get().matches(".*REVOKED: .+ asks for the lock: update"), logged.get());
+    assertTrue(
+        logged.get().matches(".*REVOKED: .+ requested release of the lock: update"), logged.get());
   }
 
   @Test
@@ -403,7 +404,7 @@ class WorkIT extends WithServers {
     WorkInterruptedException error =
         assertThrows(WorkInterruptedException.class, () -> client.run("k", work));
     assertEquals(reason, error.reason());
-    assertTrue(error.getMessage().contains("under the lock k "));
+    assertTrue(error.getMessage().contains("callback for lock k "));
     return error.getCause();
   }
 

@@ -76,12 +76,12 @@ final class TaskLease {
         }
         token = lock.fencingToken();
         if (!detach(lock)) {
-          warn("is skipped: its lease has ended before a server responded");
+          warn("was skipped: its lease expired before a server responded");
           return false;
         }
         break;
       } catch (LockLostException error) {
-        warn("is skipped: " + error.getMessage());
+        warn("was skipped: " + error.getMessage());
         return false;
       } catch (TicketlockException error) {
         ttl = shorterOrThrow(ttl, error);
@@ -102,7 +102,7 @@ final class TaskLease {
       lock.detach();
     } catch (UnavailableException error) {
       // The lock blocks all other nodes for its lease, so the task has to run here.
-      warn("has its lock, but no server responds: " + error.getMessage());
+      warn("acquired its lock, but no server is responding: " + error.getMessage());
     }
     return LeasePlan.now().compareTo(leaseEnd) < 0;
   }
@@ -128,7 +128,7 @@ final class TaskLease {
     } catch (InterruptedException error) {
       Thread.currentThread().interrupt();
     } catch (TicketlockException | IllegalStateException error) {
-      warn("cannot extend its lock: " + error.getMessage());
+      warn("failed to extend its lock: " + error.getMessage());
     }
     return false;
   }
@@ -149,10 +149,10 @@ final class TaskLease {
         await(wasLost.copy().completeOnTimeout(null, RELEASE_WAIT_MS, TimeUnit.MILLISECONDS));
     if (isLost == null) {
       warn(
-          "has ended, but no server has confirmed the release; the provider tries until the client"
+          "finished, but no server acknowledged the release of its lock; retrying until the client"
               + " is closed");
     } else if (isLost) {
-      warn("has ended, and its lock had ended before");
+      warn("finished, but its lock was no longer held");
     }
   }
 
@@ -185,7 +185,9 @@ final class TaskLease {
     try {
       wasLost.complete(!(renewUntilRelease() && release()));
     } catch (TicketlockException | IllegalStateException | InterruptedException error) {
-      warn("leaves its lock to the lease: " + error.getMessage());
+      warn(
+          "can no longer renew or release its lock, which will be released when its lease expires: "
+              + error.getMessage());
     } finally {
       wasLost.complete(false);
     }
@@ -197,7 +199,7 @@ final class TaskLease {
     Step step = plan.awaitStep();
     while (step == Step.RENEW) {
       Renewal renewal = Renewal.UNANSWERED;
-      String problem = "no server has responded in time";
+      String problem = "no server responded in time";
       try {
         renewal = renew(ttlFor(plan.releaseAt().minus(LeasePlan.now())));
       } catch (TicketlockException error) {
@@ -205,12 +207,12 @@ final class TaskLease {
         problem = error.getMessage();
       }
       if (renewal == Renewal.LOST) {
-        warn("is not protected any more: its lock was lost");
+        warn("is no longer protected: its lock was lost");
         return false;
       }
       if (renewal == Renewal.UNANSWERED) {
         if (!hasWarned) {
-          warn("is only protected until its lease ends, unless a renewal succeeds: " + problem);
+          warn("will lose its lock when the lease expires, unless a renewal succeeds: " + problem);
         }
         Thread.sleep(RETRY_MS);
       }
@@ -218,7 +220,7 @@ final class TaskLease {
       step = plan.awaitStep();
     }
     if (step == Step.RELEASE_OVERDUE) {
-      warn("is not protected any more: lockAtMostFor is over");
+      warn("is no longer protected: it exceeded lockAtMostFor");
     }
     return true;
   }
@@ -267,7 +269,7 @@ final class TaskLease {
   }
 
   private void warn(String problem) {
-    LOG.log(System.Logger.Level.WARNING, "the task " + key + " " + problem);
+    LOG.log(System.Logger.Level.WARNING, "task " + key + " " + problem);
   }
 
   /**

@@ -51,10 +51,10 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
    * with a {@code ttl} of 30 s.
    */
   public TicketlockLockProvider(Client client, Duration ttl) {
-    this.client = Objects.requireNonNull(client, "client: expected a value, not null");
-    ttlMax = Objects.requireNonNull(ttl, "ttl: expected a value, not null");
+    this.client = Objects.requireNonNull(client, "client: expected a value, got null");
+    ttlMax = Objects.requireNonNull(ttl, "ttl: expected a value, got null");
     if (ttl.compareTo(TaskLease.TTL_MIN) < 0) {
-      throw new IllegalArgumentException("ttl: expected at least 1 s, not " + ttl);
+      throw new IllegalArgumentException("ttl: expected at least 1 s, got " + ttl);
     }
   }
 
@@ -103,7 +103,7 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
     private void use() {
       if (isUsed.getAndSet(true)) {
         throw new IllegalStateException(
-            "the lock " + lease.key + " was already unlocked or extended");
+            "lock " + lease.key + " was already unlocked or extended");
       }
     }
   }
