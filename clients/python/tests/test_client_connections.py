@@ -219,4 +219,4 @@ class ConnectionTest(TestCase):
             self.assertRaisesRegex(
                 ticketlock.Error, "WRONG_PARTITION", client.lock, "orders/1"
             )
-        self.assertIn("use https", logs.output[0])
+        self.assertIn("advertise https", logs.output[0])

@@ -183,7 +183,10 @@ class HabitTest(AsyncTestCase):
             "'content-length'": {"content-length": "secret"},
             "':path'": {":path": "secret"},
             "'Authorization:": {"Authorization: Bearer secret": ""},
-            "'x-key' is given twice": {"X-Key": "secret", "x-key": "secret"},
+            "'x-key' is specified more than once": {
+                "X-Key": "secret",
+                "x-key": "secret",
+            },
         }
         for expected, headers in cases.items():
             with self.assertRaisesRegex(
@@ -232,7 +235,9 @@ class HabitTest(AsyncTestCase):
                     reentrant=True,
                     capacity=2,
                 )
-                self.assertRaisesRegex(RuntimeError, "re-entered", inner.detach)
+                self.assertRaisesRegex(
+                    RuntimeError, "other reentrant claims", inner.detach
+                )
                 self.assertTrue(inner.release())
             self.assertEqual(
                 (inner.is_held, outer.is_held, self.holders("k")), (False, True, 1)
@@ -296,7 +301,7 @@ class HabitTest(AsyncTestCase):
             self.assertEqual(
                 (await asyncio.wait_for(lost, BOUND_SECONDS)).reason, "UNLOCKED"
             )
-        self.assertIn("a callback has failed", logs.output[0])
+        self.assertIn("a callback raised an exception", logs.output[0])
 
     def test_programs_of_version_0_2(self) -> None:
         self.assertIs(ticketlock.aio.from_grpc, ticketlock.errors.from_grpc)

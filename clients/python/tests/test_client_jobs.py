@@ -140,11 +140,11 @@ class JobTest(TestCase):
         for once in ("$(date)", "day-%F"):
             with self.assertLogs("ticketlock") as logs:
                 self.client.lock("k", once=once).unlock()
-            self.assertIn(f"{once!r} is not expanded", logs.output[0])
+            self.assertIn(f"{once!r} looks like an unexpanded template", logs.output[0])
 
     def test_only_the_job_itself_reports_its_success(self) -> None:
         with (
-            self.assertRaisesRegex(RuntimeError, "still re-entered"),
+            self.assertRaisesRegex(RuntimeError, "other reentrant claims"),
             self.client.lock("k", once="monday"),
         ):
             inner = self.client.lock("k", reentrant=True)
@@ -187,7 +187,7 @@ class JobTest(TestCase):
                     await client.close()
             client = ticketlock.aio.Client(self.server.grpc, timeout=0.5)
             with self.assertRaisesRegex(
-                ticketlock.Unavailable, "no server has confirmed"
+                ticketlock.Unavailable, "no server acknowledged"
             ):
                 async with client.lock("k", record_run=True):
                     self.server.process.kill()

@@ -101,11 +101,13 @@ class ReentryTest(AsyncTestCase):
             wait_for("the loss", lambda: not self.other.get("k").holders)
             # The client only processes the loss after the first attempt.
             for _ in range(2):
-                with self.assertRaisesRegex(ticketlock.LockLost, "has stalled for"):
+                with self.assertRaisesRegex(ticketlock.LockLost, "process stalled for"):
                     await self.aio.lock("k", reentrant=True)
                 await self.aio.get("k")
 
-        with self.assertRaisesRegex(ticketlock.LockLost, "^EXPIRED.*has stalled for"):
+        with self.assertRaisesRegex(
+            ticketlock.LockLost, "^EXPIRED.*process stalled for"
+        ):
             await work()
         await self.aio.lock("k", reentrant=True)
 

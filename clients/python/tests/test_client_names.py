@@ -25,7 +25,7 @@ from ticketlock import _names, _requests  # noqa: E402
 from ticketlock._servers import Failure, Servers  # noqa: E402
 
 PEER = urlsplit("http://localhost:1")
-UNFINISHED = "the lookup of localhost has not finished"
+UNFINISHED = "DNS resolution of localhost is still pending"
 
 
 def infos(host: str, port: int = 1) -> list[_names.AddressInfo]:
@@ -131,7 +131,7 @@ class ClientTest(LookupCase):
         def refuses_store() -> bool:
             with self.assertRaises(ticketlock.Error) as raised:
                 client.run("other", print, timeout=0.1)
-            return "another store" in str(raised.exception)
+            return "different store" in str(raised.exception)
 
         wait_for("the refusal of the store", refuses_store)
         self.assertTrue(lock.is_held)

@@ -74,7 +74,7 @@ class PoolTest(TestCase):
         for wait_timeout, reason in ((0, "WOULD_WAIT"), (0.01, "WAIT_TIMEOUT")):
             with self.assertRaisesRegex(
                 ticketlock.NotAcquired,
-                rf"^{reason}: .*ann has frozen it until 2[\d:T-]+Z: release$",
+                rf"^{reason}: .*frozen until 2[\d:T-]+Z by ann: release$",
             ):
                 self.client.lock("deploy/web", wait_timeout=wait_timeout)
 

@@ -101,7 +101,7 @@ class ProxyTest(TestCase):
             os.environ["https_proxy"] = f"http://{login}@127.0.0.1:1"
             with (
                 ticketlock.Client(ENDPOINT, timeout=0) as client,
-                self.assertRaisesRegex(ticketlock.Unavailable, "is invalid") as raised,
+                self.assertRaisesRegex(ticketlock.Unavailable, "invalid URL") as raised,
             ):
                 client.lock("k")
             self.assertNotIn("secret", str(raised.exception))

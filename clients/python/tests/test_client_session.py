@@ -117,7 +117,8 @@ class SessionTest(SessionCase):
         self.run_for(2)
         _, loss = self.session.notifications.pop()
         self.assertEqual(
-            str(loss), f"MAX_HOLD: the lock {ticket.key} has reached its max_hold"
+            str(loss),
+            f"MAX_HOLD: lock {ticket.key} was lost: its maximum hold time was reached",
         )
 
     def grant_finally(self, as_of: int, delay: float) -> Any:

@@ -119,7 +119,9 @@ class TokenFunctionTest(TestCase):
     def test_a_failure_only_fails_the_attempt(self) -> None:
         self.function.side_effect = KeyError("secret")
         with self.assertLogs("ticketlock") as logs:
-            with self.assertRaisesRegex(ticketlock.Unavailable, "raised KeyError$"):
+            with self.assertRaisesRegex(
+                ticketlock.Unavailable, "failed with KeyError$"
+            ):
                 self.client(timeout=0).lock("k")
             self.function.side_effect = [KeyError("secret"), self.tokens["first"]]
             lock = self.client().lock("k")
@@ -158,7 +160,9 @@ class TokenFunctionTest(TestCase):
         with self.assertLogs("ticketlock"):
             lock = client.lock("k", ttl=3, auto_renew=False)
             self.assertEqual(lock.lost().reason, "EXPIRED")
-        with self.assertRaisesRegex(ticketlock.Unavailable, "has not returned"):
+        with self.assertRaisesRegex(
+            ticketlock.Unavailable, "token_function: timed out"
+        ):
             self.client(timeout=0).get("k")
 
     def test_a_call_that_hangs_is_given_up(self) -> None:
@@ -174,7 +178,7 @@ class TokenFunctionTest(TestCase):
         client = self.client(timeout=1)
         with self.assertLogs("ticketlock") as logs:
             wait_for("the second call", is_served)
-        self.assertIn("has not returned", logs.output[0])
+        self.assertIn("token_function: timed out", logs.output[0])
 
     def test_a_coroutine_that_hangs_is_cancelled(self) -> None:
         tasks = []

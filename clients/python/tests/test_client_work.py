@@ -128,7 +128,7 @@ class BlockingTest(WorkCase):
             raise InterruptedError
 
         clock = self.enterContext(mock.patch("ticketlock._stop.clock", return_value=0))
-        with self.assertRaisesRegex(WorkInterrupted, "^CANCELLED.*lock k .*timeout"):
+        with self.assertRaisesRegex(WorkInterrupted, "^CANCELLED.*lock k .*timed out"):
             self.client.run("k", work, timeout=1)
 
     def test_a_nested_reentry_reports_the_loss(self) -> None:
@@ -329,7 +329,7 @@ class AsyncioTest(WorkCase):
         outer = await self.aio.lock("k")
         with self.assertRaisesRegex(WorkInterrupted, "^UNLOCKED") as raised:
             await self.aio.run("k", work, reentrant=True)
-        self.assertIn("leave its block", str(raised.exception.__cause__))
+        self.assertIn("exit its `with` block", str(raised.exception.__cause__))
 
     async def test_a_loss_reaches_nested_work_of_another_client(self) -> None:
         async def work(lock, _) -> None:
@@ -347,7 +347,7 @@ class AsyncioTest(WorkCase):
         async def work(lock, _) -> None:
             wait_for("the end of the lease", lambda: not lock.is_held)
 
-        with self.assertRaisesRegex(WorkInterrupted, "^EXPIRED.*has stalled for"):
+        with self.assertRaisesRegex(WorkInterrupted, "^EXPIRED.*process stalled for"):
             await self.aio.run("k", work, ttl=2)
 
     async def test_a_finished_call_leaves_nothing_behind(self) -> None:
@@ -472,7 +472,9 @@ class LeaderTest(WorkCase):
         with self.assertLogs("ticketlock", "WARNING") as logs:
             self.client.lead("k", work)
         (line,) = logs.output
-        self.assertRegex(line, "for k .*REVOKED: .+ asks for the lock: update")
+        self.assertRegex(
+            line, "for k .*REVOKED: .+ requested release of the lock: update"
+        )
 
     def test_the_reentry_of_a_lost_lock_ends_the_call(self) -> None:
         with contextlib.suppress(ticketlock.LockLost), self.client.lock("k") as lock:

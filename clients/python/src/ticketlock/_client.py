@@ -67,7 +67,7 @@ class Configuration:
         owner = _options.text("owner", owner) if owner else None
         timeout = _options.limit("timeout", timeout)
         if timeout < 0:
-            raise ValueError(f"timeout: expected 0 or more seconds, not {timeout}")
+            raise ValueError(f"timeout: expected 0 or more seconds, got {timeout}")
         settings = Settings(
             urls=endpoints,
             token=token,
@@ -162,7 +162,7 @@ class Sessions:
         def read(response: _messages.RenewResponse) -> int | Error:
             if response.results[0].status == _api.RENEWED:
                 return token
-            return LockLost("EXPIRED", f"the lock {key} has ended")
+            return LockLost("EXPIRED", f"lock {key} is no longer held")
 
         item = _api.RenewItem(key=key, fencing_token=token, detach=True)
         self._call("Renew", key, _api.RenewRequest(items=[item]), read, done)
@@ -243,8 +243,8 @@ class Sessions:
             for ticket in connection.session.requests.tickets:
                 if ticket.phase is UNLOCKING and ticket.deadline:
                     _log.warning(
-                        "no server has confirmed the release of %s, "
-                        "so it ends with its lease",
+                        "no server acknowledged the release of %s; "
+                        "the lock will be released when its lease expires",
                         ticket.key,
                     )
             connection.close(Unavailable("UNAVAILABLE", "the client is closed"))

@@ -152,7 +152,7 @@ class Connection:
         """
         problem = self._tokens.problem or self._token_problem
         if problem and error.reason == "UNAUTHENTICATED":
-            text = f"{problem}, and the server refuses the previous token"
+            text = f"{problem}, and the server rejected the previous token"
             return Unavailable("UNAVAILABLE", text)
         return error
 
@@ -219,7 +219,7 @@ class Connection:
         self.stalls.expect_turn(self._timer_at, clock())
 
     def _on_silence(self, link: Link) -> None:
-        text = f"{link.endpoint.netloc} does not respond"
+        text = f"{link.endpoint.netloc} is not responding"
         if link is self._main and not self._stream and link.has_room():
             text = LATE_TOKEN
         else:
@@ -321,7 +321,7 @@ class Connection:
         is_overdue = self.session.requests.run_time >= self._replace_at
         if is_overdue or not self.session.has_in_flight():
             self._tokens.on_change(now)
-            error = self._main.error("the token has changed")
+            error = self._main.error("reconnecting because the access token changed")
             self._fail_session(error, keeps_server=True)
 
     def _needs_spare(self) -> bool:

@@ -128,22 +128,27 @@ def _interruption(ending: Ending) -> WorkInterrupted | None:
     key = ending.releases[0].key
     if ending.stop:
         reason = "CLOSED" if ending.stop is Cause.CLOSED else "CANCELLED"
-        when = " at the timeout of the call" if ending.stop is Cause.TIMED_OUT else ""
-        problem = f"it was told to stop{when}, and has raised {error!r}"
+        why = {
+            Cause.CANCELLED: "the call was cancelled",
+            Cause.TIMED_OUT: "the call timed out",
+            Cause.ENCLOSING_STOPPED: "the enclosing callback was cancelled",
+            Cause.CLOSED: "the client was closed",
+        }[ending.stop]
+        problem = f"{why}; it raised: {error!r}"
         return _interrupted(key, reason, problem, error)
 
     # The caller would take the error of a nested request for that of its own.
     if isinstance(error, Error):
-        return _interrupted(key, error.reason, f"it has raised {error!r}", error)
+        return _interrupted(key, error.reason, f"it raised {error!r}", error)
     if is_closed_error(error):
-        return _interrupted(key, "CLOSED", f"it has raised {error!r}", error)
+        return _interrupted(key, "CLOSED", f"it raised {error!r}", error)
     return None
 
 
 def _interrupted(
     key: str, reason: str, problem: str, cause: BaseException
 ) -> WorkInterrupted:
-    text = f"the work under the lock {key} was interrupted: {problem}"
+    text = f"callback for lock {key} was interrupted: {problem}"
     interruption = WorkInterrupted(reason, text)
     interruption.__cause__ = cause
     return interruption
@@ -154,8 +159,8 @@ def _check_confirmation(ending: Ending) -> None:
         if not release.is_confirmed:
             unconfirmed = WorkUnconfirmed(
                 "UNCONFIRMED",
-                "the work has finished, but no server has confirmed its success "
-                f"for {release.key}, so the job may run again",
+                "callback finished, but no server acknowledged its success for lock "
+                f"{release.key}; the job may run again",
             )
             unconfirmed.value = ending.value
             raise unconfirmed from release.problem

@@ -37,13 +37,13 @@ def endpoint() -> str:
 def _describe_unused_server() -> str | None:
     if os.environ.get("TICKETLOCK_INVITATION", "").strip():
         return (
-            "TICKETLOCK_INVITATION names another server; "
-            "give it to `ticketlock join`, and load its client.env"
+            "TICKETLOCK_INVITATION points to another server; "
+            "pass it to `ticketlock join` and load its client.env"
         )
     for folder in _folders_of_join():
         file = f"{folder}/client.env"
         if _names_other_server(file):
-            return f"{file} names another server; load the variables of that file"
+            return f"{file} points to another server; load its environment variables"
     return None
 
 

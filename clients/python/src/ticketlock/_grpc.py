@@ -155,19 +155,19 @@ class _Reader:
     def on_end(self, problem: Reset | GoAway | None) -> None:
         if isinstance(problem, GoAway):
             kind = Displaced if problem.last_stream else Unavailable
-            text = f"{self._peer} closes the connection with {problem}"
+            text = f"{self._peer} is closing the connection with {problem}"
             self._fail(kind("UNAVAILABLE", text))
         elif problem:
-            text = f"{self._peer} has reset the stream with {problem.code}"
+            text = f"{self._peer} reset the stream with {problem.code}"
             self._fail(Unavailable("INTERNAL", text))
         else:
-            self._fail(Unavailable("UNKNOWN", "the stream has ended without a result"))
+            self._fail(Unavailable("UNKNOWN", "the stream ended without a result"))
 
     def _refuse_message(self, length: int) -> None:
         self._http.cancel(self.stream)
         text = (
-            f"{self._peer} sends a message of {length} bytes, "
-            f"but the limit is {_MESSAGE_BYTES_MAX}"
+            f"{self._peer} sent a message of {length} bytes, "
+            f"which exceeds the limit of {_MESSAGE_BYTES_MAX}"
         )
         self._fail(Unavailable("RESOURCE_EXHAUSTED", text))
 
@@ -233,12 +233,14 @@ def _read_status(headers: dict[str, str]) -> Error | None:
         if status != "200":
             return Unavailable(
                 _HTTP_CODES.get(status, "UNKNOWN"),
-                f"a proxy has answered with the HTTP status {status}",
+                f"received HTTP status {status} instead of a gRPC response",
             )
         is_grpc = headers.get("content-type", "").startswith("application/grpc")
         # Trailers have neither a status nor a content type.
         if ":status" in headers and not is_grpc:
-            return Unavailable("UNKNOWN", "the response is not gRPC")
+            return Unavailable(
+                "UNKNOWN", "received a response that is not gRPC; check the endpoint"
+            )
         return None
     message = unquote(headers.get("grpc-message", ""))
     # gRPC leaves out the padding of Base64.

@@ -30,13 +30,13 @@ def checked(headers: object) -> dict[str, str]:
         return {}
     if not isinstance(headers, Mapping):
         raise TypeError(
-            f"headers: expected a dictionary of strings, not {type(headers).__name__}"
+            f"headers: expected a dictionary of strings, got {type(headers).__name__}"
         )
     result = {}
     for given_name, value in headers.items():
         name = _checked_name(given_name)
         if name in result:
-            raise ValueError(f"headers: {name!r} is given twice")
+            raise ValueError(f"headers: {name!r} is specified more than once")
         result[name] = _checked_value(name, value)
     if "user-agent" in result:
         result["user-agent"] = f"{USER_AGENT} {result['user-agent']}".strip()
@@ -46,7 +46,7 @@ def checked(headers: object) -> dict[str, str]:
 def _checked_name(name: object) -> str:
     if not isinstance(name, str):
         raise TypeError(
-            f"headers: expected strings as names, not {type(name).__name__}"
+            f"headers: expected header names to be strings, got {type(name).__name__}"
         )
     if not _NAME.fullmatch(name):
         raise ValueError(
@@ -58,7 +58,8 @@ def _checked_name(name: object) -> str:
         raise ValueError(f"headers: {name!r} is reserved for gRPC or HTTP/2")
     if name.endswith("-bin"):
         raise ValueError(
-            f"headers: {name!r} is a name for binary values; remove the ending `-bin`"
+            f"headers: {name!r} names a binary header, which is not supported; "
+            "remove the `-bin` suffix"
         )
     return name
 
@@ -72,7 +73,7 @@ def _without_value(name: str) -> str:
 def _checked_value(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(
-            f"headers: expected a string for {name!r}, not {type(value).__name__}"
+            f"headers: expected a string for {name!r}, got {type(value).__name__}"
         )
     if not (value.isascii() and value.isprintable()):
         raise ValueError(

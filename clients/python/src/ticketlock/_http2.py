@@ -277,7 +277,7 @@ class Http2:
         elif len(self._block) < _HEADER_BLOCK_BYTES:
             self._block += payload
         else:
-            raise ConnectionError("the headers of a response are too long")
+            raise ConnectionError("the response headers are too large")
         if not flags & _END_HEADERS:
             return
         # The block of a stream that has ended still changes the table of the decoder.

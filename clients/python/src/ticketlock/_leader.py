@@ -30,8 +30,8 @@ class Candidate:
         for name in ("wait_timeout", "timeout"):
             if _options.limit(name, options.get(name)) < math.inf:
                 raise ValueError(
-                    f"{name}: `lead` waits without a limit; "
-                    "cancel the call to end it, or use `run`"
+                    f"{name}: leader election waits indefinitely; remove the option, "
+                    "and cancel the call to stop waiting, or use `run`"
                 )
         self._key = _options.text("key", key)
         self._pause_seconds = 0.0
@@ -64,19 +64,20 @@ class Candidate:
     def _report(self, ending: Ending) -> None:
         if ending.revocation:
             _log.warning(
-                "the candidate for %s queues again after %s",
+                "leader election for %s: requeuing after %s",
                 self._key,
                 ending.revocation,
                 exc_info=ending.error,
             )
         elif ending.error is not None:
             _log.warning(
-                "the work for %s has failed at the end of its term",
+                "leader election for %s: the callback raised an exception when "
+                "leadership ended",
                 self._key,
                 exc_info=ending.error,
             )
         elif ending.refusal and not self._has_logged_refusal:
             _log.warning(
-                "the candidate for %s keeps trying after %s", self._key, ending.refusal
+                "leader election for %s: requeuing after %s", self._key, ending.refusal
             )
         self._has_logged_refusal = ending.refusal is not None

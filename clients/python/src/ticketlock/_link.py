@@ -18,7 +18,7 @@ from ticketlock.errors import Error, Unavailable
 if TYPE_CHECKING:
     from ticketlock import _messages
 
-OTHER_STORE = "the last known address belongs to a server with another store"
+OTHER_STORE = "the server at the last known address uses a different store"
 
 
 class LinkOwner(Protocol):
@@ -149,7 +149,10 @@ class Link:
 
         _, response = channel.responses.popleft()
         if isinstance(response, Error):
-            return f"the server at the last known address shows no store id: {response}"
+            return (
+                "the server at the last known address did not report its store ID: "
+                f"{response}"
+            )
         info = cast("_messages.GetServerInfoResponse", response)
         if not self.accepts_store(info.store_id):
             return OTHER_STORE

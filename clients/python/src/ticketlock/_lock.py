@@ -183,7 +183,7 @@ class Claim:
         """Any thread may call this."""
         if self.is_inherited():
             raise RuntimeError(
-                f"the lock {self.options.key} belongs to the parent process; "
+                f"lock {self.options.key} belongs to the parent process; "
                 "acquire it after the fork, or use `detach`"
             )
 
@@ -200,7 +200,7 @@ class Claim:
         """Returns why the lock is not held. Any thread may call this."""
         if self.reason:
             return self.reason
-        loss = LockLost("EXPIRED", f"the lock {self.options.key} has ended")
+        loss = LockLost("EXPIRED", f"lock {self.options.key} is no longer held")
         return self.hold.explain(loss) if self.hold and not self.is_stopped else loss
 
     def with_lookup(self, text: str) -> str:
@@ -302,8 +302,8 @@ class Claim:
         if is_job_success and self._lacks_outcome:
             done(
                 RuntimeError(
-                    f"the lock {key} was released without an outcome, "
-                    "so its job is not done; use `unlock(success=True)`"
+                    f"lock {key} was released without an outcome, so its job is not "
+                    "recorded as successful; use `unlock(success=True)`"
                 )
             )
             return
@@ -325,8 +325,8 @@ class Claim:
             error = None
             if is_job_success:
                 error = RuntimeError(
-                    f"the lock {key} is still re-entered, "
-                    "so its job counts as failed; unlock the other entries first"
+                    f"lock {key} still has other reentrant claims, "
+                    "so its job is recorded as failed; unlock them first"
                 )
             self.end(error=error)
 
@@ -370,8 +370,8 @@ class Claim:
         elif len(self.hold.claims) > 1:
             done(
                 RuntimeError(
-                    f"the lock {self.options.key} has been re-entered; "
-                    "unlock the other entries before `detach`"
+                    f"lock {self.options.key} has other reentrant claims; "
+                    "unlock them before `detach`"
                 )
             )
         else:
@@ -427,7 +427,7 @@ class Claim:
             if callback := self.options.callbacks.get(name):
                 callback(value)
         except (Exception, asyncio.CancelledError):
-            _log.exception("a callback has failed")
+            _log.exception("a callback raised an exception")
 
     def _hold_to_join(self, caller: object) -> Hold | None:
         """Returns `None` if the caller may lock afresh."""
@@ -444,8 +444,8 @@ class Claim:
         if own and not own.terms.mode.admits(self.options.terms.mode):
             raise Error(
                 "MODE_MISMATCH",
-                f"reentrant: {key} is already held with other values of `shared`, "
-                "`permits` or `capacity`; use the same ones",
+                f"reentrant: lock {key} is already held with different values of "
+                "`shared`, `permits` or `capacity`; use the same values",
             )
         return own
 
@@ -543,8 +543,7 @@ class Hold:
                 claim.end(
                     LockLost(
                         "CLOSED",
-                        "the client was closed while it held the lock "
-                        f"{self.ticket.key}",
+                        f"the client was closed while holding lock {self.ticket.key}",
                     )
                 )
             else:
@@ -558,7 +557,7 @@ class Hold:
             and not self.terms.has_permits
         ):
             _log.warning(
-                "this thread or task waits for %s, which it holds itself; "
+                "this thread or task is waiting for lock %s, which it already holds; "
                 "use reentrant=True",
                 self.ticket.key,
             )
@@ -605,8 +604,8 @@ class Hold:
 
     def on_unlock_overdue(self, _: Error) -> None:
         text = (
-            f"no server has confirmed the release of {self.ticket.key}; "
-            "the client tries until it is closed"
+            f"no server acknowledged the release of {self.ticket.key}; "
+            "retrying until the client is closed"
         )
         for claim in self.claims:
             claim.on_unlock_result(Unavailable("UNAVAILABLE", text))

@@ -44,7 +44,7 @@ class UnfinishedLookup(OSError):
 
 
 def unfinished_text(host: str) -> str:
-    return f"the lookup of {host} has not finished"
+    return f"DNS resolution of {host} is still pending"
 
 
 class Names:
@@ -97,7 +97,7 @@ class Resolver:
             name.changed.wait_for(lookup.has_ended, lookup.time_left(PROMPT_SECONDS))
             while not (addresses := self._take(name.answer, peer, may_remember)):
                 if lookup.has_ended():
-                    raise OSError(f"the lookup of {host} has failed: {name.problem}")
+                    raise OSError(f"DNS resolution of {host} failed: {name.problem}")
                 if not (time_left := lookup.time_left(seconds)):
                     raise name.unfinished()
                 name.changed.wait(time_left)
@@ -202,7 +202,7 @@ class _Name:
     def unfinished(self) -> UnfinishedLookup:
         text = unfinished_text(self._host)
         if self.problem:
-            text += f", and the previous one has failed: {self.problem}"
+            text += f", and the previous attempt failed: {self.problem}"
         return UnfinishedLookup(text)
 
     def _run(self, lookup: _Lookup) -> None:

@@ -133,8 +133,8 @@ class Options:
             self.callbacks[name] = callback
         elif callback:
             raise TypeError(
-                f"{name}: expected a function with one parameter, "
-                f"not {type(callback).__name__}"
+                f"{name}: expected a function that takes one argument, "
+                f"got {type(callback).__name__}"
             )
 
 
@@ -207,13 +207,13 @@ class Terms:
         )
         if condition and (shared or self.has_permits):
             raise ValueError(
-                f"{condition}: only allowed for an exclusive lock; "
-                "remove `shared`, `permits` and `capacity`"
+                f"{condition}: requires an exclusive lock; remove `shared`, "
+                "`permits` and `capacity`"
             )
         if self.is_job and self.reentrant:
             raise ValueError(
-                f"{condition or 'record_run'}: a re-entry does not reach the server; "
-                "remove `reentrant`"
+                f"{condition or 'record_run'}: has no effect on a reentrant "
+                "acquisition, which does not reach the server; remove `reentrant`"
             )
 
         self.encoded: bytes = _api.LockRequest(
@@ -282,7 +282,7 @@ def sorted_keys(keys: object) -> list[str]:
     """All clients lock in the order of UTF-8 bytes, which is that of code points."""
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise TypeError(
-            f"keys: expected a list of strings, not {type(keys).__name__}; "
+            f"keys: expected a list of strings, got {type(keys).__name__}; "
             "use `run` for one key"
         )
     unique = {text("keys", key) for key in keys}
@@ -335,12 +335,13 @@ def seconds(name: str, value: object) -> float | None:
     # False counts as 0, because it is the result of `blocking and 30`.
     if value is True or not isinstance(value, SupportsFloat | datetime.timedelta):
         raise TypeError(
-            f"{name}: expected seconds as a number, or a timedelta, not {value!r}"
+            f"{name}: expected a number of seconds or a timedelta, got {value!r}"
         )
     number = value.total_seconds() if isinstance(value, datetime.timedelta) else value
     if not abs(number) <= _SECONDS_MAX:  # type: ignore[arg-type, operator, unused-ignore]
         raise ValueError(
-            f"{name}: expected a finite time below 10,000 years, not {value!r}"
+            f"{name}: expected a finite duration of less than 10,000 years, "
+            f"got {value!r}"
         )
     return float(number)
 
@@ -348,10 +349,10 @@ def seconds(name: str, value: object) -> float | None:
 def count(name: str, value: Any, bits: int) -> int:
     number = int(value) if isinstance(value, float) and value.is_integer() else value
     if isinstance(number, bool) or not hasattr(number, "__index__"):
-        raise TypeError(f"{name}: expected an integer, not {value!r}")
+        raise TypeError(f"{name}: expected an integer, got {value!r}")
     if not 0 <= number < 2**bits:
         raise ValueError(
-            f"{name}: expected a positive integer below 2**{bits}, not {value!r}"
+            f"{name}: expected a positive integer below 2**{bits}, got {value!r}"
         )
     return operator.index(number)
 
@@ -360,7 +361,7 @@ def flag(name: str, value: object) -> bool:
     """Refuses a text such as "false" from a configuration, which would count as true."""
     word = value.decode("latin-1") if isinstance(value, bytes) else value
     if isinstance(word, str) and word.strip().lower() in _NEGATIONS:
-        raise TypeError(f"{name}: expected True or False, not {value!r}")
+        raise TypeError(f"{name}: expected True or False, got {value!r}")
     return bool(value)
 
 
@@ -375,7 +376,7 @@ def text(name: str, value: object) -> str:
             return value.decode()
     except UnicodeError:
         raise ValueError(f"{name}: {value!r} is not valid Unicode") from None
-    raise TypeError(f"{name}: expected a string, not {type(value).__name__}")
+    raise TypeError(f"{name}: expected a string, got {type(value).__name__}")
 
 
 def _wait_timeout(value: object) -> float:
@@ -396,8 +397,7 @@ def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
         capacity = count("capacity", capacity, 32)
     if shared:
         raise ValueError(
-            "shared: a shared lock has no permits; "
-            "remove `shared`, or `permits` and `capacity`"
+            "shared cannot be combined with permits or capacity; remove one of them"
         )
     return Mode("LOCK_MODE_PERMITS", permits, capacity)
 
@@ -412,19 +412,18 @@ def _once(value: object) -> str | None:
         return None
     if not isinstance(value, str | bytes):
         raise TypeError(
-            "once: expected the id of the job as a string, "
-            f"such as `day.isoformat()`, not {value!r}"
+            "once: expected the job ID as a string, such as `day.isoformat()`, "
+            f"got {value!r}"
         )
     if not value:
         raise ValueError(
-            "once: the id is empty; "
-            "pass the id of the job, or None to run it every time"
+            "once: the ID is empty; pass the job ID, or None to run it every time"
         )
     once = text("once", value)
     if "$(" in once or "%F" in once:
         _log.warning(
-            "once: the id %r is not expanded, so the job is skipped after its first "
-            "success; pass the date itself",
+            "once: the ID %r looks like an unexpanded template, "
+            "so the job will be skipped after its first success; pass the actual date",
             once,
         )
     return once
@@ -435,12 +434,11 @@ def _sequence(value: Any) -> int | None:
         return None
     if isinstance(value, bool) or not hasattr(value, "__index__"):
         raise TypeError(
-            "sequence: expected an integer, such as the number of the build, "
-            f"not {value!r}"
+            f"sequence: expected an integer, such as the build number, got {value!r}"
         )
     if not 0 <= value < 2**53:
         raise ValueError(
-            f"sequence: expected an integer from 0 to 2**53 - 1, not {value!r}"
+            f"sequence: expected an integer from 0 to 2**53 - 1, got {value!r}"
         )
     return operator.index(value)
 
@@ -451,9 +449,9 @@ def _metadata(value: Any) -> dict[str, str]:
         entries = dict(value)
     except (TypeError, ValueError):
         raise TypeError(
-            f"metadata: expected a dictionary of strings, not {type(value).__name__}"
+            f"metadata: expected a dictionary of strings, got {type(value).__name__}"
         ) from None
     return {
-        text("a name in metadata", name): text(f"metadata[{name!r}]", entry)
+        text("metadata key", name): text(f"metadata[{name!r}]", entry)
         for name, entry in entries.items()
     }

@@ -50,13 +50,13 @@ class Partitions:
                 endpoint = self._settings.parse(url)
                 if source.scheme == "https" and endpoint.scheme != "https":
                     raise ValueError(
-                        f"endpoint {url!r}: the client does not change from TLS to a "
-                        "plain connection; use https"
+                        f"endpoint {url!r}: cannot follow a partition redirect from "
+                        "TLS to plaintext; advertise https addresses"
                     )
                 endpoints.append(endpoint)
             except ValueError as problem:
                 logging.getLogger("ticketlock").warning(
-                    "the partition of %s is not followed to %s", key, problem
+                    "ignoring a partition redirect for lock %s: %s", key, problem
                 )
         if not endpoints:
             return None

@@ -19,7 +19,7 @@ _Event = TypeVar("_Event")
 # The application's work. It gets the claims, their grants, and the signal to stop.
 Work = Callable[[list[Claim], list[Ticket], _Event], _T]
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
-NEEDS_ASYNCIO = "work: a coroutine function needs `ticketlock.aio.Client`"
+NEEDS_ASYNCIO = "work: a coroutine function requires `ticketlock.aio.Client`"
 
 
 class Plan(NamedTuple):
@@ -52,11 +52,13 @@ def check_work(work: object, *, is_blocking: bool) -> None:
 
     if not callable(work):
         raise TypeError(
-            f"work: expected a function with two parameters, not {type(work).__name__}"
+            "work: expected a function that takes two arguments, "
+            f"got {type(work).__name__}"
         )
     if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
         raise TypeError(
-            f"work: {work!r} is a generator, whose body would run after the unlock"
+            f"work: {work!r} is a generator function, so its body would run after the "
+            "lock is released; pass a regular function"
         )
     if is_blocking and inspect.iscoroutinefunction(work):
         raise TypeError(NEEDS_ASYNCIO)

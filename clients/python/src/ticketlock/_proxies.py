@@ -46,8 +46,8 @@ class Proxy:
         except ValueError:
             pass
         raise ConnectionError(
-            "the value is invalid; expected http://[USER:PASSWORD@]HOST[:PORT], "
-            "with a percent-encoded user and password"
+            "invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT], "
+            "with the username and password percent-encoded"
         )
 
     def authorization(self) -> str | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-USE_HTTPS = "if the server uses TLS, use https in the endpoint"
+USE_HTTPS = "if the server uses TLS, use an https:// endpoint"
 # With TLS 1.3, a server rejects a client certificate after the client has completed its
 # handshake.
 SEE_SERVER_LOG = (
@@ -25,19 +25,16 @@ _ANONYMOUS = "clients without a token are anonymous"
 def for_handshake(error: ssl.SSLError) -> str | None:
     # The errors of truststore can lack both attributes.
     if getattr(error, "reason", None) in _NOT_TLS:
-        return "if the server has no TLS, use http in the endpoint"
+        return "if the server does not use TLS, use an http:// endpoint"
     code = getattr(error, "verify_code", None)
     if code == _NOT_YET_VALID:
-        return "check the clocks of this machine and of the server"
+        return "check the clocks of this host and the server"
     if code == _EXPIRED:
-        return (
-            "run `ticketlock init --renew` on the server, "
-            "or check the clock of this machine"
-        )
+        return "run `ticketlock init --renew` on the server, or check this host's clock"
     if code in _UNKNOWN_AUTHORITY:
         return (
-            "name the file of the server's authority in ca (TICKETLOCK_CA) or in your "
-            "own TLS settings, or run `ticketlock join`, and load its client.env"
+            "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your "
+            "TLS configuration, or run `ticketlock join` and load its client.env"
         )
     return None
 
@@ -51,7 +48,7 @@ def with_token_remedy(reason: str, message: str) -> str:
         )
     if reason == "PERMISSION_DENIED" and message.endswith(_ANONYMOUS):
         return (
-            f"{message}; name the file of an access token in TICKETLOCK_TOKEN_FILE, "
-            "or run `ticketlock join`, and load its client.env"
+            f"{message}; set TICKETLOCK_TOKEN_FILE to an access token file, "
+            "or run `ticketlock join` and load its client.env"
         )
     return message

@@ -88,7 +88,7 @@ class Requests:
         # The tickets that belong to the stream, by the ids of their `lock` calls.
         self._attached: dict[int, Ticket] = {}
         # Why there is no stream, for the message of a loss.
-        self._problem = "no server has responded in time"
+        self._problem = "no server responded in time"
 
     def lock(self, ticket: Ticket) -> None:
         self.tickets[ticket] = None
@@ -229,12 +229,12 @@ class Requests:
             self._leases.remove(ticket)
             return self._interrupt(ticket.chained)
         if ticket.expiry_reason == "MAX_HOLD":
-            problem = "has reached its max_hold"
+            problem = "its maximum hold time was reached"
         elif ticket.auto_renew:
-            problem = f"could not be renewed: {self._problem}"
+            problem = f"the lease could not be renewed in time: {self._problem}"
         else:
-            problem = "was not extended in time"
-        loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} {problem}")
+            problem = "the lease expired before it was extended"
+        loss = ticket.lost(ticket.expiry_reason, problem)
         self._notifications.append((ticket.observer.on_lost, loss))
         ticket.phase = GIVEN_UP
         self._leases.exclude(ticket)
@@ -244,14 +244,13 @@ class Requests:
         """Requests the tickets again on a new stream."""
         self.is_welcomed = True
         self.outage = None
-        self._problem = "no server has responded in time"
+        self._problem = "no server responded in time"
         self.tickets_max = max(1, min(welcome.locks_max, welcome.waiters_max))
         self._supports_chains = welcome.supports_if_granted
         for ticket in list(self.tickets):
             ticket.is_renewing = False
             if is_new_store and ticket.token:
-                text = f"the server does not know the lock {ticket.key} any more"
-                self._lose(ticket, LockLost("STORE_CHANGED", text))
+                self._lose(ticket, ticket.lost("STORE_CHANGED"))
             elif ticket.phase in (WAITING, HELD) and not ticket.is_delayed:
                 self._outbox.add(self._lock_call(ticket))
 
@@ -554,8 +553,8 @@ class Requests:
                 refusal = ticket.refusal(event.refused)
                 self._end(ticket, ticket.observer.on_answer, refusal)
         else:
-            text = f"the lock {ticket.key} has ended while the connection was lost"
-            loss = LockLost("EXPIRED", text)
+            cause = "the lock was no longer held when the client reconnected"
+            loss = ticket.lost("EXPIRED", cause)
             loss._is_forgotten = True
             self._lose(ticket, loss)
 
@@ -565,7 +564,7 @@ class Requests:
         if error.reason == "INVALID_MODE" and ticket.request.mode == _api.EXCLUSIVE_JOB:
             error = Error(
                 "UNIMPLEMENTED",
-                "the server is too old for once and sequence: update it",
+                "the server is too old for once and sequence; upgrade it",
             )
         if ticket.phase is GRANTED:
             ticket.phase = WAITING
@@ -627,7 +626,7 @@ class Requests:
             error = invalid_ttl(_api.seconds(item.ttl))
         elif result.status != _api.RENEWED:
             # If there is another reason, it has arrived before as an event.
-            loss = LockLost(ticket.expiry_reason, f"the lock {ticket.key} has ended")
+            loss = ticket.lost(ticket.expiry_reason)
             self._lose_or_queue_again(ticket, loss, now)
         else:
             if item.HasField("ttl"):
@@ -720,7 +719,10 @@ class Requests:
         if not ticket.has_missed_grant(error.reason, now):
             self._lose(ticket, error)
         elif ticket.depends_on_arrival():
-            text = f"the program was stalled when {ticket.key} was granted"
+            text = (
+                f"lock {ticket.key} was not acquired: "
+                "this process was stalled when the lock was granted"
+            )
             self._end(ticket, ticket.observer.on_answer, NotAcquired("NOT_ACKED", text))
         else:
             self._queue_again(ticket)
@@ -775,11 +777,11 @@ def _abandoning_call(ticket: Ticket) -> Call:
 
 
 def _no_response() -> Unavailable:
-    return Unavailable("DEADLINE_EXCEEDED", "the server does not respond")
+    return Unavailable("DEADLINE_EXCEEDED", "the server is not responding")
 
 
 def invalid_ttl(ttl: float | None) -> Error:
     return Error(
         "INVALID_TTL",
-        f"ttl: {ttl} s is out of range; by default, the server allows 0.1 s to 24 h",
+        f"ttl: {ttl} s is out of range; by default, the server allows 100 ms to 24 h",
     )

@@ -50,10 +50,10 @@ class Settings:
         ):
             if file and not isinstance(file, str | bytes | os.PathLike):
                 raise TypeError(
-                    f"{name}: expected the path of a file, not {type(file).__name__}"
+                    f"{name}: expected a file path, got {type(file).__name__}"
                 )
         if token and not isinstance(token, str | bytes):
-            raise TypeError(f"token: expected a string, not {type(token).__name__}")
+            raise TypeError(f"token: expected a string, got {type(token).__name__}")
         if token_function is not None:
             _check_token_function(token_function, has_token=bool(token or token_file))
         if ssl_context is not None:
@@ -89,8 +89,8 @@ class Settings:
             self._inherit_token_file(inherited)
         if "authorization" in self._headers and self._has_token():
             raise ValueError(
-                "headers: 'authorization' would replace the token; "
-                "remove the header, or the token and its variables"
+                "headers: 'authorization' cannot be combined with an access token; "
+                "remove the header, or the token and its environment variables"
             )
         self._is_cert_optional = not cert and not cert_key
         # The files are read again later, when the program may have another working
@@ -135,7 +135,7 @@ class Settings:
             )
         if self._has_token() and not _protects_token(endpoint):
             raise ValueError(
-                f"endpoint {url!r}: the token would be sent without encryption; "
+                f"endpoint {url!r}: the access token would be sent unencrypted; "
                 "use https"
             )
         return endpoint
@@ -148,8 +148,7 @@ class Settings:
         endpoint = self.parse(url)
         if self._headers and source.scheme == "https" and not _protects_token(endpoint):
             raise ValueError(
-                f"endpoint {url!r}: the headers would be sent without encryption; "
-                "use https"
+                f"endpoint {url!r}: the headers would be sent unencrypted; use https"
             )
         return endpoint
 
@@ -171,7 +170,8 @@ class Settings:
             if not self._tls:
                 raise
             logging.getLogger("ticketlock").warning(
-                "the previous certificates are used: %s", error
+                "failed to reload the TLS certificates; keeping the current ones: %s",
+                error,
             )
         return self._tls
 
@@ -194,7 +194,7 @@ class Settings:
                 on_error,
                 _reading(
                     "cert and cert_key (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)",
-                    "PEM files of a certificate and its unencrypted key",
+                    "a PEM certificate and its unencrypted private key",
                 ),
             ):
                 context.load_cert_chain(self._cert, self._cert_key or None, password="")
@@ -207,8 +207,8 @@ class Settings:
         with _inheriting():
             if not all(map(_protects_token, self.endpoints)):
                 raise ValueError(
-                    "TICKETLOCK_TOKEN_FILE: the token would be sent without "
-                    "encryption; use https"
+                    "TICKETLOCK_TOKEN_FILE: the access token would be sent "
+                    "unencrypted; use https"
                 )
             token = _read_token(Path(file))
             self._token_file = Path(file).absolute()
@@ -229,12 +229,13 @@ def is_loopback(host: str) -> bool:
 def _check_token_function(function: object, *, has_token: bool) -> None:
     if not callable(function):
         raise TypeError(
-            "token_function: expected a function without parameters, "
-            f"not {type(function).__name__}"
+            "token_function: expected a function that takes no arguments, "
+            f"got {type(function).__name__}"
         )
     if has_token:
         raise ValueError(
-            "token_function: it supplies the token; remove `token` and `token_file`"
+            "token_function cannot be combined with token or token_file; "
+            "remove one of them"
         )
 
 
@@ -242,16 +243,17 @@ def _check_ssl_context(context: object, *, has_files: bool) -> None:
     # truststore replaces `ssl.SSLContext`, so a context can have another class.
     if not hasattr(context, "wrap_bio"):
         raise TypeError(
-            f"ssl_context: expected an ssl.SSLContext, not {type(context).__name__}"
+            f"ssl_context: expected an ssl.SSLContext, got {type(context).__name__}"
         )
     if has_files:
         raise ValueError(
-            "ssl_context: it has all TLS settings; remove `ca`, `cert` and `cert_key`"
+            "ssl_context cannot be combined with ca, cert or cert_key; "
+            "remove one of them"
         )
     if not getattr(context, "check_hostname", True):
         logging.getLogger("ticketlock").warning(
-            "ssl_context: it does not check the name of the server, so anybody can "
-            "pose as that server; create it with ssl.create_default_context()"
+            "ssl_context: hostname verification is disabled, so the server can be "
+            "impersonated; create the context with ssl.create_default_context()"
         )
 
 
@@ -290,7 +292,7 @@ def _version(file: str | None) -> object:
 
 def _read_token(file: Path) -> str:
     setting = "token_file (TICKETLOCK_TOKEN_FILE)"
-    with _reading(setting, "the path of a file with the token"):
+    with _reading(setting, "the path of an access token file"):
         text = file.read_text("latin-1")
     token = clean_token(text, setting)
     if not token:
@@ -313,7 +315,7 @@ def clean_token(text: str, setting: str) -> str:
     )
     if not (token.isascii() and token.isprintable()):
         raise ValueError(
-            f"{setting}: the token has several lines or invalid characters; "
+            f"{setting}: the access token contains line breaks or invalid characters; "
             "use the one that `ticketlock join` saves"
         )
     return token
@@ -328,7 +330,9 @@ def _inheriting() -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError) as error:
-        logging.getLogger("ticketlock").warning("a variable is ignored: %s", error)
+        logging.getLogger("ticketlock").warning(
+            "ignoring an environment variable: %s", error
+        )
 
 
 @contextlib.contextmanager

@@ -168,9 +168,10 @@ class Attempt:
         if not status.startswith("2"):
             advice = "add the server to no_proxy"
             if status.startswith("407"):
-                advice = "check the user and password for the proxy"
+                advice = "check the proxy username and password"
             raise ConnectionError(
-                f"the proxy {proxy.url().hostname} refuses with status {status!r}; {advice}"
+                f"the proxy {proxy.url().hostname} responded with status {status!r}; "
+                f"{advice}"
             )
 
 
@@ -180,12 +181,12 @@ def _read_status(connection: socket.socket) -> str:
     # The first bytes of the server can follow at once, and must stay in the socket.
     while not response.endswith(b"\r\n\r\n"):
         if len(response) >= _PROXY_RESPONSE_BYTES_MAX:
-            raise ConnectionError("the response of the proxy is too long")
+            raise ConnectionError("the proxy's response is too long")
         byte = connection.recv(1)
         if not byte:
             break
         response += byte
     if not response:
-        raise ConnectionError("the proxy has closed the connection")
+        raise ConnectionError("the proxy closed the connection")
     _, _, after_version = response.partition(b" ")
     return after_version[:3].decode("latin-1")

@@ -44,8 +44,7 @@ class Stalls:
             return loss
         explained = LockLost(
             loss.reason,
-            f"the lock {ticket.key} could not be renewed: "
-            f"this program has stalled for {seconds:.2f} s or more",
+            f"{loss._message} (this process stalled for at least {seconds:.2f} s)",
         )
         explained._is_forgotten = loss._is_forgotten
         return explained

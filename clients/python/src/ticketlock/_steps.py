@@ -166,7 +166,7 @@ class Acquisition:
         if len(self._plan.claims) == 1:
             return error
         key = claim.options.key[:_KEY_LENGTH_MAX]
-        return error._with_message(f'{error._message} (for the key "{key}")')
+        return error._with_message(f'{error._message} (for key "{key}")')
 
 
 class Working:
@@ -299,14 +299,13 @@ def _refusal(cause: Cause, claim: Claim) -> Exception:
         return closed_during_wait()
     if cause is Cause.TIMED_OUT:
         return _timeout(claim)
-    text = f"the wait for {key} was cancelled"
-    if cause is Cause.ENCLOSING_STOPPED:
-        text += ", because the enclosing work was told to stop"
+    subject = "enclosing callback" if cause is Cause.ENCLOSING_STOPPED else "request"
+    text = f"lock {key} was not acquired: the {subject} was cancelled"
     return NotAcquired("CANCELLED", claim.with_lookup(text))
 
 
 def _timeout(claim: Claim) -> Error:
-    text = f"the lock {claim.options.key} was not acquired within the timeout"
+    text = f"lock {claim.options.key} was not acquired before the call timed out"
     if claim.hold and (outage := claim.hold.connection.session.requests.outage):
         text += f": {outage._message}"
         return Unavailable(outage.reason, claim.with_lookup(text))

@@ -108,7 +108,7 @@ class Stop:
         The end of the claims also answers the `Unlocks` that still wait for them.
         """
         for claim in self._plan.claims:
-            text = f"the client was closed while it held the lock {claim.options.key}"
+            text = f"the client was closed while holding lock {claim.options.key}"
             claim.end(LockLost("CLOSED", text))
         self.unwatch()
 
@@ -118,7 +118,7 @@ class Stop:
 
         def on_release_requested(request: ReleaseRequest) -> None:
             if not self.is_over:
-                text = f"{request.by} asks for the lock: {request.message}"
+                text = f"{request.by} requested release of the lock: {request.message}"
                 self.revocation = NotAcquired("REVOKED", text)
                 self._signal()
             if own_callback:
@@ -150,10 +150,10 @@ class Stop:
     def _warn_if_working(self, key: str) -> None:
         if not self.is_over:
             _log.warning(
-                "the work under the lock %s still runs %g s after that lock was lost; "
-                "it has to check its event `stop`",
-                key,
+                "callback still running %gs after losing lock %s; "
+                "it should return when `stop` is set",
                 _WARNING_SECONDS,
+                key,
             )
 
     # The methods for all threads.

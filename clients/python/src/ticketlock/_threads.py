@@ -105,7 +105,7 @@ class ThreadLoop:
             try:
                 self._turn()
             except Exception:
-                _log.exception("a task of the client has failed")
+                _log.exception("unexpected error in the client's background thread")
             except (KeyboardInterrupt, SystemExit):
                 # With gevent, a signal can interrupt the loop, which is still needed
                 # for the releases.
@@ -237,7 +237,7 @@ class CallbackThread:
             try:
                 task()
             except (Exception, SystemExit, KeyboardInterrupt):
-                _log.exception("a callback has failed")
+                _log.exception("a callback raised an exception")
 
     def _next(self) -> Task | None:
         with self._mutex:

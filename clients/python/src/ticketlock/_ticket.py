@@ -28,6 +28,31 @@ Done = Callable[[_T | Exception], object]
 Notify = Callable[[Any], object]
 _NO_OUTCOME = Outcome("UNSPECIFIED", "")
 
+# The text for each reason code in an error message. All clients use the same words.
+_LOSS_CAUSES = {
+    "EXPIRED": "the lease expired",
+    "DISCONNECTED": (
+        "the server no longer has this lock, "
+        "for example after a disconnect or data loss in its store"
+    ),
+    "REVOKED": "revoked by an operator",
+    "MAX_HOLD": "its maximum hold time was reached",
+    "NOT_ACKED": "the grant was not acknowledged in time",
+    "STORE_CHANGED": "the server now uses a different store",
+    "UNLOCKED": "another process released it",
+}
+_REFUSAL_CAUSES = {
+    "WOULD_WAIT": "the lock is not free",
+    "WAIT_TIMEOUT": "the wait timed out",
+    "CANCELLED": "the request was cancelled",
+    "DEADLOCK": "waiting would cause a deadlock",
+    "REVOKED": "an operator cancelled the request",
+    "DISCONNECTED": (
+        "the request lost its queue position, for example after a disconnect"
+    ),
+    "REPLACED": "superseded by another request",
+}
+
 
 class Observer(Protocol):
     """Receives the notifications about one ticket."""
@@ -245,31 +270,37 @@ class Ticket:
         return self.wait_details != earlier
 
     def loss(self, lost: _messages.Lost) -> LockLost:
-        if lost.by:
-            text = f"{lost.by}: {lost.message}"
-        else:
-            text = f"the lock {self.key} was lost"
-        return LockLost(_api.reason("LostReason", lost.reason), text)
+        reason = _api.reason("LostReason", lost.reason)
+        cause = f"revoked by {lost.by}: {lost.message}" if lost.by else None
+        return self.lost(reason, cause)
+
+    def lost(self, reason: str, cause: str | None = None) -> LockLost:
+        """Returns the error for a loss. `cause` replaces the reason's usual text."""
+        text = f"lock {self.key} was lost"
+        if cause := cause or _LOSS_CAUSES.get(reason):
+            text += f": {cause}"
+        return LockLost(reason, text)
 
     def refusal(self, refused: _messages.Refused) -> NotAcquired:
         reason = _api.reason("RefusedReason", refused.reason)
+        text = f"lock {self.key} was not acquired"
         if reason == "ALREADY_DONE":
             return AlreadyDone(
                 reason,
-                f"the job {self.request.once} of {self.key} has already succeeded",
+                f"{text}: a job with this ID ({self.request.once}) "
+                "has already succeeded",
             )
         if reason == "NOT_HELD":
             return NotAcquired(
-                "DISCONNECTED",
-                f"the request for {self.key} has lost its place while the connection "
-                "was lost",
+                "DISCONNECTED", f"{text}: {_REFUSAL_CAUSES['DISCONNECTED']}"
             )
-        text = f"the lock {self.key} was not acquired"
+        if cause := _REFUSAL_CAUSES.get(reason):
+            text += f": {cause}"
         kind = refused.obstacle.WhichOneof("kind")
         if refused.HasField("freeze"):
             text += because_of(_freeze(refused.freeze))
         elif kind == "holder":
-            text += f", because {refused.obstacle.holder.owner} holds it"
+            text += f": held by {refused.obstacle.holder.owner}"
         elif kind == "operator":
             operator = refused.obstacle.operator
             text += f": {operator.by}: {operator.message}"
@@ -285,16 +316,13 @@ class Ticket:
         if response.result == _api.RELEASED or not unlock.fencing_token:
             return None
         if response.ended_by:
-            return LockLost(
-                _api.reason("LostReason", response.ended_by),
-                f"the lock {self.key} was lost",
-            )
+            return self.lost(_api.reason("LostReason", response.ended_by))
         if response.released_by == _api.RELEASED_BY_OTHER:
             return self.unlocked_by_other()
         if response.result != _api.ALREADY_RELEASED:
             return self.forgotten(self.expiry_reason)
         if call.started >= self.deadline:
-            loss = LockLost(self.expiry_reason, f"the lock {self.key} was lost")
+            loss = self.lost(self.expiry_reason)
             # Otherwise, an earlier attempt may have released it.
             loss._is_forgotten = call.attempts <= 1
             return loss
@@ -309,17 +337,16 @@ class Ticket:
         if is_job and unlock.outcome.status == _api.OUTCOME_SUCCESS:
             return Unavailable(
                 "UNAVAILABLE",
-                f"the lock {self.key} has ended, "
-                "but no server has confirmed the success of its job",
+                f"lock {self.key} is no longer held, "
+                "but no server acknowledged the job's success; the job may run again",
             )
         return None
 
     def unlocked_by_other(self) -> LockLost:
-        return LockLost("UNLOCKED", f"another program has released the lock {self.key}")
+        return self.lost("UNLOCKED")
 
     def forgotten(self, reason: str) -> LockLost:
-        text = f"the server does not know the lock {self.key} any more"
-        loss = LockLost(reason, text)
+        loss = self.lost(reason, _LOSS_CAUSES["DISCONNECTED"])
         loss._is_forgotten = True
         return loss
 
@@ -366,8 +393,8 @@ class Call:
 def because_of(freeze: Freeze) -> str:
     """Returns the end of the message for a lock that was not acquired."""
     return (
-        f", because {freeze.by} has frozen it until "
-        f"{freeze.until:%Y-%m-%dT%H:%M:%SZ}: {freeze.reason}"
+        f": frozen until {freeze.until:%Y-%m-%dT%H:%M:%SZ} by {freeze.by}: "
+        f"{freeze.reason}"
     )
 
 

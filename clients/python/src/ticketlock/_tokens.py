@@ -18,7 +18,7 @@ from ticketlock._process import clock
 from ticketlock._settings import Settings, TokenFunction, clean_token
 from ticketlock._threads import start_thread
 
-LATE_TOKEN = "token_function: it has not returned in time"
+LATE_TOKEN = "token_function: timed out"
 # The minimum time between two checks for a new token on an open stream.
 _CHECK_SECONDS = 1.0
 # The time for which a new stream waits for a call, if there is an earlier token.
@@ -178,12 +178,14 @@ def _token_of(result: object) -> str:
     """Errors only name the type of an exception, because its text can contain secrets."""
     kind = type(result).__name__
     if isinstance(result, BaseException):
-        raise ValueError(f"token_function: it has raised {kind}")
+        raise ValueError(f"token_function: failed with {kind}")
     if isinstance(result, bytes):
         result = result.decode("latin-1")
     if not isinstance(result, str):
-        raise ValueError(f"token_function: expected a string as its result, not {kind}")
+        raise ValueError(
+            f"token_function: expected a string to be returned, got {kind}"
+        )
     token = clean_token(result, "token_function")
     if not token:
-        raise ValueError("token_function: the token is empty")
+        raise ValueError("token_function: returned an empty token")
     return token

@@ -637,7 +637,9 @@ class Request(Awaitable["Lock"]):
 
     async def __aenter__(self) -> Lock:
         if self._is_used:
-            raise RuntimeError("each request can only be used once")
+            raise RuntimeError(
+                "this lock request was already used; call `lock` again for a new one"
+            )
         here = asyncio.get_running_loop()
         self._is_used = True
         claim = self._claim
@@ -785,8 +787,8 @@ class Lock(BaseLock):
             and not claim.has_ended
         ):
             raise RuntimeError(
-                f"the lock {self.key} belongs to another event loop; "
-                "use it only there, or use `ticketlock.Client`"
+                f"lock {self.key} belongs to another event loop; "
+                "use it only on that loop, or use `ticketlock.Client`"
             )
         # A claim that has ended answers without its loop, which may not run any more.
         sessions = None if claim.has_ended else claim.sessions

@@ -60,7 +60,7 @@ class Client:
     ) -> None:
         if inspect.iscoroutinefunction(token_function):
             raise TypeError(
-                "token_function: a coroutine function needs `ticketlock.aio.Client`"
+                "token_function: a coroutine function requires `ticketlock.aio.Client`"
             )
         self._configuration = Configuration.of(
             endpoints=endpoints,
@@ -317,15 +317,16 @@ class Client:
                 function
             ):
                 raise TypeError(
-                    f"locked: {function!r} is a generator, "
-                    "whose body runs after the call; "
-                    "use `with client.lock(key)` in it"
+                    f"locked: {function!r} is a generator function, "
+                    "so its body would run after the lock is released; "
+                    "use `with client.lock(key)` inside it"
                 )
             if not inspect.iscoroutinefunction(function):
                 return cast(_Function, functools.wraps(function)(call))
             if options.get("cancel"):
                 raise TypeError(
-                    "cancel: not for a coroutine function; cancel its task instead"
+                    "cancel: not supported for a coroutine function; "
+                    "cancel its task instead"
                 )
             return cast(_Function, functools.wraps(function)(call_coroutine))
 
@@ -401,7 +402,10 @@ class Client:
             result = Result(claim.sessions, claim.acquire, caller)
             while cancel and not result.is_ready():
                 if cancel.is_set():
-                    text = f"the wait for {claim.options.key} was cancelled"
+                    text = (
+                        f"lock {claim.options.key} was not acquired: "
+                        "the request was cancelled"
+                    )
                     raise NotAcquired("CANCELLED", claim.with_lookup(text))
                 result.wait(POLL_SECONDS)
             return Lock(claim, result.get())
@@ -550,7 +554,7 @@ class _Runtime:
         for name, callback in options.callbacks.items():
             if inspect.iscoroutinefunction(callback):
                 raise TypeError(
-                    f"{name}: a coroutine function needs `ticketlock.aio.Client`"
+                    f"{name}: a coroutine function requires `ticketlock.aio.Client`"
                 )
             options.callbacks[name] = functools.partial(self._callbacks.add, callback)
         return Claim(self.sessions, options)
@@ -569,5 +573,5 @@ class _Runtime:
 def _check_cancel(cancel: object) -> None:
     if cancel is not None and not hasattr(cancel, "is_set"):
         raise TypeError(
-            f"cancel: expected a threading.Event, not {type(cancel).__name__}"
+            f"cancel: expected a threading.Event, got {type(cancel).__name__}"
         )
