@@ -71,7 +71,7 @@ class Name {
 
     if (this.failure && !hasFallback()) {
       const { message } = this.failure;
-      throw new Error(`the lookup of ${this.host} has failed: ${message}`);
+      throw new Error(`DNS resolution of ${this.host} failed: ${message}`);
     }
     return { addresses: this.addresses, isRemembered: Boolean(this.failure) };
   }

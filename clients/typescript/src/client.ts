@@ -271,7 +271,7 @@ export class Client {
     );
     if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
       throw new TypeError(
-        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`",
+        "waitTimeoutMs: leader election waits indefinitely; remove the option, and abort `signal` to stop waiting",
       );
     }
     const plan = this[DISPATCHER].plan(
@@ -462,7 +462,7 @@ function checkRequest(
   options = toObject("options", options);
   if (options.reentrant) {
     throw new TypeError(
-      "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call",
+      "reentrant: not supported by `lock` or `tryLock`, which do not track the task that holds a lock; use `withLock` for both the outer and the inner call",
     );
   }
   return toRequest(toKey(key), options, clock(), waitMode);

@@ -389,7 +389,7 @@ export class Connection {
     const isAnswered = session.inFlight <= stream.heldBack;
     if (isAnswered || session.runMs >= stream.replaceAt) {
       this.disconnect(
-        new Unavailable("UNAVAILABLE", "the credentials have changed"),
+        new Unavailable("UNAVAILABLE", "reconnecting because the credentials changed"),
       );
     }
   }

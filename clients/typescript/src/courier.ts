@@ -28,7 +28,7 @@ async function connect({ origin, peer, tunnel, secure }, signal) {
   if (tunnel) {
     const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
     const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
-    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy has refused the tunnel");
+    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy rejected the CONNECT request");
     socket.unshift(head);
   }
 

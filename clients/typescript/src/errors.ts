@@ -35,6 +35,29 @@ const TRANSIENT_CODES = [
 /** A message shortens a key to this length, because an invalid one can have any. */
 const KEY_LENGTH_MAX = 200;
 
+/** The text for each reason code in an error message. All clients use the same words. */
+const LOSS_CAUSES: Record<string, string> = {
+  EXPIRED: "the lease expired",
+  DISCONNECTED:
+    "the server no longer has this lock, for example after a disconnect or data loss in its store",
+  REVOKED: "revoked by an operator",
+  MAX_HOLD: "its maximum hold time was reached",
+  NOT_ACKED: "the grant was not acknowledged in time",
+  STORE_CHANGED: "the server now uses a different store",
+  UNLOCKED: "another process released it",
+};
+const REFUSAL_CAUSES: Record<string, string> = {
+  WOULD_WAIT: "the lock is not free",
+  WAIT_TIMEOUT: "the wait timed out",
+  CANCELLED: "the request was cancelled",
+  DEADLOCK: "waiting would cause a deadlock",
+  REVOKED: "an operator cancelled the request",
+  DISCONNECTED:
+    "the request lost its queue position, for example after a disconnect",
+  REPLACED: "superseded by another request",
+  ALREADY_DONE: "a job with this ID has already succeeded",
+};
+
 /** The errors of limits that can have room later. A field for this would appear in the logs and the JSON of applications. */
 const fullLimits = new WeakSet<TicketlockError>();
 
@@ -161,7 +184,7 @@ export function messageOf(error: unknown): string {
 }
 
 export function messageWithKey(error: TicketlockError, key: string): string {
-  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+  return `${messageOf(error)} (for key "${key.slice(0, KEY_LENGTH_MAX)}")`;
 }
 
 export function closed(): TicketlockError {
@@ -218,6 +241,18 @@ export function isSkip({ reason }: NotAcquired): boolean {
   return reason === "ALREADY_DONE" || reason === "REPLACED";
 }
 
+/** Returns the message for a lost lock. `cause` replaces the reason's usual text. */
+export function lossText(key: string, reason: string, cause?: string): string {
+  const detail = cause ?? LOSS_CAUSES[reason];
+  return `lock ${key} was lost${detail ? `: ${detail}` : ""}`;
+}
+
+/** Returns the message for a request that did not get its lock. */
+export function refusalText(key: string, reason: string): string {
+  const cause = REFUSAL_CAUSES[reason];
+  return `lock ${key} was not acquired${cause ? `: ${cause}` : ""}`;
+}
+
 /** Returns the error for a refused request. Its message says who blocks the key, if the server has reported that. */
 export function notAcquired(
   key: string,
@@ -229,26 +264,19 @@ export function notAcquired(
   const details = owner ? { metadata: { winner: owner } } : {};
 
   if (reason === "ALREADY_DONE") {
-    return new AlreadyDone(
-      reason,
-      `this job of ${key} has already succeeded`,
-      details,
-    );
+    return new AlreadyDone(reason, refusalText(key, reason), details);
   }
-  let text = `the lock ${key} was not acquired`;
   if (reason === "NOT_HELD") {
-    return new NotAcquired(
-      "DISCONNECTED",
-      `${text}, because the request has lost its place while the connection was lost`,
-    );
+    return new NotAcquired("DISCONNECTED", refusalText(key, "DISCONNECTED"));
   }
+  let text = refusalText(key, reason);
   if (freeze) {
     const until = new Date(freeze.until ?? 0)
       .toISOString()
       .replace(".000Z", "Z");
-    text += `, because ${freeze.by} has frozen it until ${until}: ${freeze.reason ?? ""}`;
+    text += `: frozen until ${until} by ${freeze.by}: ${freeze.reason ?? ""}`;
   } else if (obstacle?.holder) {
-    text += `, because ${obstacle.holder.owner} holds it`;
+    text += `: held by ${obstacle.holder.owner}`;
   } else if (obstacle?.operator) {
     text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
@@ -263,7 +291,7 @@ export function invalidTtl(ttlMs: number | undefined): TicketlockError {
 }
 
 export function noResponse(details = ""): Unavailable {
-  const text = "the server does not respond";
+  const text = "the server is not responding";
   return new Unavailable(
     "DEADLINE_EXCEEDED",
     details ? `${text} (${details})` : text,

@@ -33,13 +33,13 @@ export function fallbackEndpoint(): string {
 
 function describeUnusedServer(): string | undefined {
   if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env";
+    return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
   }
   for (const folder of FOLDERS_OF_JOIN) {
     try {
       const file = `${folder()}/client.env`;
       if (namesOtherServer(file)) {
-        return `${file} names another server; load the variables of that file`;
+        return `${file} points to another server; load its environment variables`;
       }
     } catch {
       // The client works without this file.

@@ -25,7 +25,7 @@ export class Hold {
   checkReentry({ key, message }: Request): void {
     if (this.mode && this.mode !== message.mode) {
       throw new TypeError(
-        `reentrant: this task holds ${key} in the mode ${this.mode}; use the same mode, or an exclusive outer lock`,
+        `reentrant: lock ${key} is already held in ${this.mode} mode; use the same mode, or make the outer lock exclusive`,
       );
     }
     if (
@@ -33,7 +33,7 @@ export class Hold {
       (this.permits !== message.permits || this.capacity !== message.capacity)
     ) {
       throw new TypeError(
-        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`,
+        `reentrant: lock ${key} is already held with different values of permits or capacity; use the same values`,
       );
     }
     this.lock.checkHeld();
@@ -59,7 +59,7 @@ export class Hold {
     }
     if (isJob) {
       lock.failJob();
-      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
+      const problem = `lock ${lock.key} still has other reentrant claims, so its job is recorded as failed; await the nested withLock and run calls first`;
       return Promise.reject(new TypeError(problem));
     }
     return Promise.resolve();
@@ -89,7 +89,7 @@ export class Hold {
     const canHoldTwice = this.mode !== undefined && this.mode === message.mode;
     if (!this.hasWarned && mayWait && !canHoldTwice && this.lock.isHeld) {
       this.hasWarned = true;
-      const text = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
+      const text = `this task is waiting for lock ${key}, which it already holds; use withLock with { reentrant: true }`;
       process.emitWarning(text, { code: "TICKETLOCK_OWN_LOCK" });
     }
   }

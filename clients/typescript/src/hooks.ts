@@ -53,12 +53,12 @@ export function ownTokenSource(
   }
   if (typeof tokenFunction !== "function") {
     throw new TypeError(
-      `tokenFunction: expected a function, but its type is ${typeof tokenFunction}`,
+      `tokenFunction: expected a function, got ${typeof tokenFunction}`,
     );
   }
   if (options.token || options.tokenFile) {
     throw new TypeError(
-      "tokenFunction: the client has only one token; remove `token` and `tokenFile`",
+      "tokenFunction cannot be combined with token or tokenFile; remove one of them",
     );
   }
   return new TokenFunction(tokenFunction, timeoutMs);
@@ -74,7 +74,7 @@ export function ownTlsSource(
   checkRecord("tls", options.tls);
   if (options.ca || options.cert || options.certKey) {
     throw new TypeError(
-      "tls: these settings replace `ca`, `cert` and `certKey`; remove those options",
+      "tls cannot be combined with ca, cert or certKey; remove one of them",
     );
   }
   const settings = { ...options.tls };
@@ -83,7 +83,7 @@ export function ownTlsSource(
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
     throw new TypeError(
-      `tls: ${code ?? "invalid settings"}; expected options for tls.connect`,
+      `tls: ${code ?? "invalid configuration"}; expected options for tls.connect`,
     );
   }
   return () => settings;
@@ -110,18 +110,18 @@ export function addHeaders(
       );
     }
     if (RESERVED_HEADER.test(name)) {
-      throw new TypeError(`${setting} belongs to the protocol; remove it`);
+      throw new TypeError(`${setting} is reserved for gRPC or HTTP/2; remove it`);
     }
     if (name === "authorization" && token.isSet) {
       throw new TypeError(
-        `${setting} would replace the token; remove one of them`,
+        `${setting} cannot be combined with an access token; remove one of them`,
       );
     }
     if (metadata.get(name).length > 0) {
-      throw new TypeError(`${setting} occurs twice; remove one spelling`);
+      throw new TypeError(`${setting} is specified more than once; header names are case-insensitive`);
     }
     if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
-      throw new TypeError(`${setting} needs a string of printable ASCII`);
+      throw new TypeError(`${setting} has an invalid value; expected a string of printable ASCII`);
     }
     // HTTP/2 allows no spaces around a value.
     let text = value.trim();

@@ -16,7 +16,13 @@ import {
   type Request,
   type UnlockReport,
 } from "./ticket.js";
-import { closed, LockLost, noResponse, Unavailable } from "./errors.js";
+import {
+  closed,
+  LockLost,
+  messageOf,
+  noResponse,
+  Unavailable,
+} from "./errors.js";
 import { toWaitDetails } from "./info.js";
 import {
   beginWork,
@@ -357,7 +363,7 @@ export class Lock {
       this.end(
         new LockLost(
           "CLOSED",
-          `the client was closed, so the lock ${this.key} is released`,
+          `the client was closed while holding lock ${this.key}; releasing the lock`,
         ),
       );
       this.connection.session.unlock(this.ticket, undefined, clock());
@@ -406,7 +412,7 @@ export class Lock {
     if (this.state === "held" && this.guards?.size) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
-        `the client was closed, so the work under the lock ${this.key} has to end`,
+        `the client was closed while holding lock ${this.key}; the callback should return`,
       );
       outsideOfScopes(() => this.controller?.abort(this.closeNotice));
     } else {
@@ -418,7 +424,7 @@ export class Lock {
   leaveToLease(): void {
     if (this.state === "held") {
       this.connection.session.forget(this.ticket);
-      const text = `the client was closed, so the lock ${this.key} ends with its lease`;
+      const text = `the client was closed while holding lock ${this.key}; the lock will be released when its lease expires`;
       this.end(new LockLost("CLOSED", text));
     }
   }
@@ -426,7 +432,7 @@ export class Lock {
   /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
   stopAwaitingRelease(): void {
     if (this.state === "releasing" && this.releasing) {
-      const text = `no server has confirmed the release of ${this.key} yet`;
+      const text = `no server has acknowledged the release of ${this.key} yet`;
       this.settleRelease(new Unavailable("UNAVAILABLE", text));
       this.leaveInBackground();
     }
@@ -445,7 +451,7 @@ export class Lock {
     if (this.isHeld) {
       return;
     }
-    const text = `the lock ${this.key} has ended`;
+    const text = `lock ${this.key} is no longer held`;
     if (this.state === "held") {
       throw this.withStall(new LockLost(this.ticket.expiryReason, text));
     }
@@ -471,7 +477,7 @@ export class Lock {
     }
     const isJobSuccess = this.isJob && outcome?.status === "SUCCESS";
     if (isJobSuccess && this.lacksOutcome) {
-      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
+      const problem = `lock ${this.key} was released without an outcome, so its job is not recorded as successful; use unlock({ success: true })`;
       return Promise.reject(new TypeError(problem));
     }
     if (this.state === "ended") {
@@ -593,10 +599,10 @@ export class Lock {
       return loss;
     }
     const seconds = Math.floor(stallMs / 10) / 100;
-    const text = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
+    const text = `${messageOf(loss)} (this process stalled for at least ${seconds} s)`;
     return new LockLost(
       loss.reason,
-      `${text}; its event loop was blocked, or its process could not run`,
+      `${text}; the event loop was blocked, or the process was paused or starved of CPU`,
     );
   }
 

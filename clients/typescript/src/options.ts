@@ -146,7 +146,7 @@ export function toRequest(
   const hasPermits = permits !== undefined || capacity !== undefined;
   if (isShared && hasPermits) {
     throw new TypeError(
-      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`",
+      "shared cannot be combined with permits or capacity; remove one of them",
     );
   }
   const once = toOnce(options.once);
@@ -161,12 +161,12 @@ export function toRequest(
   }
   if (condition && (isShared || hasPermits)) {
     throw new TypeError(
-      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``,
+      `${condition}: requires an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``,
     );
   }
   if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(
-      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``,
+      `${condition ?? "recordRun"}: has no effect on a reentrant acquisition, which does not reach the server; remove \`reentrant\``,
     );
   }
   const { signal, onQueued, onWaitDetails, onContended } = options;
@@ -314,7 +314,7 @@ export function toKey(value: unknown): string {
   if (type !== "string" && !warnedKeyTypes.has(type)) {
     warnedKeyTypes.add(type);
     process.emitWarning(
-      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      `key: this ${type} was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
       { code: "TICKETLOCK_KEY_TYPE" },
     );
   }
@@ -357,7 +357,7 @@ export function toDuration(
       name,
       value,
       reason,
-      "a finite number of milliseconds that is not negative",
+      "a finite, non-negative number of milliseconds",
     );
   }
   return milliseconds;
@@ -399,7 +399,7 @@ function checkNames(options: object): void {
         ? ", or `signal: AbortSignal.timeout(ms)` for the whole call"
         : "";
       process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
+        `${name}: ignoring this unknown lock option; use ${meant}${alternative}`,
         { code: "TICKETLOCK_UNKNOWN_OPTION" },
       );
     }
@@ -414,12 +414,12 @@ function toOnce(value: unknown): string | undefined {
     throw wrongType(
       "once",
       value,
-      'the id of the job as a string that is not empty, such as "2026-12-24"',
+      'the job ID as a non-empty string, such as "2026-12-24"',
     );
   }
   if (value.includes("$(") || value.includes("%F")) {
     process.emitWarning(
-      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      `once: the ID ${JSON.stringify(value)} looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date`,
       { code: "TICKETLOCK_UNEXPANDED_ID" },
     );
   }
@@ -433,14 +433,14 @@ function toSequence(value: unknown): number | undefined {
   const number = toNumber(
     "sequence",
     value,
-    "a whole number, such as the number of the build",
+    "an integer, such as the build number",
   );
   if (!Number.isSafeInteger(number) || number < 0) {
     throw outOfRange(
       "sequence",
       value,
       "INVALID_JOB",
-      "a whole number from 0 to 2^53 - 1",
+      "an integer from 0 to 2^53 - 1",
     );
   }
   return number;
@@ -451,7 +451,7 @@ function toCount(name: string, value: unknown): number | undefined {
   if (value === undefined || value === null) {
     return undefined;
   }
-  const count = Math.floor(toNumber(name, value, "a whole number"));
+  const count = Math.floor(toNumber(name, value, "an integer"));
   return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
 }
 
@@ -466,9 +466,9 @@ function toInteger(
   max: number,
   reason: string,
 ): number {
-  const number = toNumber(name, value, "a whole number");
+  const number = toNumber(name, value, "an integer");
   if (!Number.isInteger(number) || number < 1 || number > max) {
-    throw outOfRange(name, value, reason, "a positive whole number");
+    throw outOfRange(name, value, reason, "a positive integer");
   }
   return number;
 }
@@ -513,7 +513,7 @@ export function wrongType(
   expected: string,
 ): TypeError {
   return new TypeError(
-    `${name}: expected ${expected}, but got ${inspect(value, { depth: -1, maxStringLength: 40 })}`,
+    `${name}: expected ${expected}, got ${inspect(value, { depth: -1, maxStringLength: 40 })}`,
   );
 }
 

@@ -81,7 +81,7 @@ export class Partitions {
         !urls.every(isEncrypted)
       ) {
         throw new TypeError(
-          "the client does not go from https to http; let the servers of that partition advertise https",
+          "cannot follow a partition redirect from TLS to plaintext; advertise https addresses",
         );
       }
       partition = this.at(urls);

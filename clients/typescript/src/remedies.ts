@@ -1,6 +1,6 @@
 // Says what to change after the usual mistakes with TLS and access tokens.
 
-export const USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+export const USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
 /** With TLS 1.3, a server rejects a client certificate after the client has completed its handshake. */
 export const SEE_SERVER_LOG =
   'if the server uses mutual TLS, search its log for "client certificate rejected"';
@@ -14,11 +14,11 @@ export function handshakeRemedy({
   switch (code) {
     case "ERR_SSL_WRONG_VERSION_NUMBER":
     case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
-      return "if the server has no TLS, use http in the endpoint";
+      return "if the server does not use TLS, use an http:// endpoint";
     case "CERT_NOT_YET_VALID":
-      return "check the clocks of this machine and of the server";
+      return "check the clocks of this host and the server";
     case "CERT_HAS_EXPIRED":
-      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+      return "run `ticketlock init --renew` on the server, or check this host's clock";
     // The signature is wrong if a trusted authority has the same name as that of the server.
     case "CERT_SIGNATURE_FAILURE":
     case "DEPTH_ZERO_SELF_SIGNED_CERT":
@@ -26,7 +26,7 @@ export function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, or run `ticketlock join` and load its client.env";
     default:
       return undefined;
   }
@@ -41,7 +41,7 @@ export function tokenRemedy(
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message.endsWith(ANONYMOUS)) {
-    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
+    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env";
   }
   return undefined;
 }

@@ -139,7 +139,7 @@ export class Servers {
       return error;
     }
     const lookups = slowNames.map(
-      (name) => `the lookup of ${name} has not finished`,
+      (name) => `DNS resolution of ${name} is still pending`,
     );
     const text = [messageOf(error), ...lookups].join("; ");
     return new Unavailable(error.reason, text, error);
@@ -266,7 +266,7 @@ export class Servers {
       this.identity.tls();
     } else if (this.identity.token.isSet && !protectsToken(endpoint)) {
       throw new TypeError(
-        `endpoint "${url}": the token would be sent without encryption; use https`,
+        `endpoint "${url}": the access token would be sent unencrypted; use https`,
       );
     }
     return endpoint.href;

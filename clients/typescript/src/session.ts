@@ -23,8 +23,10 @@ import {
   invalidTtl,
   isTemporary,
   LockLost,
+  lossText,
   noResponse,
   notAcquired,
+  refusalText,
   TicketlockError,
   Unavailable,
 } from "./errors.js";
@@ -494,7 +496,7 @@ export class Session {
       ) {
         const error = new LockLost(
           "STORE_CHANGED",
-          `the server does not know the lock ${ticket.request.key} any more`,
+          lossText(ticket.request.key, "STORE_CHANGED"),
         );
         this.end(ticket, {
           kind: ticket.phase === "held" ? "lost" : "unlocked",
@@ -570,33 +572,25 @@ export class Session {
         request: { by, message: reason, withinMs: timeLeft },
       });
     } else if (lost) {
-      const text = lost.by
-        ? `${lost.by}: ${lost.message ?? ""}`
-        : `the lock ${key} was lost`;
       const { reason = "UNSPECIFIED" } = lost;
+      const text = lost.by
+        ? lossText(key, reason, `revoked by ${lost.by}: ${lost.message ?? ""}`)
+        : lossText(key, reason);
       const isMissed = hasMissedGrant(ticket, reason, now);
       this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text);
     } else if (unlocked) {
-      this.lose(
-        ticket,
-        "UNLOCKED",
-        `another program has released the lock ${key}`,
-      );
+      this.lose(ticket, "UNLOCKED", lossText(key, "UNLOCKED"));
     } else if (refused && ticket.phase === "held") {
       this.lose(
         ticket,
         ticket.expiryReason,
-        `the lock ${key} has ended while the connection was lost`,
+        `lock ${key} was lost: the lock was no longer held when the client reconnected`,
       );
     } else if (
       refused?.reason === "DISCONNECTED" &&
       ticket.request.message.queuesAgain
     ) {
-      this.lose(
-        ticket,
-        "NOT_ACKED",
-        `the request for ${key} has lost its place`,
-      );
+      this.lose(ticket, "NOT_ACKED", refusalText(key, "DISCONNECTED"));
     } else if (refused) {
       this.end(ticket, { kind: "failed", error: notAcquired(key, refused) });
     }
@@ -698,7 +692,7 @@ export class Session {
     ) {
       error = new TicketlockError(
         "UNIMPLEMENTED",
-        "the server is too old for once and sequence: update it",
+        "the server is too old for once and sequence; upgrade it",
       );
     }
     const isRefusal = !(error instanceof Unavailable);
@@ -818,7 +812,7 @@ export class Session {
       // If there was another reason, an event has reported it before.
       const reason =
         ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED";
-      this.lose(ticket, reason, `the lock ${ticket.request.key} has ended`);
+      this.lose(ticket, reason, lossText(ticket.request.key, reason));
       return;
     }
     if (call.isExtension) {
@@ -834,15 +828,15 @@ export class Session {
   expire(ticket: Ticket, now: number): LockLost {
     let problem: string;
     if (ticket.expiryReason === "MAX_HOLD") {
-      problem = "has reached the end of maxHoldMs";
+      problem = "its maximum hold time was reached";
     } else if (ticket.request.autoRenew) {
-      problem = `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`;
+      problem = `the lease could not be renewed in time: ${this.lastError ?? "this process or the server was too busy"}`;
     } else {
-      problem = "was not extended in time";
+      problem = "the lease expired before it was extended";
     }
     const error = new LockLost(
       ticket.expiryReason,
-      `the lock ${ticket.request.key} ${problem}`,
+      lossText(ticket.request.key, ticket.expiryReason, problem),
     );
     this.notify(ticket, { kind: "lost", error });
     if (ticket.isChained) {

@@ -54,7 +54,7 @@ export function listEndpoints(endpoints?: string | string[] | null): string[] {
   endpoints ??= [];
   if (![endpoints].flat().every((url) => typeof url === "string")) {
     throw new TypeError(
-      'endpoints: expected a string such as "http://HOST:PORT", or an array of them; the options are the second argument',
+      'endpoints: expected a string such as "http://HOST:PORT", or an array of them; pass options as the second argument',
     );
   }
   const given = splitEndpoints(endpoints);
@@ -102,9 +102,9 @@ export function checkCredentials(options: Credentials): void {
     const value: unknown = options[name] ?? "";
     if (typeof value !== "string") {
       const expected =
-        name === "token" ? "a string" : "a string with the path of a file";
+        name === "token" ? "a string" : "a file path as a string";
       throw new TypeError(
-        `${name}: expected ${expected}, but its type is ${typeof value}`,
+        `${name}: expected ${expected}, got ${typeof value}`,
       );
     }
   }
@@ -141,7 +141,7 @@ export function tokenSource(
   try {
     if (!endpoints.every(protectsToken)) {
       throw new TypeError(
-        "tokenFile (TICKETLOCK_TOKEN_FILE): the token would be sent without encryption; use https",
+        "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https",
       );
     }
     token = readToken(path);
@@ -229,7 +229,7 @@ function ignoreIfInherited(error: unknown, argument: string | undefined): void {
   if (argument) {
     throw error;
   }
-  process.emitWarning(`a variable is ignored: ${(error as Error).message}`);
+  process.emitWarning(`ignoring an environment variable: ${(error as Error).message}`);
 }
 
 /** Returns the TLS settings with the certificate of the client, or without one if neither file is set. */
@@ -249,7 +249,7 @@ function withCertificate(
     return createContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
-      `${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`,
+      `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`,
     );
   }
 }
@@ -306,7 +306,7 @@ export function cleanToken(text: string, setting: string): string {
     );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the token has several lines or invalid characters; use the one that \`ticketlock join\` saves`,
+      `${setting}: the access token contains line breaks or invalid characters; use the one that \`ticketlock join\` saves`,
     );
   }
   return token;

@@ -184,7 +184,7 @@ export class Dialer {
 
   private checkNeeded(): void {
     if (this.way || this.isClosed) {
-      throw new Error("the connection is not needed any more");
+      throw new Error("the connection is no longer needed");
     }
   }
 
@@ -192,7 +192,7 @@ export class Dialer {
     const url = this.proxy?.url;
     if (!url) {
       throw new Error(
-        "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]",
+        "invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT]",
       );
     }
     const socket = await this.connectTo(url, "proxy");
@@ -233,7 +233,7 @@ export class Dialer {
       // After a stall, the timer can fire before the event loop has noticed the connection.
       setImmediate(() => {
         if (socket.connecting) {
-          const text = `the lookup of ${host} is slow or has failed, and its earlier address does not respond`;
+          const text = `DNS resolution of ${host} is slow or failed, and its last known address is not responding`;
           socket.destroy(new Error(text));
         }
       });
@@ -322,11 +322,11 @@ async function openTunnel(
   const [{ statusCode }, , head] = await once(call, "connect");
   if (statusCode === 407) {
     throw new Error(
-      "the HTTP proxy has answered with status 407; check the user and password for the proxy",
+      "the proxy responded with status 407; check the proxy username and password",
     );
   }
   if (statusCode < 200 || statusCode > 299) {
-    throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
+    throw new Error(`the proxy responded with status ${statusCode}`);
   }
   // Without TLS, the server speaks first.
   socket.unshift(head);

@@ -12,7 +12,7 @@ const FIRST_MS = 5_000;
 const CALL_MAX_MS = 60_000;
 const LATE: Token = {
   value: "",
-  problem: "tokenFunction: it has not returned in time",
+  problem: "tokenFunction: timed out",
 };
 
 export class TokenFunction implements TokenSource {
@@ -47,7 +47,7 @@ export class TokenFunction implements TokenSource {
     if (token.value) {
       this.#lastValid = token.value;
     } else if (this.#lastValid && !this.#hasFailed) {
-      process.emitWarning(`the previous token is used: ${token.problem}`);
+      process.emitWarning(`failed to refresh the access token; keeping the current one: ${token.problem}`);
     }
     this.#hasFailed = !token.value;
     this.#result = undefined;
@@ -67,7 +67,7 @@ export function explainRefusal(
 }
 
 export function describeRefusal(tokenProblem: string): string {
-  return `${tokenProblem}, and the server refuses the previous token`;
+  return `${tokenProblem}, and the server rejected the previous token`;
 }
 
 /** Returns `LATE` if there is no result in time. */
@@ -86,7 +86,7 @@ async function askForToken(supply: () => unknown): Promise<Token> {
   } catch (error) {
     // The message and the fields of the error can contain secrets.
     const kind = error instanceof Error ? error.name : typeof error;
-    return { value: "", problem: `tokenFunction: it has thrown ${kind}` };
+    return { value: "", problem: `tokenFunction: failed with ${kind}` };
   }
   let value: string;
   try {
@@ -97,7 +97,7 @@ async function askForToken(supply: () => unknown): Promise<Token> {
   }
   if (!value) {
     const problem =
-      "tokenFunction: expected a string that is not empty as its result";
+      "tokenFunction: returned an empty token or a value that is not a string";
     return { value, problem };
   }
   return { value };

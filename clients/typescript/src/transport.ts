@@ -255,7 +255,7 @@ export class Transport {
     }
     this.storeCheck = "running";
 
-    let problem = "has another store";
+    let problem = "uses a different store";
     try {
       const { storeId } = await this.call(STORE_CHECK, headers, {});
       if (storeId && this.network.storeId?.equals(storeId)) {
@@ -264,9 +264,9 @@ export class Transport {
         return;
       }
     } catch (error) {
-      problem = `does not show its store: ${messageOf(error)}`;
+      problem = `did not report its store ID: ${messageOf(error)}`;
     }
-    const text = `the lookup of ${this.names.join(" or ")} is slow or has failed, and the server at its earlier address ${problem}`;
+    const text = `DNS resolution of ${this.names.join(" or ")} is slow or failed, and the server at the last known address ${problem}`;
     this.close(this.unavailable(text));
   }
 
@@ -347,7 +347,7 @@ export class Transport {
     lastStreamId: number,
     debugData?: Buffer,
   ): void => {
-    this.goaway = `the peer has sent GOAWAY with ${nameOfCode(code)}`;
+    this.goaway = `the peer sent GOAWAY with ${nameOfCode(code)}`;
     if (debugData?.length) {
       const text = debugData.toString("latin1", 0, DEBUG_BYTES_MAX);
       this.goaway += `: ${text.replace(/[^ -~]/g, "?")}`;
@@ -419,7 +419,7 @@ export class Transport {
         this.hasResetStream = true;
         end(
           this.unavailable(
-            `the stream was ended by RST_STREAM with ${nameOfCode(stream.rstCode)}`,
+            `the stream was reset by RST_STREAM with ${nameOfCode(stream.rstCode)}`,
           ),
         );
       } else {
@@ -436,7 +436,7 @@ export class Transport {
         end(
           new Unavailable(
             "UNAVAILABLE",
-            `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`,
+            `${this.endpoint.host}: received HTTP status ${headers[":status"]} instead of a gRPC response`,
           ),
         );
       }
@@ -519,7 +519,7 @@ function nameOfCode(code: number): string {
 }
 
 export function endedEarly(): Unavailable {
-  return new Unavailable("UNKNOWN", "the stream has ended without a result");
+  return new Unavailable("UNKNOWN", "the stream ended without a result");
 }
 
 /** Returns the error that the trailers of a call report, or nothing if the status is OK. */

@@ -11,6 +11,7 @@ import {
 import {
   isTemporary,
   LockLost,
+  lossText,
   Unavailable,
   type TicketlockError,
 } from "./errors.js";
@@ -72,8 +73,8 @@ export class Unlocks {
     for (const call of this.pending) {
       if (runMs >= call.overdueAt) {
         call.overdueAt = Infinity;
-        const step = call.isDetach ? "hand-over" : "release";
-        const text = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
+        const step = call.isDetach ? "handover" : "release";
+        const text = `no server acknowledged the ${step} of ${call.ticket.request.key}; retrying until the client is closed`;
         report(call.ticket, new Unavailable("UNAVAILABLE", text));
       }
     }
@@ -98,8 +99,8 @@ export class Unlocks {
     if (unlock && refused) {
       unlock.earlyLoss = forgotten(request.key);
     } else if (unlock && lost && !comesAfterLease(lost.reason)) {
-      const text = `the lock ${request.key} was lost`;
-      unlock.earlyLoss = new LockLost(lost.reason ?? "UNSPECIFIED", text);
+      const reason = lost.reason ?? "UNSPECIFIED";
+      unlock.earlyLoss = new LockLost(reason, lossText(request.key, reason));
     }
   }
 
@@ -113,7 +114,7 @@ export class Unlocks {
     if (status === "RENEWED") {
       this.onFinished(ticket);
     } else {
-      const text = `the lock ${ticket.request.key} has ended`;
+      const text = `lock ${ticket.request.key} is no longer held`;
       this.onFinished(ticket, new LockLost("EXPIRED", text));
     }
   }
@@ -177,7 +178,9 @@ function errorOf(
     return unlockedByOther(key);
   }
   if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
-    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+    // Without a reason from the server, the text must not claim that the lease expired if the server does not know the lock.
+    const cause = result === "ALREADY_RELEASED" ? "EXPIRED" : "DISCONNECTED";
+    return new LockLost(endedBy ?? "EXPIRED", lossText(key, endedBy ?? cause));
   }
   if (!isRepeated && releasedBy === "UNKNOWN") {
     return forgotten(key);
@@ -189,20 +192,16 @@ function errorOf(
 
   // The response to an earlier attempt was probably lost. But a server that has forgotten a loss gives the same answer.
   if (outcome?.status === "SUCCESS" && isJob(message)) {
-    const text = `the lock ${key} has ended, but no server has confirmed the success of its job`;
+    const text = `lock ${key} is no longer held, but no server acknowledged the job's success; the job may run again`;
     return new Unavailable("UNAVAILABLE", text);
   }
   return undefined;
 }
 
 function forgotten(key: string): LockLost {
-  const text = `the server does not know the lock ${key} any more`;
-  return new LockLost("DISCONNECTED", text);
+  return new LockLost("DISCONNECTED", lossText(key, "DISCONNECTED"));
 }
 
 function unlockedByOther(key: string): LockLost {
-  return new LockLost(
-    "UNLOCKED",
-    `another program has released the lock ${key}`,
-  );
+  return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
 }

@@ -182,7 +182,7 @@ test("a client follows a prefix to its partition, unless that exposes its creden
   });
   await assert.rejects(client.lock("remote/1"), {
     reason: "WRONG_PARTITION",
-    message: /the token would be sent without encryption/,
+    message: /the access token would be sent unencrypted/,
   });
   const encrypted = connect(t, secure.url, {
     followPartitions: true,
@@ -190,7 +190,7 @@ test("a client follows a prefix to its partition, unless that exposes its creden
   });
   await assert.rejects(encrypted.lock("orders/1"), {
     reason: "WRONG_PARTITION",
-    message: /does not go from https to http/,
+    message: /redirect from TLS to plaintext/,
   });
   await move("orders/", "default");
   assert(await (await client.lock("orders/1")).release());

@@ -157,7 +157,7 @@ test("if the server refuses the previous token, the client waits for a new one",
   failures = Infinity;
   const error = {
     name: "Unavailable",
-    message: /it has thrown Error, and the server refuses the previous token/,
+    message: /failed with Error, and the server rejected the previous token/,
   };
   await assert.rejects(impatient.get("k"), error);
   await assert.rejects(impatient.lock("k"), error);
@@ -174,7 +174,7 @@ test("a call of the function that hangs is given up", async (t) => {
   });
   await assert.rejects(
     client.get("k"),
-    /tokenFunction: it has not returned in time/,
+    /tokenFunction: timed out/,
   );
   token = Promise.resolve("second");
   await client.get("k");

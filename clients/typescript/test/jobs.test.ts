@@ -104,7 +104,7 @@ test("only the job itself reports its success", async (t) => {
         once(outerHasEnded.signal, "abort"),
       )),
   );
-  await assert.rejects(outer, /still re-entered/);
+  await assert.rejects(outer, /other reentrant claims/);
   outerHasEnded.abort();
   await inner;
   await assert.rejects(
@@ -129,7 +129,7 @@ test("a re-entry that ends last cannot undo the failure of its job", async (t) =
       });
       assert(!doesJobThrow, "the job has failed");
     });
-    await assert.rejects(job, doesJobThrow ? /has failed/ : /still re-entered/);
+    await assert.rejects(job, doesJobThrow ? /has failed/ : /other reentrant claims/);
     jobHasEnded.abort();
     await inner;
   }
@@ -170,6 +170,6 @@ test("an unconfirmed success is an error", async (t) => {
     result,
     (error) =>
       error instanceof Unavailable &&
-      /no server has confirmed/.test(error.message),
+      /no server (has )?acknowledged/.test(error.message),
   );
 });

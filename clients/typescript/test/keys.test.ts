@@ -109,7 +109,7 @@ test("the error of a later key names that key, or its loss", async (t) => {
     ]);
     await client.runMany(["a", "k"], { reentrant: true }, never);
   });
-  await assert.rejects(outer, /under the lock j .*for the key "k"/);
+  await assert.rejects(outer, /callback for lock j .*for key "k"/);
   await assert.rejects(
     outer,
     ({ cause }: Error) => (cause as Error).name === "LockLost",

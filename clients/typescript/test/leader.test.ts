@@ -29,13 +29,13 @@ test("a leader keeps the process alive through an outage, its pauses and its wor
     });`;
   const leader = start(t, script(url, body, "{ timeoutMs: 100 }"));
   const exited = once(leader.process, "exit");
-  await leader.expect(/the candidate for k queues again/);
+  await leader.expect(/leader election for k: requeuing/);
 
   await serve(t, [], "memory:", address);
   const [line] = await leader.expect(/.+/);
   assert.match(line, /^term 1/, "an outage gets only one warning");
   await connect(t, url).unlockToken("k", Number(line.split(" ").at(-1)));
-  await leader.expect(/another program has released.*deposed/);
+  await leader.expect(/another process released it.*deposed/);
   await leader.expect(/term 2/);
   assert.deepEqual(await exited, [0, null]);
 });
@@ -99,7 +99,7 @@ test("a revoke gets one warning, whether the work returns or is aborted", async 
   for (const call of warn.mock.calls) {
     assert.match(
       String(call.arguments[0]),
-      /for k queues again: .+ asks for the lock: test$/,
+      /for k: requeuing after .+ requested release of the lock: test$/,
     );
   }
 });

@@ -257,7 +257,7 @@ test("only the task that holds a lock enters it again, and the last callback rel
   );
   await assert.rejects(
     upgrade,
-    /reentrant: this task holds k in the mode SHARED/,
+    /reentrant: lock k is already held in SHARED mode/,
   );
 });
 
@@ -273,11 +273,11 @@ test("a re-entry needs the permits and the capacity of its lock", async (t) => {
       );
     await assert.rejects(
       enter({ permits: 2 }),
-      /other values of permits or capacity/,
+      /different values of permits or capacity/,
     );
     await assert.rejects(
       enter({ capacity: 4 }),
-      /other values of permits or capacity/,
+      /different values of permits or capacity/,
     );
     assert.deepEqual(
       [await enter({}), await enter({ permits: undefined })],
@@ -310,7 +310,7 @@ test("a task that waits for its own lock gets a warning", async (t) => {
   );
   assert.match(
     (await warned)[0].message,
-    /waits for the lock k, which it holds itself/,
+    /waiting for lock k, which it already holds/,
   );
 });
 

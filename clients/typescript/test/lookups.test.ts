@@ -33,7 +33,7 @@ test("a slow `no such name` only extends the limit once", async (t) => {
   const started = performance.now();
   await assert.rejects(
     connect(t, ENDPOINT).tryLock("k"),
-    /lookup of localhost/,
+    /DNS resolution of localhost/,
   );
   assert.ok(performance.now() - started < LOOKUPS_MS);
 });
@@ -47,7 +47,7 @@ test("a call waits for its full timeout without DNS", async (t) => {
     const started = performance.now();
     await assert.rejects(
       connect(t, ENDPOINT, { timeoutMs }).get("k"),
-      /lookup of localhost/,
+      /DNS resolution of localhost/,
     );
     assert.ok(performance.now() - started > 29_000);
   }
@@ -60,7 +60,7 @@ test("a call's timeout includes the first failed lookup", async (t) => {
 
   await assert.rejects(
     connect(t, ENDPOINT, { timeoutMs: 5_000 }).get("k"),
-    /lookup of localhost/,
+    /DNS resolution of localhost/,
   );
   assert.equal(lookups(), 1);
 });

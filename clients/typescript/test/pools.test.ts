@@ -66,7 +66,7 @@ test("a refusal names the freeze", async (t) => {
   const client = connect(t, url);
   await operate(url, "freeze deploy/ --for 1h --reason release");
   assert.equal(await client.tryLock("deploy/web"), null);
-  const message = /ann has frozen it until 2[\d:T-]+Z: release$/;
+  const message = /frozen until 2[\d:T-]+Z by ann: release$/;
   await assert.rejects(client.lock("deploy/web", { waitTimeoutMs: 0 }), {
     reason: "WOULD_WAIT",
     message,

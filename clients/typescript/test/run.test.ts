@@ -13,7 +13,7 @@ import { BINARY, connect, lossOf, run, script, serve } from "./servers.js";
 
 const STALLED = {
   reason: "EXPIRED",
-  message: /this program has stalled for [\d.]+ s/,
+  message: /this process stalled for at least [\d.]+ s/,
 };
 
 function block(milliseconds: number): void {
@@ -179,7 +179,7 @@ test("a task of a shared queue escapes the work that starts it with AsyncResourc
   const stop = new AbortController();
   await client.run("k", { signal: stop.signal }, async () => {
     stop.abort();
-    await assert.rejects(task(), /the enclosing work was told to stop/);
+    await assert.rejects(task(), /the enclosing callback was cancelled/);
     assert.equal(await bound(), "has run");
   });
 });

@@ -417,7 +417,7 @@ test("the end of maxHoldMs is not reported as a failed renewal", () => {
     assert(notification?.kind === "lost");
     assert.equal(
       notification.error.message,
-      "MAX_HOLD: the lock k has reached the end of maxHoldMs",
+      "MAX_HOLD: lock k was lost: its maximum hold time was reached",
     );
   }
 });

@@ -75,7 +75,7 @@ export class Cancellation {
 /** The cause can be the loss of another lock, which the caller must not take for that of its own. */
 function stoppedByEnclosingWork(cause: unknown): Error {
   const error = new DOMException(
-    "the enclosing work was told to stop",
+    "the enclosing callback was cancelled",
     "AbortError",
   );
   return Object.assign(error, { cause });

@@ -76,19 +76,21 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
   const loss = firstLoss(releases);
   if (loss) {
     const cause = result.kind === "threw" ? result.error : loss;
-    const text = `the work under the lock ${key} was interrupted: ${messageOf(loss)}`;
+    const text = `callback for lock ${key} was interrupted: ${messageOf(loss)}`;
     throw new WorkInterrupted(loss.reason, text, { cause });
   }
 
   if (result.kind === "threw") {
     const cause = result.error;
     if (stop) {
-      const text = `the work under the lock ${key} was told to stop, and has failed: ${messageOf(cause)}`;
+      const why =
+        stop === "CLOSED" ? "the client was closed" : "the call was cancelled";
+      const text = `callback for lock ${key} was interrupted: ${why}; it threw: ${messageOf(cause)}`;
       throw new WorkInterrupted(stop, text, { cause });
     }
     // The caller would take the error of a nested request for that of its own, and believe that the work has not begun.
     if (cause instanceof TicketlockError) {
-      const text = `the work under the lock ${key} has begun, but has failed: ${messageOf(cause)}`;
+      const text = `callback for lock ${key} was interrupted: it threw: ${messageOf(cause)}`;
       throw new WorkInterrupted(cause.reason, text, { cause });
     }
     throw cause;
@@ -98,7 +100,7 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
   const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
   if (isJob && unconfirmed) {
     const { cause } = unconfirmed;
-    const text = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
+    const text = `callback finished, but no server acknowledged its success; the job may run again: ${messageOf(cause)}`;
     throw new WorkUnconfirmed("UNCONFIRMED", text, { cause, value });
   }
   return value;

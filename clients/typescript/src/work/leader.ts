@@ -86,13 +86,13 @@ function describeError(error: unknown, revocation?: TicketlockError): string {
     error instanceof WorkInterrupted &&
     !text.endsWith(messageOf(error.cause))
   ) {
-    text += `; the work has thrown: ${messageOf(error.cause)}`;
+    text += `; it threw: ${messageOf(error.cause)}`;
   }
   return text;
 }
 
 function warn(key: string, text: string): void {
-  process.emitWarning(`the candidate for ${key} queues again: ${text}`, {
+  process.emitWarning(`leader election for ${key}: requeuing after ${text}`, {
     code: "TICKETLOCK_LEADER",
   });
 }

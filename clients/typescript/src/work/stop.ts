@@ -71,7 +71,7 @@ export class Stop implements Guard, Wait {
 
   onReleaseRequested({ by, message }: ReleaseRequest): void {
     if (this.plan.isLeader) {
-      const text = `${by} asks for the lock: ${message}`;
+      const text = `${by} requested release of the lock: ${message}`;
       this.revocation ??= new TicketlockError("REVOKED", text);
       this.tell(this.revocation);
     }
@@ -80,7 +80,7 @@ export class Stop implements Guard, Wait {
 
 function warnOfOverrun(key: string): void {
   process.emitWarning(
-    `the work under the lock ${key} still runs ${OVERRUN_MS / 1000} s after that lock was lost; it has to check its signal to stop`,
+    `callback still running ${OVERRUN_MS / 1000}s after losing lock ${key}; it should return when its signal is aborted`,
     { code: "TICKETLOCK_WORK_GOES_ON" },
   );
 }
