@@ -265,7 +265,7 @@ async fn run_waiters(args: &Arc<BenchArgs>, clients: &[Client], stopwatch: Stopw
         // A request that has ended, for example at a limit of the server, will never be in the queue.
         Some(ended) = tasks.join_next() => {
             ended??;
-            anyhow::bail!("the lock on {key} was lost before all requests were waiting");
+            anyhow::bail!("lock {key} was lost before all waiters had queued");
         }
     }
     let all_queued_at = stopwatch.time();

@@ -53,8 +53,9 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
 
     if let Ok(Some(left)) = pause {
         print_message(&format!(
-            "warning: this backup can lack holders that a crash may have made the server forget. The server pauses \
-             for another {}, but a restored one would grant their locks at once, so stop them before a restore",
+            "warning: this backup may be missing locks that the server lost, for example in a power loss. Grants are \
+             paused for another {}, but a restored server would grant those locks immediately, so stop their holders \
+             before you restore this backup",
             short_duration(left)
         ));
     }
@@ -72,12 +73,13 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let file = args.file.display();
     anyhow::ensure!(
         !args.file.is_dir(),
-        "{file} is a directory. Name the file of the backup first, and then the new store: ticketlock restore FILE STORE"
+        "{file} is a directory; pass the backup file first, then the new store: `ticketlock restore FILE STORE`"
     );
     let backup = std::fs::read(&args.file).with_context(|| format!("cannot read {file}"))?;
     anyhow::ensure!(
         !backup.starts_with(b"redb"),
-        "{file} is a backup of version 0.1. Convert it with `ticketlock-migrate {} NEW-BACKUP`: see docs/operate/updates.md",
+        "{file} is a backup from version 0.1; convert it with `ticketlock-migrate {} NEW-BACKUP` (see \
+         docs/operate/updates.md)",
         shell_word(&file.to_string())
     );
     let mut backup = Backup::read(&backup).with_context(|| format!("{file} is not a valid backup"))?;
@@ -92,7 +94,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 && backup.is_partial()
             {
                 print_message(&format!(
-                    "warning: the backup only has the locks of the partition {name}, but a server with this directory grants all keys"
+                    "warning: the backup contains only the locks of partition {name}, but a server that uses this \
+                     directory will grant locks on all keys"
                 ));
             }
             format!("file:{}", dir.display())
@@ -105,19 +108,20 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             restore_in(&etcd::database(url)?, &mut backup).await?;
             "etcd://…".to_owned()
         }
-        StoreUrl::Memory => anyhow::bail!("the memory store cannot be restored"),
+        StoreUrl::Memory => anyhow::bail!("cannot restore a backup into the memory store; use a directory or a database"),
     };
 
     if has_image_store() && parse_store(IMAGE_STORE).as_ref() != Ok(&args.store) {
         print_message(&format!(
-            "warning: the image's variable TICKETLOCK_STORE={IMAGE_STORE} overrides the settings, so name the restored \
-             store with `serve --store`"
+            "warning: the container image sets TICKETLOCK_STORE={IMAGE_STORE}, which overrides the configuration \
+             file; pass the restored store to `serve --store`"
         ));
     }
     if backup.clock_lead > CLOCK_LEAD_MAX && args.tokens_above.is_none() {
         print_message(&format!(
-            "warning: the clock of the backup is {} ahead of this machine's, so the tokens that were issued after it are unknown. If a \
-             resource has stored a higher one, restore it into another empty store with --tokens-above",
+            "warning: the backup's timestamp is {} ahead of this host's clock, so fencing tokens issued after the \
+             backup may be higher than new ones. If a resource has seen a higher token, restore the backup again \
+             into an empty store with --tokens-above",
             short_duration(backup.clock_lead)
         ));
     }
@@ -132,12 +136,12 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 store
             };
             print_line(&format!(
-                "restored the backup. Start the server with your usual settings, and the store {store}"
+                "restored the backup; start the server with your usual configuration and the store {store}"
             ))?;
             match owner {
-                Some(0) => print_line("the store belongs to root; for a server of another user, run `chown -R` on it")?,
+                Some(0) => print_line("the store is owned by root; if the server runs as another user, change the owner with `chown -R`")?,
                 Some(user) => print_line(&format!(
-                    "the store belongs to user {user}, as whom its server has to run"
+                    "the store is owned by UID {user}; run the server as that user"
                 ))?,
                 None => {}
             }
@@ -157,8 +161,9 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
 
     if backup.partition.is_none() {
         print_message(
-            "warning: this backup is from an earlier version, and contains neither its partition nor the assignment of keys. Check both \
-             with `ticketlock partitions`, and keep clients away until you have moved the prefixes to their partitions",
+            "warning: this backup is from an older version and records neither its partition nor the prefix \
+             assignment. Check both with `ticketlock partitions`, and do not let clients connect until you have moved \
+             the prefixes to their partitions",
         );
     }
 
@@ -178,7 +183,7 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
     if !missing.is_empty() && backup.partition.is_some() {
         let missing = Vec::from_iter(missing).join(", ");
         print_message(&format!(
-            "restore these partitions, too, before you start a server: {missing}"
+            "before you start a server, also restore these partitions: {missing}"
         ));
     }
     Ok(())
@@ -189,13 +194,14 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
     let _log = show_store_warnings()?;
     let JournalContent { newest, shards } = match &args.store {
         StoreUrl::File(path) if path.is_file() => anyhow::bail!(
-            "{0} is a file. To inspect a backup, restore it first: ticketlock restore {0} NEW-DIRECTORY",
+            "{0} is a file, not a store directory; to inspect a backup, restore it first with `ticketlock restore {0} \
+             NEW-DIRECTORY`",
             shell_word(&path.to_string_lossy())
         ),
         StoreUrl::File(dir) => file::inspect(dir).await?,
         StoreUrl::Postgres(url) => postgres::inspect(url).await?,
         StoreUrl::Etcd(url) => etcd::inspect(url).await?,
-        StoreUrl::Memory => anyhow::bail!("the memory store cannot be inspected: use `ticketlock ls`"),
+        StoreUrl::Memory => anyhow::bail!("cannot inspect the memory store; use `ticketlock ls` to list a running server's locks"),
     };
 
     let mut holders = Vec::new();

@@ -71,7 +71,7 @@ pub struct MoveArgs {
 fn parse_prefix(text: &str) -> Result<String, String> {
     if text.len() > PREFIX_BYTES_MAX || text.contains(char::is_control) {
         return Err(format!(
-            "must have at most {PREFIX_BYTES_MAX} bytes, and no control characters"
+            "must be at most {PREFIX_BYTES_MAX} bytes long and contain no control characters"
         ));
     }
     Ok(text.to_owned())
@@ -103,7 +103,7 @@ pub async fn move_prefix(args: MoveArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn no_database() -> anyhow::Error {
-    Error::Argument("--store: partitions need postgres://… or etcd://…".to_owned()).into()
+    Error::Argument("--store: partitions require a postgres://… or etcd://… store".to_owned()).into()
 }
 
 /// Reads the current assignment from the database. If the database responds with an error, adds a hint at the usual
@@ -112,7 +112,7 @@ async fn read(partition: &Partition) -> anyhow::Result<Assignment> {
     match partition.read().await {
         Ok(latest) => Ok(latest.assignment.clone()),
         Err(error @ DriverError::Unknown(_)) => Err(error.into()),
-        Err(error) => Err(error).context("found no partitions; they need servers with partition=NAME in --store"),
+        Err(error) => Err(error).context("no partitions found; to create one, start a server with partition=NAME in its --store URL"),
     }
 }
 
@@ -166,7 +166,7 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
     let started = partition
         .change(|assignment| assignment.start_move(prefix, target))
         .await
-        .context("the move may have started: see `ticketlock partitions`")?;
+        .context("the move may or may not have started; check with `ticketlock partitions`")?;
     if let Err(refusal) = started {
         let problem = describe(refusal, args, &before);
         return Err(Error::Argument(printable(&problem)).into());
@@ -189,11 +189,12 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
     if let Some(source) = &source {
         if prefix.is_empty() {
             print_message(
-                "the prefix is empty, so this moves all keys that have no longer prefix in `ticketlock partitions`",
+                "the prefix is empty, so this moves every key that does not match a longer prefix in `ticketlock \
+                 partitions`",
             );
         }
         print_message(&format!(
-            "waiting until the locks of {prefix:?} in the partition {source} have ended"
+            "waiting for the holders and waiters under {prefix:?} in partition {source} to finish"
         ));
     }
 
@@ -216,18 +217,18 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
 
     if completed.is_err() {
         let keys = blockers(database, &partition, prefix).await.unwrap_or_default();
-        print_message(&format!("the move is not complete yet, and goes on{keys}"));
+        print_message(&format!("timed out waiting for the move, which is still in progress{keys}"));
         return Ok(ExitCode::from(exit::NOT_ACQUIRED));
     }
     let is_moved = known_owner().is_some_and(|owner| owner.partition == *target);
     anyhow::ensure!(
         is_moved,
-        "somebody has cancelled or changed the move: see `ticketlock partitions`"
+        "someone else cancelled or changed the move; check with `ticketlock partitions`"
     );
 
     sleep(SPREAD_TIME).await;
     match args.database.output {
-        Format::Table => print_line(&format!("{prefix:?} belongs to the partition {target}"))?,
+        Format::Table => print_line(&format!("{prefix:?} is assigned to partition {target}"))?,
         Format::Json => print_json(&json!({ "prefix": prefix, "partition": target }))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -237,9 +238,10 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
 async fn check_target(database: &Database<impl Journals>, args: &MoveArgs, source: Option<&str>) {
     let target = &args.partition;
     if !database.has_active_server(target).await.unwrap_or(false) {
-        let way_back = source.map(|source| format!(", or move the prefix to {source} again"));
+        let way_back = source.map(|source| format!(", or move the prefix back to {source}"));
         print_message(&format!(
-            "warning: the partition {target} has no active server, so nobody can lock these keys there. Start one{}",
+            "warning: partition {target} has no active server, so these keys cannot be locked after the move. Start a \
+             server for it{}",
             way_back.unwrap_or_default()
         ));
     }
@@ -254,12 +256,13 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
             // The caller checks the result in the known assignment.
             Ok(true) if partition.read().await.is_ok() => {
                 return print_message(&format!(
-                    "the partition {source} has no active server, so this command has completed the move"
+                    "partition {source} has no active server, so this command completed the move itself"
                 ));
             }
             Err(DriverError::Failed(problem)) if !has_explained => {
                 print_message(&format!(
-                    "the journal of the partition {source} cannot be used, so start its server: {problem}"
+                    "cannot use the journal of partition {source}: {problem}; start that partition's server to \
+                     complete the move"
                 ));
                 has_explained = true;
             }
@@ -269,7 +272,7 @@ async fn assist(database: &Database<impl Journals>, partition: &Partition, prefi
         sleep(SPREAD_TIME).await;
         if !has_explained && let Some(keys) = blockers(database, partition, prefix).await {
             print_message(&format!(
-                "the prefix takes no new locks until the move is complete{keys}"
+                "new lock requests under the prefix are rejected until the move is complete{keys}"
             ));
             has_explained = true;
         }
@@ -292,8 +295,8 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
         names.push(format!("and {} more", keys.len() - KEYS_NAMED_MAX));
     }
     let mut text = printable(&format!(
-        ". It waits for {}. `ticketlock show` tells how to free a key, which needs an active server of the partition {owner}. To cancel \
-         the move, move the prefix to {owner}",
+        ". Keys still in use: {}. Run `ticketlock show KEY` to see how to free a key, which requires an active server \
+         in partition {owner}. To cancel the move, move the prefix back to {owner}",
         names.join(", ")
     ));
 
@@ -313,8 +316,8 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
 fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
     let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
     printable(&format!(
-        "{:?} is frozen by {} until {}: {}. Requests that wait for these keys hold up the move until then. Remove them with `ticketlock \
-         cancel`, or let them run: {}",
+        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until then. Cancel them with \
+         `ticketlock cancel`, or thaw the keys to let them run: {}",
         freeze.scope.prefix,
         or_operator(&freeze.notice.by),
         time_text(until),
@@ -333,18 +336,21 @@ fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> S
 
     match refusal {
         MoveRefusal::UnknownTarget => format!(
-            "there is no partition {:?}, only {}; start a server with this name as partition= in --store first",
+            "partition {:?} does not exist (known partitions: {}); first start a server with partition= set to this \
+             name in its --store URL",
             args.partition,
             names.join(", ")
         ),
         MoveRefusal::UnknownOwner => {
             format!(
-                "the keys belong to the partition {owner}; start its servers with partition={owner} in --store first"
+                "the keys are assigned to partition {owner}, but no server has been started with partition={owner} \
+                 in its --store URL; start that partition's servers with this parameter first"
             )
         }
-        MoveRefusal::InsideOfMove => format!("the keys are being moved with {shorter:?}; wait until that is complete"),
+        MoveRefusal::InsideOfMove => format!("these keys are already being moved as part of prefix {shorter:?}; wait for that move to complete"),
         _ => {
-            format!("the limit of {PREFIXES_MAX} prefixes is reached; move one back to the owner of its shorter prefix")
+            format!("the limit of {PREFIXES_MAX} assigned prefixes has been reached; to free one, move it back to the \
+                 partition of its parent prefix")
         }
     }
 }

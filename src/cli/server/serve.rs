@@ -125,7 +125,7 @@ async fn serve(
     options.page_url = Some(page.clone());
     let server = Server::start_with(store, config, options, ids).await?;
     log_store(&args.store, is_new, &server);
-    tracing::info!(url = page, "web page");
+    tracing::info!(url = page, "web UI available");
     print_ready(&addresses);
 
     let reloader = server.reloader();
@@ -160,7 +160,7 @@ async fn wants_reload(signals: &mut ServerSignals, has_terminal: bool) -> bool {
         Signal::HUP if std::io::stderr().is_terminal() == has_terminal => true,
         signal => {
             let name = format!("{signal:?}").replace("Signal::", "SIG");
-            tracing::info!(signal = name.trim_matches('"'), "received a signal to stop");
+            tracing::info!(signal = name.trim_matches('"'), "received a shutdown signal");
             false
         }
     }
@@ -169,7 +169,7 @@ async fn wants_reload(signals: &mut ServerSignals, has_terminal: bool) -> bool {
 /// Waits for a signal to stop while the server is starting.
 async fn until_stopped(signals: &mut ServerSignals, has_terminal: bool) {
     while wants_reload(signals, has_terminal).await {
-        tracing::warn!("the configuration is not read again before the server has started");
+        tracing::warn!("ignoring SIGHUP; the configuration cannot be reloaded while the server is starting");
     }
 }
 
@@ -301,8 +301,9 @@ fn check_database(args: &ServeArgs, settings: &Settings, problems: &mut Vec<Stri
     problems.extend(settings.store_conflict.clone());
     if args.require_database && !is_database(&args.store) {
         problems.push(format!(
-            "{}: a standby needs the database of the active server, or both would grant the same locks. Set the store \
-             to its URL ({}). If this is the only server, remove require-database",
+            "{}: the store is not a database. A standby must share the active server's database, or both servers \
+             would grant the same locks. Set the store ({}) to that database's URL or, if this is the only server, \
+             remove require-database",
             settings.source("require-database"),
             settings.source("store")
         ));
@@ -313,7 +314,7 @@ fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) 
     let mut times = BTreeMap::new();
     for (key, time) in jobs {
         if times.insert(key, time).is_some_and(|earlier| earlier != time) {
-            problems.push(format!("--overdue-after: {key:?} has two different times; remove one"));
+            problems.push(format!("--overdue-after: {key:?} is listed with two different durations; remove one"));
         }
     }
 }
@@ -330,7 +331,8 @@ fn check_monitored_prefixes(prefixes: &[String], problems: &mut Vec<String>) {
     let other = ServerOptions::OTHER_PREFIX;
     if prefixes.iter().any(|prefix| prefix == other) {
         problems.push(format!(
-            "--monitored-prefixes: `{other}` is the label of all remaining keys. Remove it, or write {other}/"
+            "--monitored-prefixes: `{other}` is reserved as the metric label for all remaining keys; remove it, or \
+             use {other}/"
         ));
     }
 }
@@ -382,8 +384,8 @@ fn check_tls(args: &ServeArgs, listen: &[SocketAddr], problems: &mut Vec<String>
         && !args.insecure
     {
         problems.push(format!(
-            "--listen {address}: other machines can connect to this address, but connections are not encrypted. Use --tls-cert and \
-             --tls-key, or --insecure if you trust this network"
+            "--listen {address}: other hosts can reach this address, but TLS is not configured. Set --tls-cert and \
+             --tls-key, or pass --insecure if you trust this network"
         ));
     }
 
@@ -405,7 +407,7 @@ fn check_files(args: &ServeArgs, problems: &mut Vec<String>) {
     }
     if args.sync == SyncMode::Background && !matches!(args.store, StoreUrl::File(_)) {
         problems.push(
-            "--sync background: only the file store can do that; remove the setting, or use --store file:DIR"
+            "--sync background: only supported by the file store; remove the setting, or use --store file:DIR"
                 .to_owned(),
         );
     }
@@ -459,7 +461,7 @@ fn raise_file_limit() -> u32 {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     let current = getrlimit(Resource::Nofile).current;
     current.map_or(u32::MAX, |current| u32::try_from(current).unwrap_or(u32::MAX))
@@ -476,7 +478,8 @@ async fn open_store(
     match &args.store {
         StoreUrl::Memory => {
             tracing::warn!(
-                "locks are kept in memory: if this server stops, all locks are lost, although their holders may continue"
+                "locks are kept in memory: if this server stops, all locks are lost while their holders may still be \
+                 running"
             );
             let store = MemoryStore::new(ids.draw_id(), shards, unix_seconds());
             Ok((Arc::new(store), Box::pin(std::future::pending())))
@@ -526,7 +529,7 @@ async fn resolve(address: &ListenAddress) -> anyhow::Result<Vec<SocketAddr>> {
     }
     let found = tokio::net::lookup_host((host.as_str(), *port))
         .await
-        .with_context(|| format!("cannot find the address of {host}"))?;
+        .with_context(|| format!("DNS resolution of {host} failed"))?;
     Ok(found.collect())
 }
 
@@ -547,6 +550,7 @@ fn ready_line(grpc: &[TcpListener], http: Option<&TcpListener>) -> std::io::Resu
     for listener in grpc {
         grpc_addresses.push(listener.local_addr()?.to_string());
     }
+    // Released programs parse this whole line. Do not reword it.
     let mut line = format!("listening grpc={}", grpc_addresses.join(","));
     if let Some(listener) = http {
         line += &format!(" http={}", listener.local_addr()?);

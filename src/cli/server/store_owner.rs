@@ -38,14 +38,15 @@ pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<(
     };
     anyhow::ensure!(
         file_names(&directory).with_context(name)?.is_empty(),
-        "{}: it already contains a store or other files; nothing was changed. Stop its server, and move them away",
+        "{}: the directory already contains a store or other files; nothing was changed. Stop any server that uses \
+         it, and move the files elsewhere",
         name()
     );
 
     // A store refuses the directory of another user.
     fchown(&directory, Some(0), None).with_context(name)?;
     let created = create();
-    give_to(owner, &directory).with_context(|| format!("cannot give {} to user {}", name(), owner.user))?;
+    give_to(owner, &directory).with_context(|| format!("cannot change the owner of {} to UID {}", name(), owner.user))?;
     created?;
     Ok(Some(owner.user))
 }

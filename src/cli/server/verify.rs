@@ -196,11 +196,11 @@ async fn act_as_operator(
     if total.grants == 0
         && let Some(error) = last_error
     {
-        return Err(anyhow::Error::from(error).context("--as-operator has checked nothing"));
+        return Err(anyhow::Error::from(error).context("the --as-operator checks could not run"));
     }
 
     if let Err(error) = Controls::remove_pools(&client, prefix).await {
-        print_progress(&format!("pools may be left below {prefix}control/: {error}"));
+        print_progress(&format!("failed to remove the test pools under {prefix}control/: {error}"));
     }
     Ok(total)
 }
@@ -254,7 +254,7 @@ async fn hold_locks(
         {
             // A repeated unlock must not reach a partition that has never seen its token.
             let _no_requests = requests_lock.write().await;
-            print_progress(&format!("continuing with the partition at {}", endpoints.join(",")));
+            print_progress(&format!("the keys moved to another partition; continuing at {}", endpoints.join(",")));
             for client in &clients {
                 client.client().set_endpoints(&endpoints)?;
             }
@@ -308,7 +308,7 @@ fn random_seed() -> u64 {
 fn print_violations(report: CheckReport) -> CheckReport {
     for found in &report.violations {
         print_progress(&format!(
-            "{}; earlier events of this key:\n{}",
+            "{}; preceding events for this key:\n{}",
             found.violation, found.preceding_events
         ));
     }

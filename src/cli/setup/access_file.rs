@@ -28,7 +28,7 @@ pub fn read(path: &Path) -> anyhow::Result<AccessText> {
     let bytes = ticketlock_input::read(path).map_err(|error| explain(path, &error))?;
     let text = String::from_utf8(bytes)
         .ok()
-        .with_context(|| format!("{name}: save it as UTF-8"))?;
+        .with_context(|| format!("{name}: the access file is not valid UTF-8; save it with that encoding"))?;
     Ok(AccessText::parse(text).map_err(|problem| Error::Argument(format!("{name}: {problem}")))?)
 }
 
@@ -74,5 +74,5 @@ fn explain(path: &Path, error: &io::Error) -> anyhow::Error {
         io::ErrorKind::PermissionDenied => "; run this command with sudo",
         _ => "",
     };
-    anyhow::anyhow!("cannot use {}: {error}{advice}", shown_path(path))
+    anyhow::anyhow!("cannot access {}: {error}{advice}", shown_path(path))
 }

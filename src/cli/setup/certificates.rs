@@ -69,6 +69,7 @@ fn common_name(hosts: &[String], authorities: &[Certificate]) -> String {
 
 /// Invariant: all releases derive the same name from a key, because a renewal has to repeat that name.
 fn authority_parameters(key: &KeyPair) -> CertificateParams {
+    // Released programs parse this name in `is_from_init`. Do not reword it.
     let name = format!("Ticketlock authority {:08x}", crc32fast::hash(key.public_key_raw()));
     let mut parameters = basic_parameters(&name, AUTHORITY_DAYS);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -34,7 +34,8 @@ pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::R
     }
 
     let Some(path) = &server.tls_cert else {
-        bail!("the server has no tls-cert; run `ticketlock init NAME`, or name a proxy with TLS with --address");
+        bail!("the server has no TLS certificate (tls-cert is not set); run `ticketlock init NAME`, or pass the URL of \
+             a TLS proxy with --address");
     };
     let chain = pem::certificates(path)?;
     if let Some(problem) = pem::find_expired(path, &chain) {
@@ -62,7 +63,8 @@ pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::R
         endpoints
             .iter()
             .any(|url| certificates::is_valid_for(&chain, &host_of(url))),
-        "{} is valid for no known address; name one with --address https://HOST:PORT, and add --ca for a proxy",
+        "certificate {} does not match any known server address; specify one with --address https://HOST:PORT, and \
+         add --ca if it is a proxy",
         path.display()
     );
     let authorities = find_authorities(args, &client, path, &chain)?;
@@ -130,8 +132,8 @@ fn find_authorities(
     }
     ensure!(
         args.ca.is_none() && certificates::is_trusted_by_system(chain),
-        "clients would not accept {}; name the authority that has signed it with --ca FILE. \
-         The certificate must allow serverAuth, and needs CA:FALSE unless it is self-signed",
+        "clients would not trust certificate {}; specify the CA that signed it with --ca FILE. The certificate must \
+         allow serverAuth and, unless it is self-signed, have CA:FALSE",
         path.display()
     );
     Ok(Vec::new())

@@ -55,7 +55,7 @@ impl Ownership {
 
 /// Creates a folder if it is missing. Other commands wait for it until the result is dropped.
 pub fn lock_folder(path: &Path, mode: u32) -> anyhow::Result<File> {
-    let failed = || format!("cannot use the folder {}", path.display());
+    let failed = || format!("cannot use directory {}", path.display());
     let missing = Vec::from_iter(path.ancestors().take_while(|folder| !folder.is_dir()));
     for folder in missing.into_iter().rev() {
         DirBuilder::new()
@@ -114,7 +114,7 @@ pub fn keep(path: &Path, ownership: Ownership) -> anyhow::Result<()> {
 }
 
 pub fn set_ownership(path: &Path, ownership: Ownership) -> anyhow::Result<()> {
-    let failed = || format!("cannot set the owner and the mode of {}", path.display());
+    let failed = || format!("cannot set the owner and permissions of {}", path.display());
     match rustix::fs::open(path, OFlags::RDONLY | OFlags::NOFOLLOW, Mode::empty()) {
         // The target of a link belongs to somebody else.
         Err(Errno::LOOP) => {}

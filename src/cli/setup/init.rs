@@ -22,8 +22,8 @@ use crate::cli::args::setup::InitArgs;
 use crate::cli::output::{print_line, print_message, shell_word};
 use crate::cli::settings::{IMAGE_STORE, has_image_store, is_database};
 
-const EMPTY_ACCESS: &str = "# Who may use which keys. `ticketlock invite` adds entries, and keeps your comments.\n";
-const MADE_BY_HAND: &str = "`ticketlock invite` also works with your own certificate, without `init`";
+const EMPTY_ACCESS: &str = "# Access tokens and access rules. `ticketlock invite` adds entries and preserves your comments.\n";
+const MADE_BY_HAND: &str = "To use your own certificate, skip `init` and run `ticketlock invite`";
 
 /// The content of the files that have to be written, by their names.
 type NewFiles = BTreeMap<&'static str, String>;
@@ -31,7 +31,7 @@ type NewFiles = BTreeMap<&'static str, String>;
 pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     ensure!(
         args.config.is_none(),
-        "--config: `init` chooses the file itself; name its folder with --dir"
+        "--config: not supported by `init`; use --dir to choose where it writes the configuration"
     );
     let layout = Layout::new(args.dir.as_deref())?;
     let service_group = if args.dir.is_none() {
@@ -41,14 +41,14 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     };
     ensure!(
         !args.renew || layout.file(CERTIFICATE).exists(),
-        "--renew: there is no {}; check --dir, or run `ticketlock init NAME` first",
+        "--renew: {} does not exist; check --dir, or run `ticketlock init NAME` first",
         layout.file(CERTIFICATE).display()
     );
     let _lock = files::lock_folder(&layout.folder, if args.dir.is_some() { 0o700 } else { 0o755 })?;
 
     let mut server = SettingsFile::read(&layout.settings)?;
     if args.if_expiring && !needs_renewal(&layout, &server)? {
-        print_line("no certificate of `init` is near its end; nothing was changed")?;
+        print_line("no certificate issued by `init` is due for renewal; nothing was changed")?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -102,10 +102,10 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
 fn service_group() -> anyhow::Result<u32> {
     ensure!(
         geteuid().is_root(),
-        "only root can set up the service; use sudo, or name a folder of your own with --dir"
+        "setting up the system service requires root; use sudo, or choose your own directory with --dir"
     );
     let group = Account::find("ticketlock").map(|account| account.group);
-    group.context("the service's user ticketlock is missing; install the server's package, or name a folder with --dir")
+    group.context("the ticketlock system user does not exist; install the server package, or choose a directory with --dir")
 }
 
 /// The package asks this each day, also on a server that has changed to a certificate from elsewhere.
@@ -124,7 +124,8 @@ fn check_tls_settings(layout: &Layout, server: &SettingsFile) -> anyhow::Result<
         let file = layout.file(name);
         ensure!(
             server.get(setting).is_none_or(|path| is_same_file(&path, &file)),
-            "{}: {setting} names another file than {}; remove that setting to use this file. {MADE_BY_HAND}",
+            "{}: {setting} points to a file other than {}; remove that setting so that `init` can set it. \
+             {MADE_BY_HAND}",
             server.path.display(),
             file.display()
         );
@@ -144,7 +145,7 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
     let mut authorities = read_certificates(&layout.file(AUTHORITY))?;
     ensure!(
         chain.is_empty() || certificates::is_from_init(&chain),
-        "{} was not made by `init`, and stays as it is. {MADE_BY_HAND}",
+        "{} was not issued by `init`, so it was left unchanged. {MADE_BY_HAND}",
         layout.file(CERTIFICATE).display()
     );
     let must_keep = !chain.is_empty() && !args.renew;
@@ -168,7 +169,7 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
     for path in [layout.file(AUTHORITY_KEY), layout.file(AUTHORITY)] {
         ensure!(
             is_new || path.exists(),
-            "{} is missing; copy it from the machine that has created the authority",
+            "{} is missing; copy it from the host where the CA was created",
             path.display()
         );
     }
@@ -188,15 +189,16 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
     )?];
     ensure!(
         certificates::is_trusted(&chain, &authorities),
-        "{} cannot sign for all of {}: it is limited to the names of the first `init` and the names below them, \
-         such as standby.NAME. For other names, create a new authority: see docs/operate/certificates.md",
+        "the CA in {} cannot issue a certificate for all of {}: it is restricted to the hostnames passed to the first \
+         `init` and their subdomains, such as standby.NAME. For other names, create a new CA: see \
+         docs/operate/certificates.md",
         layout.file(AUTHORITY).display(),
         hosts.join(", ")
     );
     // Order: only advise a renewal that would succeed.
     if must_keep && let Some(name) = new_name {
         bail!(
-            "{} exists, and is not for {}; to add that name, use --renew",
+            "the existing certificate {} does not cover {}; use --renew to add that name",
             layout.file(CERTIFICATE).display(),
             name.host
         );
@@ -212,7 +214,7 @@ fn check_existing(layout: &Layout) -> anyhow::Result<()> {
     let authorities = pem::certificates(&layout.file(AUTHORITY))?;
     ensure!(
         certificates::is_trusted(&chain, &authorities),
-        "{} has expired, or does not belong to {AUTHORITY}; replace it with `ticketlock init --renew`",
+        "{} has expired or was not signed by the CA in {AUTHORITY}; reissue it with `ticketlock init --renew`",
         path.display()
     );
     Ok(())
@@ -230,7 +232,7 @@ fn read_or_create_key(layout: &Layout, name: &'static str, new_files: &mut NewFi
     if let Some(text) = files::read(&path)? {
         // The parser's error can quote the key.
         let key = KeyPair::from_pem(&text).ok();
-        return key.with_context(|| format!("{} is not a key of `init`; restore it, or move it away", path.display()));
+        return key.with_context(|| format!("{} is not a private key that `init` can use; restore the original file, or move this one elsewhere", path.display()));
     }
     let key = KeyPair::generate()?;
     new_files.insert(name, key.serialize_pem());
@@ -300,7 +302,8 @@ fn add_client_settings(layout: &Layout, args: &InitArgs, server: &SettingsFile, 
 fn warn_about_kept(file: &SettingsFile, setting: &str, expected: &str) {
     let path = file.path.display();
     print_message(&format!(
-        "warning: {path} keeps its own value of {setting}. For these names, it would be {expected:?}"
+        "warning: keeping the existing {setting} setting in {path}; to match the names you passed, set it to \
+         {expected:?}"
     ));
 }
 
@@ -316,7 +319,7 @@ fn guard_standby(layout: &Layout, args: &InitArgs, server: &mut SettingsFile) ->
 
     // A server that `init` has set up before may run on its folder, and has to start again.
     if server.get("tls-cert").is_none() {
-        let comment = format!("This is a standby of {first}, so store has to name their shared database.");
+        let comment = format!("This server is a standby for {first}, so `store` must point to their shared database.");
         server.enable_if_missing("require-database", &comment);
     }
     // This is no error, because a variable can name the store.
@@ -328,8 +331,8 @@ fn guard_standby(layout: &Layout, args: &InitArgs, server: &mut SettingsFile) ->
             format!("store in {}", server.path.display())
         };
         print_message(&format!(
-            "warning: this server has a store of its own, so its locks do not exclude those of {first}. \
-             For a standby, set {setting} to their shared database before you start it"
+            "warning: this server does not share a store with {first}, so both could grant the same lock. To run it \
+             as a standby, set {setting} to their shared database before starting it"
         ));
     }
     Ok(())
@@ -370,15 +373,15 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
 
     if new_files.contains_key(AUTHORITY) {
         print_message(&format!(
-            "this authority can sign for any IP address, because gRPC's C library accepts no limit on addresses. \
-             Of host names, it can only sign those given here and the names below them. Keep {AUTHORITY_KEY} secret, \
-             above all if a browser trusts {AUTHORITY}"
+            "this CA can issue certificates for any IP address, because the gRPC C library rejects IP address \
+             constraints. For hostnames, it is restricted to those you passed and their subdomains. Keep \
+             {AUTHORITY_KEY} secret, especially if a browser trusts {AUTHORITY}"
         ));
     } else if certificates::lists_addresses(&read_certificates(&layout.file(AUTHORITY))?) {
         print_message(&format!(
-            "gRPC's C library, which stubs for Python, Ruby and C++ use, refuses this authority's limit on IP \
-             addresses. To lift it, move {AUTHORITY} and {CERTIFICATE} away, and run `init {}` without --renew. \
-             Other clients need no change: see the update to 0.6.0 in CHANGELOG.md",
+            "the gRPC C library, used by Python, Ruby and C++ stubs, rejects this CA's IP address constraints. To \
+             remove them, move {AUTHORITY} and {CERTIFICATE} elsewhere and run `ticketlock init {}` without --renew. \
+             Other clients need no changes: see the 0.6.0 upgrade notes in CHANGELOG.md",
             hosts.join(" ")
         ));
     }
@@ -387,7 +390,7 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
 
 fn next_steps(layout: &Layout, args: &InitArgs) -> String {
     if args.renew {
-        return "\nA running server loads the certificate within 5 s. If it has a standby, run this there, too."
+        return "\nA running server reloads the certificate within 5 s. Run this command on each standby as well."
             .to_owned();
     }
 
@@ -404,7 +407,7 @@ fn next_steps(layout: &Layout, args: &InitArgs) -> String {
     format!(
         "\nStart the server:\n  {start}\n\n\
          Then invite a client with `{invite} jobs --prefix jobs/`.\n\
-         A standby needs a shared database, a copy of {folder}, and one of these names or a name below them: \
-         see docs/operate/add-standby.md."
+         A standby needs a shared database, a copy of {folder}, and one of these hostnames or a subdomain of one: see \
+         docs/operate/add-standby.md."
     )
 }

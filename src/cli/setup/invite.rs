@@ -29,8 +29,8 @@ pub fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
     let layout = Layout::new(args.dir.as_deref())?;
     let server = read_server_settings(args, &layout)?;
     let path = server.access.as_deref().context(
-        "found no server with an access file; run `ticketlock init NAME` first, \
-         or name its settings with --dir or --config",
+        "no server configuration with an access file was found; run `ticketlock init NAME` first, or specify the \
+         configuration with --dir or --config",
     )?;
     // With a relative path, a new file would not be the one that the server reads.
     let access = access_file::read(path)?;
@@ -46,7 +46,7 @@ pub fn run(args: &InviteArgs) -> anyhow::Result<ExitCode> {
 
     if matches!(server.store, StoreUrl::Postgres(_) | StoreUrl::Etcd(_)) {
         print_message(&format!(
-            "copy {} to each other server of this store, such as a standby",
+            "copy {} to every other server that shares this store, including standbys",
             path.display()
         ));
     }
@@ -62,7 +62,7 @@ fn read_server_settings(args: &InviteArgs, layout: &Layout) -> anyhow::Result<Bo
         let file = args.config.as_ref().unwrap_or(&layout.settings);
         ensure!(
             !is_forbidden(file),
-            "this user may not read the server's settings in {}; run this command with sudo",
+            "no permission to read the server configuration in {}; run this command with sudo",
             file.display()
         );
         words.push("--config".into());
@@ -73,7 +73,7 @@ fn read_server_settings(args: &InviteArgs, layout: &Layout) -> anyhow::Result<Bo
     match parsed.command {
         Command::Serve(server) if settings.problems.is_empty() => Ok(server),
         _ => bail!(
-            "cannot read the server's settings: {}",
+            "cannot load the server configuration: {}",
             list_problems(&settings.problems)
         ),
     }
@@ -93,21 +93,21 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
         print_message(&note);
     }
     print_message(&format!(
-        "invited {identity:?} to {}, for\n  {}",
+        "invited {identity:?} to {} with permissions for\n  {}",
         invitation.endpoints.join(", "),
         invitation.rights.join("\n  ")
     ));
     if destination.authorities.is_empty() {
-        print_message("the client will trust the authorities of its system; to send it a private one, use --ca");
+        print_message("the client will use its system trust store; to include a private CA in the invitation, use --ca");
     }
-    print_message("a running server applies this within 5 s");
-    print_message("keep the line secret, and give it to `ticketlock join`, or put it into TICKETLOCK_INVITATION");
+    print_message("a running server accepts the invitation within 5 s");
+    print_message("keep the invitation secret; on the client, paste it into `ticketlock join` or set it as TICKETLOCK_INVITATION");
 
     protect_output();
     // Unlike for other commands, a closed output is a failure.
     print_line(&invitation.to_line()).map_err(|error| {
         let id = id_of(&hash(&invitation.token));
-        anyhow::anyhow!("cannot print the invitation: {error}; end it with --remove {id}, and create another")
+        anyhow::anyhow!("failed to print the invitation: {error}; revoke it with --remove {id} and create a new one")
     })
 }
 
@@ -132,7 +132,8 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
             && !earlier_tokens.is_empty()
         {
             warnings.push(format!(
-                "warning: {identity:?} exists, and its earlier access tokens also gain {right}"
+                "warning: identity {identity:?} already exists, so its existing access tokens also gain permissions \
+                 for {right}"
             ));
         }
     }
@@ -142,13 +143,13 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
         let surplus = access.rights_beyond(identity, &prefixes, args.operator);
         for right in surplus.own {
             warnings.push(format!(
-                "warning: beyond these options, {identity:?} keeps its rights for {right}"
+                "warning: in addition to the permissions you specified, {identity:?} keeps its permissions for {right}"
             ));
         }
         for right in surplus.of_everybody {
             notes.push(format!(
-                "warning: beyond these options, every identity has rights for {right}. To take them back, remove the \
-                 rule for \"*\" from the access file"
+                "warning: in addition to the permissions you specified, every identity has permissions for {right}. \
+                 To revoke them, remove the rule for \"*\" from the access file"
             ));
         }
     }
@@ -159,7 +160,7 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
 
     invitation.rights = access.rights(identity);
     if invitation.rights.is_empty() {
-        return Err("this identity has no rights yet; add --prefix, such as --prefix jobs/, or --operator".to_owned());
+        return Err("this identity has no permissions yet; pass --prefix (for example, --prefix jobs/) or --operator".to_owned());
     }
     Invitation::parse(&invitation.to_line()).map_err(|error| error.to_string())?;
     Ok(notes)
@@ -187,7 +188,8 @@ fn remove_unused_rules(access: &mut AccessText, identity: &str, args: &InviteArg
     let after = access.rights_beyond(identity, &prefixes, args.operator).own;
 
     let removed = before.iter().filter(|right| !after.contains(right));
-    let note = |right| format!("{identity:?} had no valid access token, so these options replace its rule for {right}");
+    let note = |right| format!("{identity:?} had no valid access token, so the permissions you specified replace \
+             its previous rule for {right}");
     Ok(removed.map(note).collect())
 }
 
@@ -202,7 +204,8 @@ fn warn_of_longer_tokens(tokens: &[ListedToken], end: Option<u64>) -> Option<Str
         return None;
     }
     Some(format!(
-        "warning: the rights last longer than --expires, because these invitations have them, too: {}",
+        "warning: the identity keeps these permissions after the --expires date, because its other invitations are \
+         valid for longer: {}",
         ids.join(", ")
     ))
 }
@@ -217,8 +220,8 @@ fn way_back(identity: &str, args: &InviteArgs) -> String {
     }
     let separator = if identity.starts_with('-') { "-- " } else { "" };
     format!(
-        "all invitations of an identity share its rights. To take rights back, edit the access file, or end all its \
-         invitations and invite it again: {command} --remove {separator}{}",
+        "all invitations for an identity share the same permissions. To reduce them, edit the access file, or revoke \
+         all of its invitations and then invite it again: {command} --remove {separator}{}",
         shell_word(identity)
     )
 }
@@ -232,7 +235,8 @@ fn protect_output() {
     });
     if is_open_file && let Err(error) = fchmod(&output, Mode::RUSR | Mode::WUSR) {
         print_message(&format!(
-            "warning: others may be able to read the file with the invitation: {error}"
+            "warning: failed to restrict the output file's permissions, so other users may be able to read the \
+             invitation: {error}"
         ));
     }
 }
@@ -260,7 +264,7 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
         let Some(first) = tokens.first() else {
             let name = without_secrets(name);
             return Err(format!(
-                "--remove: no invitation has the identity or the id {name:?}; --list shows them"
+                "--remove: no invitation matches the identity or ID {name:?}; use --list to see all invitations"
             ));
         };
 
@@ -271,12 +275,12 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
         let rights = access.rights(identity).join("\n  ");
         if !valid_tokens(access, identity).is_empty() && !rights.is_empty() {
             notes.push(format!(
-                "the other invitations of {identity:?} keep all rights, for\n  {rights}"
+                "the remaining invitations for {identity:?} keep all permissions for\n  {rights}"
             ));
             notes.push(way_back(identity, args));
         }
         Ok(format!(
-            "{} of {:?}",
+            "{} for {:?}",
             counted(tokens.len() as u64, "invitation"),
             first.identity
         ))
@@ -286,7 +290,7 @@ fn remove(path: &Path, name: &str, args: &InviteArgs) -> anyhow::Result<()> {
         print_message(&note);
     }
     Ok(print_line(&format!(
-        "removed {removed}; a running server applies this within 5 s"
+        "revoked {removed}; a running server applies the change within 5 s"
     ))?)
 }
 

@@ -30,14 +30,15 @@ use crate::cli::read::survey;
 const AUTHORITY: &str = "client-ca.pem";
 const TOKEN: &str = "client.token";
 const VARIABLES: &str = "client.env";
-const WITHOUT_HOME: &str = "Root can join for an account without a home, with `sudo ticketlock join --user NAME`";
+const WITHOUT_HOME: &str = "For an account without a home directory, run `sudo ticketlock join --user NAME`";
 /// A server reads its access file every 5 s, so it can refuse a new invitation at first.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     if !args.misplaced.is_empty() {
-        let problem = "`join` takes no argument, because other users can see it. Run `ticketlock join`, and paste the \
-            invitation. If this was one, end it with `ticketlock invite --remove`, and create another";
+        let problem = "`join` takes no arguments because other users can see the command line. Run \
+            `ticketlock join` and paste the invitation at the prompt. If you just passed one as an argument, revoke \
+            it with `ticketlock invite --remove` and create a new one";
         return Err(Error::Argument(problem.to_owned()).into());
     }
     let account = find_account(&args)?;
@@ -51,7 +52,7 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     };
     ensure!(
         args.config.is_none(),
-        "--config: `join` always writes {}; leave out this option",
+        "--config: not supported by `join`, which always writes {}; remove the option",
         path.display()
     );
 
@@ -72,7 +73,7 @@ pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
             std::io::stdin().is_terminal() && confirm(&format!("{conflict}. Use the invitation instead?"))?;
         ensure!(
             is_confirmed,
-            "{conflict}; to use the invitation instead, repeat this `join` with --replace"
+            "{conflict}; to use the invitation instead, run `join` again with --replace"
         );
     }
 
@@ -90,7 +91,7 @@ fn find_account(args: &JoinArgs) -> anyhow::Result<Option<Account>> {
     let Some(name) = &args.user else { return Ok(None) };
     let Some(account) = Account::find(name) else {
         let name = without_secrets(name);
-        let problem = format!("--user: this machine has no account {name:?}; check the name, or create it first");
+        let problem = format!("--user: account {name:?} does not exist on this host; check the name, or create the account first");
         return Err(Error::Argument(problem).into());
     };
     if account.user == geteuid().as_raw() {
@@ -111,7 +112,8 @@ fn account_file(account: &Account) -> anyhow::Result<PathBuf> {
     if let Some(own) = account.home().map(|home| home.join(FILE_IN_HOME)) {
         ensure!(
             !own.exists(),
-            "--user: {} would hide the new settings; move it away, or run `ticketlock join` as {name}",
+            "--user: {} would take precedence over the new configuration; move it elsewhere, or run `ticketlock join` \
+             as {name}",
             own.display()
         );
     }
@@ -121,7 +123,7 @@ fn account_file(account: &Account) -> anyhow::Result<PathBuf> {
         if let Ok(ownership) = Ownership::of(parent) {
             ensure!(
                 account.may_enter(ownership),
-                "--user: {name} may not enter {}; allow that with `chmod a+x`",
+                "--user: {name} cannot access directory {}; run `chmod a+x` on it",
                 parent.display()
             );
         }
@@ -147,7 +149,7 @@ fn warn_about_variables(invitation: &Invitation) {
     for setting in ["endpoint", "ca", "token", "token-file", "config", "invitation"] {
         let variable = variable_of(setting);
         if std::env::var_os(&variable).is_some_and(|value| value != endpoints.as_str()) {
-            print_message(&format!("warning: {variable} is set, and overrides these settings"));
+            print_message(&format!("warning: environment variable {variable} is set and overrides the saved configuration"));
         }
     }
 }
@@ -175,19 +177,20 @@ async fn try_connection(invitation: &Invitation, tls: &ClientTls) -> anyhow::Res
             matches!(&error, Error::Connect(failures) if failures.iter().any(|failure| !failure.is_retryable));
         if !is_refused && invitation.authorities().is_empty() {
             return Err(error).context(
-                "not joined; check that the server of this invitation runs. If it has a private authority, ask for \
-                 an invitation that contains it, because `join` otherwise only trusts those of this system",
+                "failed to join; check that the server in the invitation is running. If it uses a private CA, ask for \
+                 an invitation that includes the CA, because `join` otherwise uses only the system trust store",
             );
         }
         if !is_refused {
             return Err(error).context(
-                "not joined; check that DNS knows the server of this invitation, that it runs, and that it was \
-                 restarted after `init`. If it has a new authority, ask for a new invitation",
+                "failed to join; check that the hostname in the invitation resolves, and that the server is running \
+                 and was restarted after `init`. If its CA was replaced, ask for a new invitation",
             );
         }
         if clock.now() >= end {
             return Err(error).context(
-                "not joined; the invitation was removed, or the access file was not copied to the active server",
+                "failed to join; the invitation may have been revoked, or the access file may not have been copied to \
+                 the active server",
             );
         }
         clock.sleep(RETRY_PAUSE).await;
@@ -210,7 +213,7 @@ fn find_conflict(invitation: &Invitation, settings: &SettingsFile) -> Option<Str
     let is_other = settings.get("token-file").is_some() && !has_identity;
     is_other.then(|| {
         format!(
-            "{} has an access token that is not from an invitation of {:?}",
+            "{} already uses an access token that did not come from an invitation for {:?}",
             settings.path.display(),
             invitation.identity
         )
@@ -221,12 +224,12 @@ fn find_other_server(invitation: &Invitation, settings: &SettingsFile) -> Option
     let path = settings.path.display();
     let endpoint = without_secrets(&settings.get("endpoint")?);
     if !settings.names_any(&invitation.endpoints) {
-        return Some(format!("{path} is for another server, {endpoint}"));
+        return Some(format!("{path} is already configured for a different server ({endpoint})"));
     }
 
     let trusted = pem::certificates(Path::new(&settings.get("ca")?)).ok()?;
     let is_other = to_pem(&trusted) != to_pem(&invitation.authorities());
-    is_other.then(|| format!("{path} trusts another authority for {endpoint}"))
+    is_other.then(|| format!("{path} trusts a different CA for {endpoint}"))
 }
 
 /// Order: the authority comes first, so that an interruption does not send the new access token to an earlier server.
@@ -277,6 +280,7 @@ fn save(
 const FIRST_LINE: &str = "# Each setting has the form NAME=VALUE.";
 
 /// The line in the file with the variables by which the next `join` recognises the identity.
+/// Released programs parse this line. Do not reword it.
 fn identity_comment(invitation: &Invitation) -> String {
     format!(
         "# Written by `ticketlock join` for the identity {:?}.",
@@ -305,26 +309,26 @@ fn quoted(value: &str) -> String {
 
 fn describe(invitation: &Invitation, folder: &Path, url: &str, account: Option<&Account>) -> String {
     let url = printable(url);
-    let mut text = format!("\nJoined {url} as {:?}. The invitation is for\n", invitation.identity);
+    let mut text = format!("\nJoined {url} as {:?} with permissions for\n", invitation.identity);
     for right in &invitation.rights {
         text += &format!("  {}\n", printable(right));
     }
 
     let variables = folder.join(VARIABLES).display().to_string();
-    text += "\nThe command now uses this server";
+    text += "\nThe CLI now uses this server";
     if let Some(account) = account {
-        text += &format!(" if {} runs it", account.name);
+        text += &format!(" when run as {}", account.name);
     }
-    text += ". Programs with a client library need these variables:\n";
+    text += ". For applications that use a client library, load the environment variables:\n";
     text += &format!("  in a shell:        set -a; . {}; set +a\n", shell_word(&variables));
     text += &format!("  in a systemd unit: EnvironmentFile={variables}\n");
 
-    text += &format!("\nThe web page is at {url}/\n");
+    text += &format!("\nThe web UI is at {url}/\n");
     if !invitation.authorities().is_empty() {
         text += &format!(
-            "  Import {} into your browser as an authority.\n",
+            "  Import {} into your browser as a trusted CA.\n",
             folder.join(AUTHORITY).display()
         );
     }
-    text + &format!("  Sign in with the content of {}.", folder.join(TOKEN).display())
+    text + &format!("  Sign in with the access token in {}.", folder.join(TOKEN).display())
 }

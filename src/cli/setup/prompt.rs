@@ -39,7 +39,7 @@ fn read_hidden(input: &mut impl BufRead, mut modes: Termios) -> io::Result<Vec<u
     tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
     write!(
         io::stderr(),
-        "Paste the invitation, and press Enter (it is not shown): "
+        "Paste the invitation and press Enter (input is hidden): "
     )?;
 
     let mut bytes = Vec::new();

@@ -31,7 +31,7 @@ impl SettingsFile {
             }
             let line = line_at(&kept, span.start);
             bail!(
-                "{}, line {line}: {}; correct that first",
+                "{}, line {line}: {}; fix the file and retry",
                 path.display(),
                 without_values(error.message())
             );
