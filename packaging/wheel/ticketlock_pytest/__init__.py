@@ -1,4 +1,4 @@
-"""A pytest fixture that starts the server of this wheel."""
+"""A pytest fixture that starts the Ticketlock server bundled in this wheel."""
 
 import importlib.metadata
 import subprocess
@@ -11,10 +11,10 @@ import pytest
 def ticketlock_server(
     monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[str]:
-    """The URL of a Ticketlock server without locks, which is also in TICKETLOCK_ENDPOINT.
+    """Start an empty in-memory Ticketlock server, set TICKETLOCK_ENDPOINT, and yield its URL.
 
-    A client reads that variable when it is created, so create it in the test: one from import
-    time ignores this server.
+    Clients read that variable when they are created, so create yours inside the test. A client
+    created at import time does not use this server.
     """
     # A virtual environment that is not activated is missing in PATH.
     (program,) = (
@@ -41,7 +41,7 @@ def ticketlock_server(
             line = server.stdout.readline() if server.stdout else ""
             if not line:
                 raise RuntimeError(
-                    "the Ticketlock server did not start: see its standard error"
+                    "the Ticketlock server failed to start; see its stderr output"
                 )
             url = line.strip().replace("listening grpc=", "http://")
             monkeypatch.setenv("TICKETLOCK_ENDPOINT", url)

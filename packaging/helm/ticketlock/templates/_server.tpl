@@ -5,36 +5,36 @@
 {{- $problems := list -}}
 {{- $database := .Values.database -}}
 {{- if not .Values.image.repository -}}
-  {{- $problems = append $problems "image.repository is required: build the image with the Dockerfile of Ticketlock, and push it to your registry" -}}
+  {{- $problems = append $problems "image.repository is required: build the image from the Ticketlock Dockerfile and push it to your registry" -}}
 {{- end -}}
 {{- if not (or .Values.insecure (and .Values.tls.secret .Values.access.secret)) -}}
-  {{- $problems = append $problems "tls.secret and access.secret are both required: name the secrets with the certificate and the access file, or set insecure=true if you trust everybody in the network of the cluster" -}}
+  {{- $problems = append $problems "tls.secret and access.secret are both required: set them to the Secrets that contain the TLS certificate and the access file, or set insecure=true if you trust everyone on the cluster network" -}}
 {{- end -}}
 {{- if not $database.url -}}
   {{- if or (gt (int .Values.replicas) 1) $database.password.secret $database.ca.secret $database.clientCertificate.secret -}}
-    {{- $problems = append $problems "database.url is required for replicas above 1, and for the secrets in database" -}}
+    {{- $problems = append $problems "database.url is required when replicas is greater than 1 or a database Secret is set" -}}
   {{- end -}}
 {{- else if not (regexMatch `^(postgres|postgresql|etcd)://\S+$` $database.url) -}}
-  {{- $problems = append $problems "database.url must start with postgres:// or etcd://, and contain no spaces" -}}
+  {{- $problems = append $problems "database.url must start with postgres:// or etcd:// and contain no spaces" -}}
 {{- else if regexMatch `://.*:.*@|[?&]password=` $database.url -}}
-  {{- $problems = append $problems "database.url must not contain a password, because it is visible in the pod: use database.password.secret" -}}
+  {{- $problems = append $problems "database.url must not contain a password, because the URL is visible in the pod spec: use database.password.secret" -}}
 {{- else if and (hasPrefix "etcd:" $database.url) $database.clientCertificate.secret -}}
-  {{- $problems = append $problems "database.clientCertificate is not supported with etcd: use a user in database.url, and database.password" -}}
+  {{- $problems = append $problems "database.clientCertificate is not supported with etcd: put a username in database.url and set database.password.secret" -}}
 {{- end -}}
 {{- if and $database.url .Values.volume.restoring -}}
-  {{- $problems = append $problems "volume.restoring is only for a server without database.url: restore a database from outside of the pods" -}}
+  {{- $problems = append $problems "volume.restoring cannot be combined with database.url: to restore into a database, run `ticketlock restore` outside the pods" -}}
 {{- end -}}
 {{- range $option := splitList " " "listen http advertise admin-socket store tls-cert tls-key access insecure" -}}
   {{- if hasKey ($.Values.settings | default dict) $option -}}
-    {{- $problems = append $problems (printf "settings.%s is not allowed, because the chart derives this option from the other values" $option) -}}
+    {{- $problems = append $problems (printf "settings.%s is not allowed because the chart derives this option from other values" $option) -}}
   {{- end -}}
 {{- end -}}
 {{- if and .Values.prometheusRule.enabled (not .Values.serviceMonitor.enabled) -}}
-  {{- $problems = append $problems "prometheusRule.enabled needs serviceMonitor.enabled, because the alerts select its job" -}}
+  {{- $problems = append $problems "prometheusRule.enabled requires serviceMonitor.enabled because the alerts select its scrape job" -}}
 {{- end -}}
 {{- /* Kubernetes appends 11 characters to the name for a label of the pods. Truncated names of two releases could be equal. */ -}}
 {{- if not (regexMatch `^[a-z][-a-z0-9]{0,51}$` (include "ticketlock.name" .)) -}}
-  {{- $problems = append $problems (printf "the name %q must start with a letter, and have at most 52 characters and no dots: set fullnameOverride" (include "ticketlock.name" .)) -}}
+  {{- $problems = append $problems (printf "the name %q must start with a letter, contain only lowercase letters, digits and hyphens, and be at most 52 characters long: set fullnameOverride" (include "ticketlock.name" .)) -}}
 {{- end -}}
 {{- if $problems -}}
   {{- fail (printf "\n- %s" (join "\n- " $problems)) -}}
@@ -57,7 +57,7 @@
   {{- $hadVolume := not (empty .spec.volumeClaimTemplates) -}}
   {{- $hasVolume := empty $.Values.database.url -}}
   {{- if ne $hadVolume $hasVolume -}}
-    {{- fail (printf "\n- an upgrade cannot add or remove database.url: keep its value, or take a backup and run `kubectl delete statefulset,service %s --namespace %s` first, as docs/operate/kubernetes-maintenance.md describes" $name $.Release.Namespace) -}}
+    {{- fail (printf "\n- an upgrade cannot add or remove database.url: keep the current value, or take a backup and run `kubectl delete statefulset,service %s --namespace %s` first, as described in docs/operate/kubernetes-maintenance.md" $name $.Release.Namespace) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
