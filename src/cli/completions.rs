@@ -25,7 +25,7 @@ pub fn print_script(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {
     let shells = Shells::builtins();
     let completer = shells
         .completer(&shell.to_string())
-        .context("this shell is not supported")?;
+        .context("completion is not supported for this shell")?;
     let mut script = Vec::new();
     completer.write_registration(REQUEST_VARIABLE, "ticketlock", "ticketlock", "ticketlock", &mut script)?;
     // Lets bash complete file names if there are no other candidates, for example in the command of `lock`.
@@ -38,6 +38,6 @@ pub fn print_script(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {
 pub fn write_manual_pages(dir: &Path) -> anyhow::Result<ExitCode> {
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(Args::command(), dir))
-        .with_context(|| format!("cannot write the manual pages into {}", dir.display()))?;
+        .with_context(|| format!("failed to write the man pages to {}", dir.display()))?;
     Ok(ExitCode::SUCCESS)
 }

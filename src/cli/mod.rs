@@ -200,8 +200,8 @@ fn hint_for(error: &anyhow::Error) -> &'static str {
     };
     let is_missing = |failure: &ConnectFailure| failure.is_retryable && failure.endpoint == DEFAULT_ENDPOINT;
     if failures.iter().all(is_missing) {
-        ". Start one with `ticketlock serve`, use a shared one with `ticketlock join`, or name another with --endpoint or in \
-         /etc/ticketlock/client.toml"
+        ". Start a server with `ticketlock serve`, connect to a shared one with `ticketlock join`, or set another \
+         endpoint with --endpoint or in /etc/ticketlock/client.toml"
     } else {
         ""
     }

@@ -31,6 +31,7 @@ pub enum Format {
 /// Prints a message for people to standard error. It can have several lines, so texts that may contain line ends need
 /// [`printable`].
 pub fn print_message(text: &str) {
+    // Parsed text: released GitLab templates match the prefix `ticketlock: `.
     // Write the whole line in one call, so that it is not mixed with lines of other processes.
     let _ = io::stderr()
         .lock()
@@ -76,10 +77,10 @@ pub fn shell_word(text: &str) -> String {
 /// partitions send.
 pub fn print_scope(scope: Option<&PartitionScope>) {
     let Some(scope) = scope else { return };
-    let mut text = format!("these are the keys of the partition {}", scope.partition);
+    let mut text = format!("showing only the keys in partition {}", scope.partition);
     let others = scope.other_partitions.join(", ");
     if !others.is_empty() {
-        text += &format!("; further keys belong to {others}, and may be held there");
+        text += &format!("; other keys belong to {others} and may be held there");
     }
     print_message(&text);
 }
@@ -225,13 +226,13 @@ pub fn describe_freeze(Freeze { by, reason, until, .. }: &Freeze) -> String {
 pub fn describe_obstacle(availability: Availability) -> Option<&'static str> {
     match availability {
         Availability::Held => Some("held"),
-        Availability::Waiters => Some("earlier requests come first"),
-        Availability::LockDelay => Some("blocked for some time after its last holder"),
+        Availability::Waiters => Some("other requests are ahead in the queue"),
+        Availability::LockDelay => Some("blocked by the previous holder's lock delay or minimum hold time"),
         Availability::Frozen => Some("frozen"),
-        Availability::TooFewMembers => Some("its pool has too few members in service"),
-        Availability::Moving => Some("it is being moved to another partition"),
+        Availability::TooFewMembers => Some("the pool has too few members in service"),
+        Availability::Moving => Some("the key is being moved to another partition"),
         Availability::Paused => {
-            Some("the server grants nothing until the locks have ended that a crash may have made it forget")
+            Some("grants are paused until any locks that the server may have lost have expired")
         }
         _ => None,
     }
@@ -259,7 +260,7 @@ pub fn or_another_client(owner: &str) -> &str {
 
 /// `who` is the promoted client.
 pub fn describe_promotion(Promotion { by, reason, .. }: &Promotion, who: &str) -> String {
-    printable(&format!("{} has promoted {who}: {reason}", or_operator(by)))
+    printable(&format!("{} promoted {who}: {reason}", or_operator(by)))
 }
 
 /// Returns the name of an operator, or a general term if it is empty. The API accepts calls without that name.

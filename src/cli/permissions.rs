@@ -16,7 +16,7 @@ pub fn is_refusal(error: &Error) -> bool {
 pub async fn way_out(mut command: Command, refusal: &Error) -> Option<String> {
     match (&command, refusal.metadata("allowed_prefix").map(shell_word)) {
         (Command::Ls(_), Some(prefix)) => return Some(format!("Try: ticketlock ls {prefix}")),
-        (Command::History(_), Some(prefix)) => return Some(format!("Try it with: --prefix {prefix}")),
+        (Command::History(_), Some(prefix)) => return Some(format!("Retry with --prefix {prefix}")),
         (Command::Freezes(_), Some(prefix)) => return Some(format!("Try: ticketlock freezes {prefix}")),
         (Command::Pool(pool), Some(prefix)) if pool.is_list() => {
             return Some(format!("Try: ticketlock pool ls {prefix}"));
@@ -42,6 +42,6 @@ async fn leave_standby(server: &ServerArgs) -> Option<String> {
     }
     let url = active.server_url();
     Some(format!(
-        "Because {IS_STANDBY}, run this command on the machine of {url}"
+        "Because {IS_STANDBY}, run this command on the host of the active server, {url}"
     ))
 }

@@ -9,7 +9,7 @@ use ticketlock_input::lookup::HostName;
 use super::args::connection::{ServerArgs, builder_for};
 use super::output::print_message;
 
-pub const IS_STANDBY: &str = "the server on this machine is a standby";
+pub const IS_STANDBY: &str = "the server on this host is a standby";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// On the machine of a standby, says that an action goes to another machine, where the access token decides.
@@ -17,7 +17,7 @@ pub async fn mention(server: &ServerArgs, active: &Client) {
     if server.credentials.has_token() && runs_here(server, active).await {
         let url = active.server_url();
         print_message(&format!(
-            "{IS_STANDBY}; using the access token for the active server {url}"
+            "{IS_STANDBY}; connecting to the active server {url} with the access token"
         ));
     }
 }

@@ -32,19 +32,19 @@ const FOREIGN_UNLOCKS: [&str; 3] = ["unlock_holder", "unlock_as_success", "unloc
 /// Usually long enough for a program to send its unlock.
 const UNHEARD_MS: u64 = 300;
 /// `ticketlock lock` prints one of these if it has not released its lock as usual.
-const WARNINGS: [&str; 3] = [LOSS_MESSAGE, "cannot release", "has not confirmed"];
+const WARNINGS: [&str; 3] = [LOSS_MESSAGE, "failed to release", "no server acknowledged"];
 const LOST: i32 = 76;
 /// The words in which the command names the reasons for refusals and losses.
 const REFUSALS: [(&str, &str); 5] = [
     ("has already succeeded", "ALREADY_DONE"),
-    ("a newer request took its place", "REPLACED"),
-    ("because the higher sequence", "REPLACED"),
-    ("an operator removed the ticket", "REVOKED"),
-    ("the wait timeout has passed", "WAIT_TIMEOUT"),
+    ("superseded by another request", "REPLACED"),
+    ("with the higher sequence number", "REPLACED"),
+    ("an operator cancelled the request", "REVOKED"),
+    ("the wait timed out", "WAIT_TIMEOUT"),
 ];
 const LOSSES: [(&str, &str); 3] = [
-    ("another program has released", "UNLOCKED"),
-    ("took it away", "REVOKED"),
+    ("another process released", "UNLOCKED"),
+    ("revoked by", "REVOKED"),
     ("maximum hold time was reached", "MAX_HOLD"),
 ];
 

@@ -37,7 +37,7 @@ impl Verdict {
     }
 
     fn unknown() -> Self {
-        Self::failure("UNKNOWN", "unknown response: the server is newer than this program", 1)
+        Self::failure("UNKNOWN", "unknown response from the server, which is newer than this CLI; upgrade the CLI", 1)
     }
 
     /// Names the right subcommand if this one has found no lock, and the key was taken by hand.
@@ -61,11 +61,11 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
             ttl_ms = u64::try_from(ttl.as_millis())?;
             Verdict::success("RENEWED", &format!("renewed for {}", short_duration(ttl)))
         }
-        RenewResult::NotHeld => Verdict::failure("NOT_HELD", "the lock is not held with this token", exit::LOST),
+        RenewResult::NotHeld => Verdict::failure("NOT_HELD", "the lock is not held with this fencing token", exit::LOST),
         RenewResult::InvalidTtl => {
             let limits = client.server_info().await?.limits;
             let limit = |name| short_duration(Duration::from_millis(limits.get(name).copied().unwrap_or_default()));
-            let message = format!("--ttl must be {} to {}", limit("ttl_min_ms"), limit("ttl_max_ms"));
+            let message = format!("--ttl must be between {} and {}", limit("ttl_min_ms"), limit("ttl_max_ms"));
             Verdict::failure("INVALID_TTL", &message, exit::USAGE)
         }
         _ => Verdict::unknown(),
@@ -93,20 +93,21 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
 
     let verdict = match result {
         UnlockResult::Released { .. } if was_connected => {
-            let message = "unlocked. The lock was not detached, so its holder may not have finished, and its work counts as failed";
+            let message = "unlocked; the lock was not detached, so its holder may still be running and the outcome is recorded \
+                 as a failure";
             Verdict::success("RELEASED", message)
         }
         UnlockResult::Released { claims_left: 0 } => {
-            Verdict::success("RELEASED", &format!("unlocked, and reported {reported}"))
+            Verdict::success("RELEASED", &format!("unlocked and reported {reported}"))
         }
         UnlockResult::Released { claims_left } => {
-            let message = format!("still held by {claims_left} other requests of the same owner");
+            let message = format!("still held by the same owner (reentrant claims remaining: {claims_left})");
             Verdict::success("RELEASED", &message)
         }
         UnlockResult::AlreadyReleased {
             ended_by: Some(LostReason::Disconnected),
         } => {
-            let message = "the lock was no longer held: its holder has disconnected";
+            let message = "the lock was no longer held: its holder disconnected";
             Verdict::failure("ALREADY_RELEASED", message, exit::LOST)
         }
         UnlockResult::AlreadyReleased { ended_by: Some(reason) } => {
@@ -116,11 +117,11 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::AlreadyReleased { ended_by: None } => {
             Verdict::failure("ALREADY_RELEASED", "the lock was no longer held", exit::LOST)
         }
-        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "no lock was ever granted with this token", exit::LOST),
+        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "no lock was ever granted with this fencing token", exit::LOST),
         UnlockResult::LockByOther => {
-            Verdict::failure("LOCK_BY_OTHER", "this token belongs to another owner", exit::LOST)
+            Verdict::failure("LOCK_BY_OTHER", "this fencing token belongs to another owner", exit::LOST)
         }
-        UnlockResult::Cancelled => Verdict::success("CANCELLED", "removed from the queue"),
+        UnlockResult::Cancelled => Verdict::success("CANCELLED", "cancelled the queued request"),
         _ => Verdict::unknown(),
     };
 
@@ -143,7 +144,7 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
             None => Some("its holder".to_owned()),
         };
         if let Some(owner) = owner
-            && !confirm(&format!("Take the lock {} away from {owner}?", args.key))?
+            && !confirm(&format!("Revoke lock {} from {owner}?", args.key))?
         {
             return Ok(ExitCode::FAILURE);
         }
@@ -159,16 +160,16 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
     let mut former_owner = None;
     let verdict = match result {
         ForceUnlockResult::Revoked { owner } => {
-            let message = format!("taken away from {owner}");
+            let message = format!("revoked the lock from {owner}");
             former_owner = Some(owner);
             Verdict::success("REVOKED", &message)
         }
         ForceUnlockResult::AlreadyReleased => {
-            let message = "the lock is no longer held with this token; nothing was changed";
+            let message = "the lock is no longer held with this fencing token; nothing was changed";
             Verdict::failure("ALREADY_RELEASED", message, exit::NOT_ACQUIRED)
         }
         ForceUnlockResult::NotFound => {
-            let message = "no lock was ever granted with this token; nothing was changed";
+            let message = "no lock was ever granted with this fencing token; nothing was changed";
             Verdict::failure("NOT_FOUND", message, exit::NOT_ACQUIRED)
         }
         _ => Verdict::unknown(),
@@ -194,10 +195,10 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     }
 
     let (message, code) = if asked.is_empty() {
-        ("nobody holds the lock".to_owned(), exit::NOT_ACQUIRED)
+        ("the lock is not held; nothing was changed".to_owned(), exit::NOT_ACQUIRED)
     } else {
         let within = short_duration(args.within);
-        (format!("asked {} to release it within {within}", asked.join(", ")), 0)
+        (format!("asked {} to release the lock within {within}", asked.join(", ")), 0)
     };
     let object = json!({ "key": args.key, "asked": asked });
     print_result(args.output, &args.key, &message, &object, code)

@@ -22,7 +22,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let endpoints = &args.connection.server.endpoint;
     if endpoints.len() != 1 {
-        let problem = "--endpoint lists several servers, but drain stops only one: specify one server";
+        let problem = "--endpoint lists multiple servers, but `ticketlock drain` stops only one; specify a single endpoint";
         return Err(Error::Argument(problem.to_owned()).into());
     }
 
@@ -40,10 +40,10 @@ pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let mut stdout = std::io::stdout().lock();
     match args.output {
         Format::Json => writeln!(stdout, "{}", json!({ "locks_kept": kept }))?,
-        Format::Table if kept => writeln!(stdout, "stopped; locks and queues are kept for the next start")?,
+        Format::Table if kept => writeln!(stdout, "stopped; locks and queues are persisted in the store")?,
         Format::Table => writeln!(
             stdout,
-            "stopped; all locks have ended, because the server kept them in memory"
+            "stopped; all locks were lost because the server uses the memory store"
         )?,
     }
     Ok(ExitCode::SUCCESS)

@@ -32,7 +32,8 @@ pub struct EndPauseArgs {
 }
 
 pub async fn run(args: EndPauseArgs) -> anyhow::Result<ExitCode> {
-    let question = "The keys of forgotten holders will be granted again. Have you stopped these holders?";
+    let question = "Grants will resume, including for keys that forgotten holders may still be using. Have you stopped those \
+         holders?";
     if !args.yes && std::io::stdin().is_terminal() && !confirm(question)? {
         return Ok(ExitCode::FAILURE);
     }
@@ -44,9 +45,10 @@ pub async fn run(args: EndPauseArgs) -> anyhow::Result<ExitCode> {
     .await?;
 
     let (message, code) = match left {
-        Some(left) => (format!("ended the pause {} early", short_duration(left)), 0),
+        Some(left) => (format!("resumed grants {} early", short_duration(left)), 0),
         None => (
-            "nothing was changed, because this server has no pause. To end a freeze, use `ticketlock thaw`".to_owned(),
+            "nothing was changed because grants are not paused on this server. To lift a freeze, use `ticketlock \
+             thaw`".to_owned(),
             exit::NOT_ACQUIRED,
         ),
     };

@@ -51,7 +51,8 @@ impl ScopeArgs {
 
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     match text {
-        "" => Err("the prefix is empty; if it comes from a variable, check that. For all keys, use --all"),
+        "" => Err("the prefix is empty; if it comes from a variable, check that the variable is set. To match all keys, use \
+             --all"),
         text => Ok(text.to_owned()),
     }
 }
@@ -82,11 +83,12 @@ fn parse_end(text: &str) -> Result<SystemTime, String> {
     let shown = local_text(end);
     match end.duration_since(now()) {
         Ok(left) if left > DURATION_MAX => Err(format!(
-            "{shown} is more than 30 days from now; choose an earlier end, and repeat the command later"
+            "{shown} is more than 30 days from now; choose an earlier time and extend the freeze later"
         )),
         Ok(left) if !left.is_zero() => Ok(end),
         _ => Err(format!(
-            "{shown} has passed; a date alone means the start of that day, and a time alone means today"
+            "{shown} is in the past; a date without a time means the start of that day, and a time without a date \
+             means today"
         )),
     }
 }
@@ -219,21 +221,22 @@ fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
     let single_key = FreezeScope::Key(scope.text().to_owned());
     let way_out = if thawed.remaining.iter().any(|other| other.scope == single_key) {
         format!(
-            "To end the freeze of the single key: {}",
+            "To thaw the freeze on this exact key: {}",
             commands::thaw_key(scope.text())
         )
     } else {
-        "To end a lock from `ticketlock hold`, use `ticketlock release`".to_owned()
+        "To release a manual hold, use `ticketlock release`".to_owned()
     };
     format!(
-        "nothing was changed, because there is no freeze of exactly these keys: see `ticketlock freezes`. {way_out}"
+        "nothing was changed because no freeze matches exactly this prefix or key; see `ticketlock freezes`. \
+         {way_out}"
     )
 }
 
 fn report_ended(thawed: &Thawed) {
     for freeze in &thawed.ended {
         print_message(&format!(
-            "it was {}\n  To restore that freeze: {}",
+            "previously {}\n  To restore that freeze: {}",
             describe_freeze(freeze),
             commands::undo_thaw(freeze)
         ));
@@ -243,14 +246,14 @@ fn report_ended(thawed: &Thawed) {
 fn report_queues(thawed: &Thawed) {
     for queue in &thawed.queues {
         let when = if thawed.waiters_total == 0 {
-            "as soon as no freeze stops them"
+            "once no freeze blocks them"
         } else if queue.info.holders_total > 0 {
-            "as soon as no holder blocks them"
+            "once no holder blocks them"
         } else {
             "now"
         };
         let key = shown_key(&queue.info.key);
-        print_message(&format!("{key}: these go on {when}:{}", followers::lines(queue, None)));
+        print_message(&format!("{key}: these requests will proceed {when}:{}", followers::lines(queue, None)));
     }
 }
 
@@ -260,7 +263,7 @@ fn describe_thaw(thawed: &Thawed) -> String {
     }
     let requests = counted(thawed.waiters_total, "waiting request");
     let keys = counted(thawed.keys_total, "key");
-    format!("thawed; {requests} for {keys} will go on now, in the order of the queue")
+    format!("thawed; {requests} for {keys} will now proceed in queue order")
 }
 
 /// Warns about the keys that the command has not reached, and returns their partitions.
@@ -268,7 +271,8 @@ fn warn_about_other_partitions(scope: Option<PartitionScope>, state: &str) -> Ve
     let others = scope.map(|scope| scope.other_partitions).unwrap_or_default();
     if !others.is_empty() {
         print_message(&format!(
-            "warning: some of these keys belong to other partitions, and {state}. Repeat the command with an --endpoint of each of them: {}",
+            "warning: some of these keys belong to other partitions and {state}. Rerun the command with --endpoint \
+             set to a server of each of these partitions: {}",
             others.join(", ")
         ));
     }

@@ -14,7 +14,7 @@ pub fn summary(frozen: &Frozen) -> String {
     let mut text = format!("frozen until {} ({})", time_text(until), local_text(until));
     if let Some(covered) = &frozen.covered {
         let at_least = if covered.is_total_exact { "" } else { "at least " };
-        text += &format!("; it covers {at_least}{}", counted(covered.keys_total, "known key"));
+        text += &format!("; covers {at_least}{}", counted(covered.keys_total, "known key"));
     }
     text
 }
@@ -25,7 +25,7 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
     let mut notes = Vec::new();
     if frozen.is_kept {
         notes.push(format!(
-            "an earlier freeze of the same keys lasts longer, and stays as it is: {}",
+            "kept the existing freeze of the same keys because it expires later: {}",
             describe_freeze(&frozen.freeze)
         ));
     }
@@ -33,15 +33,16 @@ pub fn notes(frozen: &Frozen) -> Vec<String> {
         let earlier = describe_freeze(replaced);
         notes.push(if replaced.until > frozen.freeze.until {
             format!(
-                "warning: this replaces an earlier freeze of the same keys, which would have lasted longer: \
-                 {earlier}. With --at-least, the later end wins"
+                "warning: replaced an existing freeze of the same keys that would have expired later: {earlier}. Use \
+                 --at-least to keep the later expiry"
             )
         } else {
-            format!("this replaces an earlier freeze of the same keys, and lasts at least as long: {earlier}")
+            format!("replaced an existing freeze of the same keys without shortening it: {earlier}")
         });
     }
     if matches!(scope, FreezeScope::Key(key) if key.ends_with(['/', '*'])) {
-        let warning = "warning: this only freezes the key with exactly this name. For the keys below it, leave out --key and any *";
+        let warning = "warning: this freezes only the key with this exact name; to freeze the keys under it, omit --key and any \
+             *";
         notes.push(warning.to_owned());
     }
     if let Some(covered) = &frozen.covered {
@@ -57,20 +58,22 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
     }
     if !covered.longer_keys.is_empty() {
         notes.push(format!(
-            "this also covers {}, because a freeze applies to all keys that start with its text. For a single key, use --key",
+            "the freeze also covers {} because it applies to every key with this prefix; to freeze a single key, use \
+             --key",
             listed(&covered.longer_keys)
         ));
     }
     if !covered.permanent_prefixes.is_empty() {
         notes.push(format!(
-            "warning: this also covers the leaders in {}. If one of them ends, no other can take over during the freeze",
+            "warning: the freeze also covers leader elections under {}; if a leader stops, no other client can take \
+             over during the freeze",
             listed(&covered.permanent_prefixes)
         ));
     }
     if !covered.held_keys.is_empty() {
         notes.push(format!(
-            "still held: {}. A holder that requests another frozen key waits, and keeps its lock; `ticketlock why KEY` then prints the \
-             command that lets it through",
+            "still held: {}. A holder that requests another frozen key waits while keeping its lock; `ticketlock why \
+             KEY` then prints the command to unblock it",
             listed(&covered.held_keys)
         ));
     }
@@ -91,18 +94,18 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
 /// The server forgets an idle key unless it has recorded runs or a pool, so only a suspicious prefix gets a warning.
 fn note_without_known_keys(prefix: &str) -> String {
     let mistake = if prefix.contains(['*', '?']) {
-        "There are no wildcards: name the start of the keys, such as deploy/"
+        "Wildcards are not supported; specify a key prefix, such as deploy/"
     } else if prefix.contains(',') {
-        "A comma does not separate prefixes: use one command for each"
+        "Commas do not separate prefixes; run the command once per prefix"
     } else if prefix.contains(char::is_whitespace) {
-        "A space is part of the prefix: remove it, or use one command for each prefix"
+        "Spaces are part of the prefix; remove them, or run the command once per prefix"
     } else if prefix.contains(char::is_uppercase) {
-        "Upper and lower case differ in keys: check the spelling"
+        "Keys are case-sensitive; check the spelling"
     } else {
-        return "no such key is in use at the moment. The freeze also applies to idle and new keys with this spelling"
+        return "no matching key is currently in use; the freeze also applies to idle and new keys that match"
             .to_owned();
     };
-    format!("warning: this freeze covers no key that is in use, or has recorded runs or a pool. {mistake}")
+    format!("warning: the freeze does not match any key that is in use or has recorded runs or a pool. {mistake}")
 }
 
 fn listed(keys: &[String]) -> String {

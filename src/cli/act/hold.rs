@@ -95,15 +95,15 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
 
     if key.ends_with(['/', '*']) {
         print_message(&format!(
-            "warning: this only holds the key with exactly this name, and not the keys below it. To stop those, use: ticketlock freeze {} \
-             --at-least --for DURATION --reason REASON",
+            "warning: this holds only the key with this exact name, not the keys under it. To block those, run: \
+             ticketlock freeze {} --at-least --for DURATION --reason REASON",
             shell_word(key.trim_end_matches('*'))
         ));
     }
     if hold.has_pool {
         print_message(&format!(
-            "warning: this takes the whole pool, so no further job gets a member. To reserve only one, use \
-             --permits 1, and end this hold: {}",
+            "warning: this hold covers the whole pool, so no new job can get a member. To reserve a single member, \
+             use --permits 1 and release this hold: {}",
             commands::release(key, hold.ticket)
         ));
     }
@@ -111,7 +111,7 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
     let state = if hold.is_held {
         "held"
     } else {
-        "not free, so this request waits in the queue, and is then held"
+        "not free, so the request is queued; once granted, it will be held"
     };
     print_result(*output, key, &describe_hold(state, &hold), &hold_json(key, &hold), 0)
 }
@@ -133,23 +133,23 @@ async fn reserve(manual: &ManualArgs, permits: u32, duration: Duration) -> anyho
     let ticket = hold.ticket;
     let members = members_of(&reader, key, ticket)
         .await
-        .with_context(|| format!("the reservation has the ticket {ticket}, but its members cannot be read"))?;
+        .with_context(|| format!("created the reservation with ticket {ticket}, but failed to read its members"))?;
     // The request can have been granted since the response.
     hold.is_held = !members.is_empty();
 
     let state = if hold.is_held {
         format!("reserved {}", members.join(","))
     } else {
-        "not free, so this request waits in the queue, and is then reserved".to_owned()
+        "not free, so the request is queued; once granted, it will be reserved".to_owned()
     };
     let object = with_field(hold_json(key, &hold), "member", members.first().cloned());
     let object = with_field(object, "members", Some(members));
     let code = print_result(manual.output, key, &describe_hold(&state, &hold), &object, 0)?;
     if manual.output == Format::Table {
         if !hold.is_held {
-            print_message("when the wait is over, `ticketlock pool show` names the members with this ticket");
+            print_message("once the request is granted, `ticketlock pool show` lists the members reserved with this ticket");
         }
-        print_message(&format!("to end it earlier: {}", commands::release(key, ticket)));
+        print_message(&format!("to release the reservation early: {}", commands::release(key, ticket)));
     }
     Ok(code)
 }
@@ -186,7 +186,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let foreign = foreign.map(|hold| ColleaguesHold::new(hold, before.as_ref()));
     if let Some(foreign) = &foreign {
         print_message(&format!(
-            "warning: you have changed {}\n  To undo that: {}",
+            "warning: you changed {}\n  To undo the change: {}",
             foreign.describe(),
             commands::undo_extend(key, foreign.hold, foreign.reason)
         ));
@@ -196,7 +196,7 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let object = json!({ "key": key, "until": until });
     let object = with_field(object, "foreign", foreign.map(|foreign| foreign.to_json()));
     match until {
-        Some(until) => print_result(*output, key, &format!("ends at {until}"), &object, 0),
+        Some(until) => print_result(*output, key, &format!("the manual hold now expires at {until}"), &object, 0),
         None => {
             let message = not_found("extend", before.as_ref(), target.ticket);
             print_result(*output, key, &message, &object, exit::NOT_ACQUIRED)
@@ -227,7 +227,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
             ""
         };
         print_message(&format!(
-            "warning: you have ended {}\n  To take it again{caveat}: {}",
+            "warning: you released {}\n  To restore it{caveat}: {}",
             foreign.describe(),
             commands::undo_release(key, foreign.hold, foreign.reason)
         ));
@@ -235,7 +235,7 @@ pub async fn release(ReleaseArgs { ticket, manual }: ReleaseArgs) -> anyhow::Res
 
     let (message, code) = if released.is_some() {
         // The response does not say whether the hold had the lock, or still waited for it.
-        ("the hold has ended".to_owned(), 0)
+        ("released the manual hold".to_owned(), 0)
     } else {
         (not_found("release", before.as_ref(), ticket), exit::NOT_ACQUIRED)
     };
@@ -275,7 +275,7 @@ impl<'a> ColleaguesHold<'a> {
         let kind = if self.hold.permits.is_some() {
             "reservation"
         } else {
-            "hold"
+            "manual hold"
         };
         let operator = if self.by.is_empty() {
             "another operator"
@@ -283,7 +283,7 @@ impl<'a> ColleaguesHold<'a> {
             self.by
         };
         let until = time_text(self.hold.until);
-        let mut text = format!("the {kind} of {operator}, which was to last until {until}");
+        let mut text = format!("{operator}'s {kind}, which was due to expire at {until}");
         if !self.reason.is_empty() {
             text += &format!(": {}", self.reason);
         }
@@ -306,19 +306,19 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
     let advice = counterpart(subcommand).unwrap_or_default();
     let cause = match (state.and_then(manual_holds), ticket) {
         (None, _) => format!(
-            "the key has several holds by hand, or no such hold. Choose one with --ticket: `ticketlock show` has their \
-             numbers. {advice}"
+            "the key has either multiple manual holds or no matching one. Select one with --ticket; `ticketlock show` \
+             lists the ticket numbers. {advice}"
         ),
         (Some(holds), _) if holds.is_empty() => {
-            format!("nobody holds this key by hand: compare its spelling with `ticketlock ls`. {advice}")
+            format!("this key has no manual hold; check its spelling with `ticketlock ls`. {advice}")
         }
         (Some(holds), Some(ticket)) => format!(
-            "no hold by hand has the ticket {ticket}. The key has {}",
+            "no manual hold has ticket {ticket}. Select one of these: {}",
             holds.join(", ")
         ),
-        (Some(holds), None) => format!("the key has several holds by hand. Choose one: {}", holds.join(", ")),
+        (Some(holds), None) => format!("the key has multiple manual holds. Select one of these: {}", holds.join(", ")),
     };
-    format!("nothing was changed, because {cause}")
+    format!("nothing was changed because {cause}")
 }
 
 /// Describes each hold by hand, including those that wait. Returns `None` if the server has shortened its lists.
@@ -330,10 +330,10 @@ fn manual_holds(info: &LockInfo) -> Option<Vec<String>> {
 
     let mut holds = Vec::new();
     for holder in info.holders.iter().filter(|holder| holder.is_manual()) {
-        holds.push(format!("--ticket {} of {}", holder.ticket, holder.owner));
+        holds.push(format!("--ticket {} for {}", holder.ticket, holder.owner));
     }
     for waiter in info.waiters.iter().filter(|waiter| waiter.address == "by hand") {
-        holds.push(format!("--ticket {} of {} in the queue", waiter.ticket, waiter.owner));
+        holds.push(format!("--ticket {} for {} (queued)", waiter.ticket, waiter.owner));
     }
     Some(holds)
 }

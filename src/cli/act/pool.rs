@@ -18,7 +18,7 @@ use crate::cli::output::{
     short_duration, shown_key, table, with_field,
 };
 
-pub(super) const NO_POOL: &str = "unknown pool; `ticketlock pool ls` lists the pools";
+pub(super) const NO_POOL: &str = "no such pool; list pools with `ticketlock pool ls`";
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -147,7 +147,7 @@ pub async fn run(args: PoolArgs) -> anyhow::Result<ExitCode> {
             .await?;
 
             let (message, code) = if removed {
-                ("the pool is removed", 0)
+                ("removed the pool", 0)
             } else {
                 (NO_POOL, exit::NOT_ACQUIRED)
             };
@@ -180,7 +180,8 @@ fn warn_about_separators(names: &[String]) {
             .contains(|letter: char| letter.is_whitespace() || letter == ';')
     {
         print_message(&format!(
-            "warning: --members: {name:?} is the name of one member. Separate several with commas, as in a,b,c"
+            "warning: --members: {name:?} is treated as a single member name; separate multiple names with commas, as \
+             in a,b,c"
         ));
     }
 }
@@ -210,13 +211,13 @@ async fn set_member(
     let message = match &member {
         None if is_unknown => NO_POOL.to_owned(),
         None => format!(
-            "nothing was changed, because there is no pool with the member {name:?}: see `ticketlock pool show`"
+            "nothing was changed because this key has no pool member named {name:?}; see `ticketlock pool show`"
         ),
         Some(PoolMember {
             holder: Some(holder), ..
-        }) if is_out => format!("{name} is taken out; {} keeps it until its lock ends", holder.owner),
-        Some(_) if is_out => format!("{name} is taken out"),
-        Some(_) => format!("{name} is put back"),
+        }) if is_out => format!("{name} is out of service; its current holder, {}, keeps it until the lock is released", holder.owner),
+        Some(_) if is_out => format!("{name} is out of service"),
+        Some(_) => format!("{name} is back in service"),
     };
     let object = json!({ "key": key, "member": member.as_ref().map(member_json) });
     let code = if member.is_some() { 0 } else { exit::NOT_ACQUIRED };
@@ -341,7 +342,7 @@ fn obstacle(pool: &Pool) -> Option<String> {
 
     let text = match pool.availability {
         Availability::Held if pool.free_total == 0 => return None,
-        Availability::Held => "its present holders leave no room",
+        Availability::Held => "the current holders leave no capacity for another request",
         availability => describe_obstacle(availability)?,
     };
     Some(text.to_owned())
@@ -358,7 +359,7 @@ fn describe_whole_holder(holder: &Holder) -> String {
 fn member_note(member: &PoolMember) -> String {
     let mut notes = Vec::new();
     if let Some((by, reason)) = &member.out {
-        notes.push(format!("taken out by {by}: {reason}"));
+        notes.push(format!("taken out of service by {by}: {reason}"));
     } else if member.is_removed {
         notes.push("removed from the pool".to_owned());
     }

@@ -65,8 +65,8 @@ pub struct PromoteArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit status: 0 removed, 75 no such waiter, 64 --waiter is ambiguous, 69 server unavailable.\n\
-    On a terminal, the command asks for confirmation."
+    after_help = "Exit status: 0 cancelled, 75 no such waiter, 64 --waiter is ambiguous, 69 server unavailable.\n\
+         On a terminal, the command asks for confirmation."
 )]
 pub struct CancelArgs {
     /// Lock key.
@@ -74,7 +74,7 @@ pub struct CancelArgs {
     key: String,
     #[command(flatten)]
     waiter: WaiterArgs,
-    /// Reason, shown to the removed client and recorded in the audit log.
+    /// Reason, shown to the cancelled client and recorded in the audit log.
     #[arg(long)]
     reason: String,
     /// Do not ask for confirmation.
@@ -102,9 +102,9 @@ impl WaiterArgs {
         };
 
         let info = connect(connection).await?.get(key).await;
-        let info = info.context("--waiter: cannot read the queue")?;
+        let info = info.context("--waiter: failed to read the queue")?;
         if info.waiters_total > info.waiters.len() as u64 {
-            let problem = "--waiter: the queue is too long to search all of it; use --ticket";
+            let problem = "--waiter: the queue is too long to search by owner; use --ticket instead";
             return Err(Error::Argument(problem.to_owned()).into());
         }
 
@@ -119,15 +119,15 @@ impl WaiterArgs {
 
         match matches.as_slice() {
             [only] => Ok(Selection::Ticket(only.ticket)),
-            [] if info.waiters.is_empty() => Ok(Selection::Missing("no client waits; nothing was changed".to_owned())),
+            [] if info.waiters.is_empty() => Ok(Selection::Missing("the queue is empty; nothing was changed".to_owned())),
             [] => Ok(Selection::Missing(format!(
-                "no client waits with the owner {name:?}; nothing was changed. These wait: {}",
+                "no waiter has the owner {name:?}; nothing was changed. Current waiters: {}",
                 name_waiters(&info.waiters, info.waiters_total)
             ))),
             several => {
                 let candidates = name_waiters(several.iter().copied(), several.len() as u64);
                 let problem =
-                    format!("--waiter: several requests of {name:?} wait; choose one with --ticket: {candidates}");
+                    format!("--waiter: {name:?} has multiple queued requests; select one with --ticket: {candidates}");
                 Err(Error::Argument(problem).into())
             }
         }
@@ -154,7 +154,7 @@ fn name_waiters<'a>(waiters: impl IntoIterator<Item = &'a Waiter>, total: u64) -
 }
 
 fn no_such_ticket(ticket: u64) -> String {
-    format!("no client waits with ticket {ticket}; nothing was changed")
+    format!("no waiter has ticket {ticket}; nothing was changed")
 }
 
 pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
@@ -180,11 +180,11 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<ExitCode> {
 
     let owner = &promoted.promotion.owner;
     let state = if promoted.is_held {
-        "has the lock now"
+        "now holds the lock"
     } else {
-        "is next"
+        "is next in the queue"
     };
-    let message = format!("ticket {ticket} of {} {state}", or_another_client(owner));
+    let message = format!("ticket {ticket} ({}) {state}", or_another_client(owner));
     let object = json!({
         "key": key,
         "ticket": ticket,
@@ -229,7 +229,7 @@ fn report_other_requests(promoted: &Promoted) {
     };
     if !following.is_empty() {
         print_message(&format!(
-            "these run after it, as soon as no freeze stops them:{following}"
+            "these requests will run after the promoted one, once no freeze blocks them:{following}"
         ));
     }
 }
@@ -240,13 +240,13 @@ fn report_protection(key: &str, promoted: &Promoted) {
     match &promoted.key_freeze {
         _ if has_pool => {}
         Some(freeze) => print_message(&format!(
-            "the key itself stays {}\n  When other deployments may replace this one: {}",
+            "the key remains {}\n  When other deployments may replace this one, run: {}",
             describe_freeze(freeze),
             commands::thaw_key(key)
         )),
         None => print_message(&format!(
-            "if this is a hotfix or a rollback, the next deployment replaces it.\n  \
-             To keep it until the main branch has it: {}",
+            "if this is a hotfix or a rollback, the next deployment will replace it.\n  \
+             To block deployments until the change is on the main branch: {}",
             commands::freeze_key(key)
         )),
     }
@@ -278,7 +278,7 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
         let waiters = state.map(|info| info.waiters).unwrap_or_default();
         let waiter = waiters.iter().find(|waiter| waiter.ticket == ticket);
         let owner = waiter.map_or("an unknown client", |waiter| &waiter.owner);
-        if !confirm(&format!("Remove ticket {ticket} of {owner} from the queue of {key}?"))? {
+        if !confirm(&format!("Cancel ticket {ticket} ({owner}) in the queue for {key}?"))? {
             return Ok(ExitCode::FAILURE);
         }
     }
@@ -289,7 +289,7 @@ pub async fn cancel(args: CancelArgs) -> anyhow::Result<ExitCode> {
     .await?;
 
     let (message, code) = match &owner {
-        Some(owner) => (format!("removed ticket {ticket} of {owner}"), 0),
+        Some(owner) => (format!("cancelled ticket {ticket} ({owner})"), 0),
         None => (no_such_ticket(ticket), exit::NOT_ACQUIRED),
     };
     let object = json!({ "key": key, "ticket": ticket, "cancelled": owner.is_some(), "owner": owner });

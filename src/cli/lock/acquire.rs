@@ -59,7 +59,7 @@ pub async fn connect(args: &LockArgs, connections: &ConnectionTracker, started: 
 
         let text = printable(&format!("{}: {error}", args.key));
         if args.wait.is_some() && !args.quiet && !shown.contains(&text) {
-            print_message(&format!("{text}. Trying again for up to {}", short_duration(left)));
+            print_message(&format!("{text}. Retrying for up to {}", short_duration(left)));
             shown.push(text);
         }
 
@@ -161,7 +161,7 @@ async fn acquire_with_retries(
 /// Tells the user that the lock was lost before the command started, and that the request is queued again.
 fn report_requeue(args: &LockArgs, reason: &LostReason) {
     print_message(&format!(
-        "{}: the lock was lost before it was used: {reason}. Waiting again",
+        "{}: the lock was lost before it was used: {reason}; requeuing the request",
         printable(&args.key)
     ));
 }
@@ -171,8 +171,8 @@ fn warn_about_pool(guard: &Guard, args: &LockArgs) {
     let has_chosen_mode = args.permits().is_some() || args.exclusive || args.depends_on_runs();
     if guard.has_pool() && !has_chosen_mode && !args.quiet {
         print_message(&format!(
-            "warning: {} has a pool, but without --permits, this lock gets no member, and keeps all of them from other jobs. For a \
-             member, add --permits 1. To take the whole pool on purpose, use --exclusive",
+            "warning: {} is a pool, so without --permits this lock gets no member and blocks other jobs from the \
+             whole pool. Add --permits 1 to get a member, or --exclusive to lock the whole pool on purpose",
             printable(&args.key)
         ));
     }

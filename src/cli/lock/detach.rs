@@ -33,7 +33,7 @@ pub async fn detach(client: &Client, guard: Guard, format: Format) -> anyhow::Re
         // Nobody has received the token, so nobody could release the lock.
         client.unlock_token(&lock.key, lock.token, Outcome::default()).await?;
         // Return a new error instead of the original one, because the caller treats a closed pipe as a success.
-        anyhow::bail!("cannot print the token, so the lock is released: {error}");
+        anyhow::bail!("failed to print the fencing token, so the lock was released: {error}");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -56,7 +56,7 @@ fn print_token(client: &Client, lock: &DetachedLock, format: Format) -> anyhow::
             if !members.is_empty() {
                 let noun = if members.len() == 1 { "member" } else { "members" };
                 print_message(&printable(&format!(
-                    "{key}: you have the {noun} {}",
+                    "{key}: assigned pool {noun} {}",
                     members.join(", ")
                 )));
             }

@@ -18,26 +18,26 @@ pub fn warnings(args: &LockArgs, words: &[OsString]) -> Vec<String> {
     let mut warnings = Vec::new();
     if is_key_missing(args, words) {
         warnings.push(format!(
-            "no key stands before --, so the program {} counts as the key, and is not run. \
-             If the key comes from a variable, check that it is set. Otherwise, write the key before --",
+            "there is no key before --, so the program name {} is used as the key and that program is not run. Put \
+             the key before --; if it comes from a variable, check that the variable is set",
             shell_word(&args.key)
         ));
     }
     if let Some(id) = args.once.as_deref().filter(|id| is_unexpanded(id)) {
         warnings.push(format!(
-            "--once: the id {} looks as if a shell should have replaced it. It never changes, so the job is skipped \
-             for ever after one success. For the date, use --every day instead",
+            "--once: the ID {} looks like an unexpanded template, so the job will be skipped after its first success; \
+             to run it once a day, use --every day instead",
             shell_word(id)
         ));
     }
     if let Some(id) = args.once.as_deref().filter(|id| id.parse::<Schedule>().is_ok()) {
         warnings.push(format!(
-            "--once: the id {id} never changes, so the job is skipped for ever after one success. To run it once in \
-             each period, use --every {id} instead"
+            "--once: the ID {id} never changes, so the job will be skipped after its first success; to run it once \
+             per period, use --every {id} instead"
         ));
     }
     if args.capacity.is_some() && args.permits().is_none() {
-        let warning = "--capacity has no effect, because --exclusive, --once and --sequence take the whole key";
+        let warning = "--capacity has no effect because --exclusive, --once and --sequence take an exclusive lock";
         warnings.push(warning.to_owned());
     }
     warnings

@@ -46,7 +46,7 @@ const NOTE_CHARACTERS_MAX: usize = 4_096;
 /// Runs the subcommand. `has_default_endpoint` is true if no option, variable or file names a server.
 pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
     if args.detach && args.on_disconnect != Some(OnDisconnect::Lease) {
-        let problem = "--on-disconnect: with --detach, only `lease` is possible, because no connection stays open. Leave the option out";
+        let problem = "--on-disconnect: --detach supports only `lease` because no connection stays open; remove the option";
         return Err(Error::Argument(problem.to_owned()).into());
     }
     refusal::write_skip_file(&args, "")?;
@@ -117,7 +117,8 @@ fn warn_about_default_endpoint(args: &LockArgs) {
     let is_for_several_hosts = args.min_hold.is_some() || args.job_id().is_some();
     if is_for_several_hosts || args.verbose {
         print_message(&format!(
-            "no endpoint is set, so this lock only counts on this host. For several hosts, use --endpoint or {HOST_FILE}"
+            "no endpoint is set, so this lock only applies to clients of this host's server; to lock across hosts, \
+             set the endpoint with --endpoint or in {HOST_FILE}"
         ));
     }
 }
@@ -193,7 +194,7 @@ async fn run_command(
     let was_killed = code.is_none();
     if was_killed {
         print_message(&format!(
-            "{}: the command was killed, because its supervisor process was killed",
+            "{}: the child process was killed because its supervisor process was killed",
             args.key
         ));
         command.abandon().await;
@@ -227,7 +228,7 @@ async fn run_command(
         // The supervisor ends the command before the lease, so the server may still have the lock. The unlock continues
         // in the background.
         Some(reason) => {
-            let outcome = Outcome::failure(format!("the command was ended, because {reason}"));
+            let outcome = Outcome::failure(format!("the child process was terminated: {reason}"));
             let _ = timeout(Duration::ZERO, guard.unlock(outcome)).await;
             if reason == LostReason::Unconfirmed {
                 report_refusal(client, args).await;
@@ -243,7 +244,8 @@ async fn run_command(
 fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     if ending.is_unfinished_job(args) {
         let problem =
-            "the command has exited with 0 after it was told to stop, so this is no success, and the job can run again";
+            "the child process exited with 0 after a termination signal, which does not count as a success; the job \
+             can run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
     }
@@ -253,7 +255,7 @@ fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
 
     if ending.code == 0 && args.depends_on_runs() {
         let problem =
-            "the command has exited with 0, but the server has not confirmed a success, so the job may run again";
+            "the child process exited with 0, but no server acknowledged its success; the job may run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
     }
@@ -330,7 +332,7 @@ async fn wait_for_command(
             Some(GuardEvent::ReleaseRequested(request)) = events.next() => {
                 let ReleaseRequest { by, message, within } = request;
                 let within = short_duration(within);
-                let text = format!("{}: {by} asks for the lock within {within}: {message}", args.key);
+                let text = format!("{}: {by} requested release of the lock within {within}: {message}", args.key);
                 print_message(&printable(&text));
                 if let Some(signal) = args.revoke_signal {
                     command.ask_to_stop(signal.into());
@@ -363,7 +365,7 @@ fn report_clean_up(args: &LockArgs, clean_up: &CleanUp) {
 
     let pids = clean_up.pids.iter().map(ToString::to_string).collect();
     print_message(&format!(
-        "{}: the command has ended, but --tree waits up to {} for its processes: pid {}",
+        "{}: the child process exited; --tree is waiting up to {} for its descendants to exit: pid {}",
         printable(&args.key),
         short_duration(clean_up.time_left),
         names_and_more(pids, clean_up.total)
@@ -373,12 +375,12 @@ fn report_clean_up(args: &LockArgs, clean_up: &CleanUp) {
 /// Prints why the lock was lost. Called at the time when the command is asked to end.
 fn report_loss(args: &LockArgs, guard: &Guard, reason: &LostReason) {
     let stall = match guard.stalled_for() {
-        Some(stall) => format!(" (this program has stalled for {})", short_duration(stall)),
+        Some(stall) => format!(" (this process stalled for {})", short_duration(stall)),
         None => String::new(),
     };
     let consequence = match args.on_lost {
-        OnLost::Term => ", so its command is ended",
-        OnLost::Kill => ", so its command is killed",
+        OnLost::Term => "; terminating the child process",
+        OnLost::Kill => "; killing the child process",
         OnLost::Ignore => "",
     };
     print_message(&printable(&format!(
@@ -393,7 +395,7 @@ async fn report_refusal(client: &Client, args: &LockArgs) {
     if let Ok(Err(error)) = timeout(REFUSAL_TIMEOUT, client.server_info()).await
         && !error.is_retryable()
     {
-        let text = format!("{}: the lock could not be renewed: {error}", args.key);
+        let text = format!("{}: failed to renew the lease: {error}", args.key);
         print_message(&printable(&text));
     }
 }

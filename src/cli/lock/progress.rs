@@ -29,7 +29,7 @@ const REFRESH_EVERY: Duration = Duration::from_secs(5);
 const REDRAW_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the names of the holders before a message is printed without them.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-const WAITS_FOR_ITSELF: &str = ". This command already runs under the same lock, so it may wait for itself";
+const WAITS_FOR_ITSELF: &str = "; possible deadlock: this command is already running under the same lock and may be waiting for itself";
 
 #[derive(Clone, Debug, PartialEq)]
 enum Progress {
@@ -127,6 +127,8 @@ impl<'a> WaitReporter<'a> {
         if is_first && !self.is_wait_usual {
             self.first_shown = Some(BootClock.now());
         }
+        // Parsed text: released GitLab templates filter out lines that start with `ticketlock: waiting for `. Keep all
+        // progress on this one line, because it can name an owner from the same pipeline.
         let text = format!("waiting for {}: {}", printable(self.key), self.describe(progress).await);
         let newly_frozen = self.note_freeze(progress);
         let waits_for_itself = text.contains(WAITS_FOR_ITSELF);
@@ -189,9 +191,10 @@ impl<'a> WaitReporter<'a> {
     async fn describe(&self, progress: &Progress) -> String {
         let (queued, details) = match progress {
             Progress::Requested => {
-                return "not accepted yet: the server is overloaded, or the key is being moved".to_owned();
+                return "the request has not been accepted yet; the server may be overloaded, or the key is being moved \
+                     to another partition".to_owned();
             }
-            Progress::Suspended => return "the connection to the server is lost, reconnecting".to_owned(),
+            Progress::Suspended => return "lost the connection to the server; reconnecting".to_owned(),
             Progress::Queued(queued, details) => (queued, details),
         };
 
@@ -225,7 +228,7 @@ impl<'a> WaitReporter<'a> {
             && queued.reason != WaitReason::LockDelay
         {
             let whole_seconds = Duration::from_secs(eta.as_secs());
-            text += &format!(", about {}", short_duration(whole_seconds));
+            text += &format!(", estimated wait {}", short_duration(whole_seconds));
         }
 
         if let Some(promotion) = &details.promotion {
@@ -244,10 +247,10 @@ impl<'a> WaitReporter<'a> {
         match queued.reason {
             // The access token does not allow it to see the holders.
             WaitReason::Held if queued.holders > 0 => "held by another client",
-            WaitReason::Held if self.has_permits => "the members of its pool that fit this request are taken out",
-            WaitReason::LockDelay => "nobody holds it, but it stays blocked for some time after the last holder",
+            WaitReason::Held if self.has_permits => "the pool members that this request could use are out of service",
+            WaitReason::LockDelay => "not held, but blocked by the previous holder's lock delay or minimum hold time",
             _ if availability == Availability::TooFewMembers => describe_obstacle(availability).unwrap_or_default(),
-            _ if queued.position > 0 => "earlier requests come first",
+            _ if queued.position > 0 => "other requests are ahead in the queue",
             _ => "not granted yet",
         }
     }

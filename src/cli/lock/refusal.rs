@@ -42,11 +42,13 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
             Some(winner) if winner.sequence.is_some() => describe_higher_number(args, winner),
             _ => describe(client, &args.key, *reason, obstacle.as_ref()).await,
         };
+        // Parsed text: for a replaced request, released GitLab templates match `KEY: not acquired:` and the winner's
+        // owner after it. They fail a skipped job that prints its own owner on any line but `waiting for`.
         print_message(&format!("{key}: {text}"));
     }
     if args.depends_on_arrival() && has_lost_its_place(&error) {
         print_message(
-            "the request has not joined the queue again, because --newest would let it replace a newer one. Start it again if it is \
+            "the request was not requeued because --newest would let it supersede a newer request; rerun it if it is \
              still the newest, or add --sequence",
         );
     }
@@ -58,6 +60,7 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
             (None, Some(Obstacle::Operator { by, .. })) => by.as_str(),
             (None, _) => "",
         };
+        // Parsed text: released GitLab templates read `REASON OWNER` from this file.
         write_skip_file(args, &format!("{} {}\n", reason.as_str(), printable(owner)))?;
     }
     Ok(exit_code(args, *reason))
@@ -71,7 +74,7 @@ pub fn write_skip_file(args: &LockArgs, content: &str) -> Result<(), Error> {
     std::fs::write(path, content).map_err(|error| {
         let path = path.display();
         Error::Argument(format!(
-            "--skip-file: cannot write {path}: {error}. Choose another file"
+            "--skip-file: cannot write {path}: {error}; specify a writable file"
         ))
     })
 }
@@ -94,7 +97,7 @@ fn describe_done(args: &LockArgs, success: Option<&JobSummary>) -> String {
     };
     let forget = commands::forget_once(&args.key, id);
     format!(
-        "{reason}, run {}. To let it run again: {forget}",
+        "{reason} (run {}). To allow a rerun: {forget}",
         describe_origin(success)
     )
 }
@@ -105,13 +108,13 @@ fn describe_higher_number(args: &LockArgs, winner: &JobSummary) -> String {
     let origin = describe_origin(winner);
     let progress = match winner.state {
         JobState::Succeeded => format!(
-            "has succeeded, run {origin}. If that sequence is wrong, an operator can lower it: {}",
+            "has succeeded (run {origin}). If that number is wrong, an operator can lower it: {}",
             commands::forget_lower_to(&args.key, "NUMBER")
         ),
-        JobState::Running => format!("is running, requested {origin}"),
-        _ => format!("is waiting, requested {origin}"),
+        JobState::Running => format!("is running (requested {origin})"),
+        _ => format!("is waiting (requested {origin})"),
     };
-    format!("not acquired: skipped, because the higher sequence {number} {progress}")
+    format!("not acquired: skipped because a job with the higher sequence number {number} {progress}")
 }
 
 /// Describes why a lock was not acquired, with the name of the holder if it is known.

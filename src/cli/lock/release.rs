@@ -33,7 +33,7 @@ impl Ending {
 
     fn outcome(&self, args: &LockArgs) -> Outcome {
         match self.code {
-            0 if self.is_unfinished_job(args) => Outcome::failure("exit status 0 after it was told to stop"),
+            0 if self.is_unfinished_job(args) => Outcome::failure("exit status 0 after a termination signal"),
             0 => Outcome::success(),
             code => Outcome::failure(format!("exit status {code}")),
         }
@@ -65,7 +65,8 @@ pub async fn after_command(client: &Client, guard: Guard, ending: &Ending, args:
                 Ok(Some(Unlocked::Unlocked)) => return true,
                 Ok(Some(Unlocked::AlreadyLost(lost))) => print_message(&format!("{key}: the lock was lost: {lost}")),
                 _ => print_message(&format!(
-                    "{key}: {error}. `ticketlock history` shows whether the success has arrived, if the access token may inspect the key"
+                    "{key}: {error}. To check whether the job's success was recorded, run `ticketlock history` \
+                     (requires the `inspect` permission for the key)"
                 )),
             }
             false
@@ -82,7 +83,7 @@ pub fn report_error(args: &LockArgs, result: Result<Unlocked, Error>) {
     if let Err(error) = result {
         let key = printable(&args.key);
         print_message(&format!(
-            "{key}: cannot release the lock, so the server releases it when its lease ends: {error}"
+            "{key}: failed to release the lock ({error}); the server will release it when its lease expires"
         ));
     }
 }

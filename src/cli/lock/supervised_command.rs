@@ -62,12 +62,12 @@ impl SupervisedCommand {
         signals::handle_child_signals()?;
 
         let (socket, theirs) = UnixStream::pair()?;
-        let program = system::path_of_this_program().context("cannot find the executable file of this program")?;
+        let program = system::path_of_this_program().context("cannot locate the ticketlock binary")?;
         let supervisor = Command::new(program)
             .arg(ipc::SUPERVISOR_ARGUMENT)
             .stdin(OwnedFd::from(theirs))
             .spawn()
-            .context("cannot start the supervisor of the command")?;
+            .context("failed to start the supervisor process")?;
 
         let reader = socket.try_clone()?;
         let (sender, messages) = mpsc::unbounded_channel();

@@ -60,7 +60,7 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
     }
     if let Some(highest) = &record.highest {
         let mut line = format!(
-            "highest success: {}. Lower sequences are skipped",
+            "highest success: {}. Jobs with a lower sequence number are skipped",
             describe_job(highest)
         );
         if record
@@ -68,13 +68,13 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
             .as_ref()
             .is_some_and(|skip| is_skipped_by(skip, highest))
         {
-            line += &format!(". If it is wrong: {}", commands::forget_lower_to(key, "NUMBER"));
+            line += &format!(". If that number is wrong, lower it: {}", commands::forget_lower_to(key, "NUMBER"));
         }
         lines.push(line);
     }
     if record.ids_total > 0 {
         let runs = counted(record.ids_total.into(), "run");
-        lines.push(format!("remembered as done: {runs} with --once or --every"));
+        lines.push(format!("recorded as successful: {runs} with --once or --every"));
     }
 
     if let Some(skip) = &record.latest_skip {
@@ -85,7 +85,7 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
         };
         let requests = counted(record.skips_total.into(), "request");
         lines.push(format!(
-            "skipped or replaced: {at_least}{requests}, the latest: {}",
+            "skipped or replaced: {at_least}{requests}; latest: {}",
             describe_job(skip)
         ));
     }
@@ -110,7 +110,7 @@ fn describe_success(success: &JobSummary, history: &[PastEvent], has_sequences: 
         && let Some(failed) = later.find(|past| is_unfinished_run(past) && is_same_deployment(succeeded, past))
     {
         lines.push(format!(
-            "that deployment may be incomplete. A later job of it: {}",
+            "that deployment may be incomplete because one of its later jobs did not succeed: {}",
             describe_run(failed)
         ));
     }
@@ -171,9 +171,9 @@ fn is_skipped_by(skip: &JobSummary, highest: &JobSummary) -> bool {
 
 /// Says whether a monitored job is overdue.
 fn describe_monitoring(job: &MonitoredJob) -> String {
-    let rule = format!("it must succeed every {}", short_duration(job.success_within));
+    let rule = format!("the job must succeed every {}", short_duration(job.success_within));
     if !job.is_overdue {
-        return format!("monitored: {rule}, next by {}", time_text(job.due));
+        return format!("monitored: {rule}; next success due by {}", time_text(job.due));
     }
     match job.last_success {
         Some(time) => format!("overdue: no success since {}; {rule}", time_text(time)),
@@ -188,7 +188,7 @@ pub fn describe_job(job: &JobSummary) -> String {
         text += &format!("sequence {number} ");
     }
     if let Some(id) = &job.once {
-        text += &format!("id {} ", printable(id));
+        text += &format!("ID {} ", printable(id));
     }
     text + &describe_origin(job)
 }
@@ -209,13 +209,13 @@ pub fn describe_origin(job: &JobSummary) -> String {
 pub fn describe_correction(correction: &Correction) -> String {
     let mut changes = Vec::new();
     if let Some(id) = &correction.forgotten_once {
-        changes.push(format!("removed the success of the id {id}"));
+        changes.push(format!("cleared the success of job ID {id}"));
     }
     if let (Some(from), Some(to)) = (correction.lowered_from, correction.lowered_to) {
-        changes.push(format!("lowered the sequence from {from} to {to}"));
+        changes.push(format!("lowered the sequence number from {from} to {to}"));
     }
     printable(&format!(
-        "{} has {} at {}: {}",
+        "{} {} at {}: {}",
         or_operator(&correction.by),
         changes.join(" and "),
         time_text(correction.time),
@@ -273,12 +273,12 @@ impl<'a> StalledJob<'a> {
             key => shown_key(key),
         };
         let guess = if self.is_guessed {
-            " (a guess by the name of the owner)"
+            " (a guess based on the owner name)"
         } else {
             ""
         };
         format!(
-            "{} keeps {held} while it waits for the frozen key {}{guess}. To let it through: {}",
+            "{} is holding {held} while waiting for the frozen key {}{guess}. To let it bypass the freeze: {}",
             printable(or_another_client(self.owner)),
             shown_key(self.frozen_key),
             commands::promote(self.frozen_key, self.ticket)

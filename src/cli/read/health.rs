@@ -68,9 +68,10 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<ExitCode> {
             if let Some(left) = active.paused_for {
                 let left = short_duration(left);
                 print_line(&format!(
-                    "PAUSED for {left}: a crash may have made the server forget locks, so it only renews and releases"
+                    "PAUSED for {left}: grants are paused because the server may have lost locks; renewals and \
+                     releases still work"
                 ))?;
-                print_line("To end the pause earlier, see `ticketlock end-pause --help`.")?;
+                print_line("To resume grants early, see `ticketlock end-pause --help`.")?;
             }
             let others = Vec::from_iter(reports.iter().filter(|report| report.url != active.url));
             for report in &others {

@@ -31,7 +31,8 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
 
     match &history.scope {
         Some(scope) if args.key.is_some() => print_message(&format!(
-            "this is the history in the partition {}; from before a move, it only has the recorded runs",
+            "showing the history in partition {}; if the key was moved, only recorded runs remain from before the \
+             move",
             scope.partition
         )),
         scope => print_scope(scope.as_ref()),
@@ -95,7 +96,7 @@ async fn print_record(client: &Client, key: &str, history: &History) -> std::io:
 fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
     let mut query = match &args.key {
         Some(key) if key.is_empty() => {
-            return Err(Error::Argument("KEY is empty; leave it out to see all keys".to_owned()));
+            return Err(Error::Argument("KEY is empty; omit it to show all keys".to_owned()));
         }
         Some(key) => HistoryQuery::key(key),
         None => HistoryQuery::prefix(args.prefix.clone().unwrap_or_default()),
@@ -113,7 +114,7 @@ fn query(args: &HistoryArgs) -> Result<HistoryQuery, Error> {
 async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
     if history.has_more {
         return print_message(
-            "there are older entries: raise --limit, or select fewer with a key, --prefix, --runs or --failed",
+            "older entries are not shown; increase --limit, or filter with a key, --prefix, --runs or --failed",
         );
     }
 
@@ -128,15 +129,18 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
 
     if lacks_runs {
         print_message(
-            "older runs may be gone, because the server only keeps --runs-per-key-max runs of --job-keys-max keys",
+            "older runs may be missing because the server retains at most --runs-per-key-max runs per key, for up to \
+             --job-keys-max keys",
         );
     }
     if is_table && lacks_skips {
-        print_message("older jobs that did not run may be gone, because the server only keeps the latest of each key");
+        print_message("older skipped or missed jobs may be missing because the server retains only the most recent ones for \
+             each key");
     }
     if is_table && lacks_others && !is_about_jobs(client, history, args).await {
         print_message(
-            "older entries may be gone: except for jobs, the server only keeps the last few thousand of all keys",
+            "older entries may be missing; apart from jobs, the server retains only the last few thousand entries \
+             across all keys",
         );
     }
 
@@ -145,7 +149,7 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
         && history.events.is_empty()
     {
         print_message(&printable(&format!(
-            "{key} counts as one key; for all keys below it, use --prefix"
+            "{key} is treated as a single key; to show all keys under it, use --prefix"
         )));
     }
 }

@@ -72,8 +72,8 @@ pub async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
 async fn print_pause(client: &Client) {
     if let Ok(Some(left)) = client.paused_for().await {
         print_message(&format!(
-            "this list can lack holders that a crash may have made the server forget, so it grants nothing for {}: \
-             see `ticketlock end-pause --help`",
+            "grants are paused for another {} because the server may have lost locks, so this list may be missing \
+             holders; see `ticketlock end-pause --help`",
             short_duration(left)
         ));
     }
@@ -153,7 +153,8 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
     if let Some(left) = info.lock_delay_left {
         writeln!(
             stdout,
-            "blocked for another {} by the lock delay or minimum hold time of the last holder. To unblock it now: {}",
+            "blocked for another {} by the previous holder's lock delay or minimum hold time. To unblock the key now: \
+             {}",
             short_duration(left),
             commands::force_unlock(&args.key, info.lock_delay_token.unwrap_or_default())
         )?;
@@ -176,21 +177,21 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
 
     let unlisted_holders = info.holders_total.saturating_sub(u64::try_from(info.holders.len())?);
     if unlisted_holders > 0 {
-        writeln!(stdout, "and {unlisted_holders} more hold")?;
+        writeln!(stdout, "and {unlisted_holders} more holding")?;
     }
     let unlisted_waiters = info.waiters_total.saturating_sub(u64::try_from(info.waiters.len())?);
     if unlisted_waiters > 0 {
-        writeln!(stdout, "and {unlisted_waiters} more wait")?;
+        writeln!(stdout, "and {unlisted_waiters} more waiting")?;
     }
 
     if is_unknown(&client, &args.key, &info, &details).await {
-        print_message("the server does not know this key: it is not in use, and has no pool and no recent history");
+        print_message("the server has no record of this key: it is not in use and has no pool or recent history");
     }
     for other in similar_keys(&args.key) {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
             writeln!(
                 stdout,
-                "{} is held. It looks the same, but is another lock",
+                "{} is held; it looks like this key but is a different lock",
                 shown_key(&other)
             )?;
         }
@@ -269,7 +270,7 @@ async fn pending_revokes(client: &Client, info: &LockInfo) -> Option<Vec<Pending
         Ok(revokes) => return Some(revokes),
         Err(Error::Failed(failure)) if unknown_call.contains(&failure.kind) => {}
         Err(error) => print_message(&format!(
-            "cannot tell if a holder was asked to release the lock: {error}"
+            "failed to check whether a holder was asked to release the lock: {error}"
         )),
     }
     None
@@ -282,7 +283,7 @@ fn describe_revoke(info: &LockInfo, revoke: &PendingRevoke) -> String {
         .find(|holder| holder.fencing_token == revoke.fencing_token);
     let by = or_operator(&revoke.by);
     printable(&format!(
-        "{} was asked by {by} to release the lock, and loses it in {}",
+        "{} was asked by {by} to release the lock, which will be revoked in {}",
         holder.map_or("a holder", |holder| &holder.owner),
         short_duration(revoke.left)
     ))
@@ -301,8 +302,8 @@ pub(super) fn describe_unacknowledged(holder: &Holder, details: &LockDetails) ->
 /// Describes a holder that has not reconnected since a restart of the server, and how to end its lock.
 fn recovered_hint(key: &str, holder: &Holder) -> String {
     format!(
-        "{} has not been heard from since the server restarted. Unless it reconnects, the lock ends in {}. \
-         To end it now: {}",
+        "{} has not reconnected since the server restarted. Unless it does, its lease expires in {}. To revoke the \
+         lock now: {}",
         printable(&holder.owner),
         short_duration(holder.lease_left),
         commands::force_unlock(key, holder.fencing_token)

@@ -59,8 +59,8 @@ pub fn find_different_stores<'a>(answers: impl Iterator<Item = &'a Answer> + Clo
     for one in answers.clone() {
         if let Some(other) = answers.clone().find(|other| one.competes_with(other)) {
             return Some(format!(
-                "{} and {} have different stores, so both can grant the same lock. Stop one of them, or give both \
-                 the same database: see docs/operate/standby.md.",
+                "{} and {} use different stores, so both can grant the same lock. Stop one of them, or configure both \
+                 with the same database; see docs/operate/standby.md.",
                 one.url, other.url
             ));
         }

@@ -54,7 +54,7 @@ pub async fn wait_until_free(args: args::WaitArgs) -> anyhow::Result<ExitCode> {
         Err(_) => {
             let obstacle = describe_current_obstacle(&client, &args.key)
                 .await
-                .unwrap_or_else(|| "there are waiting clients, a lock delay or a freeze".to_owned());
+                .unwrap_or_else(|| "the key may be held, frozen, or blocked by waiters or a lock delay".to_owned());
             let waited = short_duration(args.wait.unwrap_or_default());
             print_message(&format!(
                 "{}: still not free after {waited}: {obstacle}",

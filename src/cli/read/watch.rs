@@ -33,7 +33,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         }
 
         if is_connected {
-            print_message("the connection to the server is lost, reconnecting");
+            print_message("lost the connection to the server; reconnecting");
             is_connected = false;
         }
         sleep(RETRY_PAUSE).await;
@@ -94,7 +94,7 @@ fn text_line(event: &WatchEvent, details: &EventDetails) -> Option<String> {
         ),
         WatchChange::Resync => (
             "resync",
-            "some events were skipped, the current state follows".to_owned(),
+            "some events were missed; the current state follows".to_owned(),
             Vec::new(),
         ),
         _ => return None,

@@ -23,7 +23,7 @@ pub async fn run(args: WhyArgs) -> anyhow::Result<ExitCode> {
     let explanation = client.explain_wait(&args.key).await?;
     if let Some(name) = client.partition().await? {
         print_message(&format!(
-            "these are the waits in the partition {name}; a holder may also wait for keys of other partitions"
+            "showing only waits in partition {name}; a holder may also be waiting for keys in other partitions"
         ));
     }
 
@@ -70,11 +70,12 @@ fn describe_cycle(explanation: &Explanation) -> String {
     let keys = keys.join(", ");
     if explanation.is_cycle_guessed {
         return format!(
-            "the holders of {keys} may wait for each other. This is a guess: clients with the same owner can be independent, and other \
-             holders of permits can make room. If the same holders remain, check their programs for a deadlock"
+            "the holders of {keys} may be waiting for each other. This is a guess: clients with the same owner can be \
+             independent, and other semaphore holders can release permits. If the holders do not change, check their \
+             applications for a deadlock"
         );
     }
-    format!("deadlock: the holders of {keys} wait for each other, so none of them can continue. Stop one of them")
+    format!("deadlock: the holders of {keys} are waiting for each other, so none of them can continue. Stop one of them")
 }
 
 /// Returns the line for one key: who waits for it, its state, and its queue.
@@ -82,7 +83,7 @@ fn describe(step: &WaitStep) -> String {
     let lock = &step.lock;
     let mut text = String::new();
     if let Some(owner) = &step.owner {
-        text += &format!("{} waits for ", printable(owner));
+        text += &format!("{} is waiting for ", printable(owner));
     }
     text += &format!("{}: ", shown_key(&lock.key));
 
@@ -100,11 +101,11 @@ fn describe(step: &WaitStep) -> String {
         && let Mode::Permits { permits, .. } = next.mode
     {
         let members = counted(permits.into(), "member");
-        text += &format!("; the first waiter needs {members}, and `ticketlock pool show` says which are in use or out");
+        text += &format!("; the first waiter needs {members}, and `ticketlock pool show` lists those in use or out of service");
     }
 
     if step.is_guessed {
-        text += " (a guess: only the name of the owner links this wait to the holder above)";
+        text += " (a guess: only the owner name links this wait to the holder above)";
     }
     text
 }
@@ -115,7 +116,7 @@ fn describe_state(step: &WaitStep) -> String {
     let obstacle = describe_obstacle(details.availability);
     let Some(holder) = lock.holders.first() else {
         let state = match obstacle {
-            _ if lock.lock_delay_left.is_some() => "blocked for some time after its last holder",
+            _ if lock.lock_delay_left.is_some() => "blocked by the previous holder's lock delay or minimum hold time",
             _ if details.freeze.is_some() => "not held",
             Some(obstacle) => obstacle,
             None if details.availability == Availability::Free || lock.waiters_total == 0 => "free",
@@ -127,7 +128,7 @@ fn describe_state(step: &WaitStep) -> String {
     let mut text = describe_holders(&lock.holders);
     if !holder.connected && !details.unacknowledged_grants.contains_key(&holder.ticket) {
         text += &format!(
-            "; it is not connected, and its lease ends in {}",
+            "; the holder is disconnected and its lease expires in {}",
             short_duration(holder.lease_left)
         );
     }

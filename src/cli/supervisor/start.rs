@@ -56,8 +56,8 @@ fn report_start_error(program: &str, error: &io::Error) -> u8 {
     }
     if program.contains('/') && Path::new(program).is_file() {
         print_message(&format!(
-            "cannot run {program}: the interpreter that it names does not exist. \
-             In a script, check the line with #!, and that the lines do not end with CRLF"
+            "cannot run {program}: its interpreter does not exist; if it is a script, check its #! line and make sure \
+             that it does not have CRLF line endings"
         ));
         return exit::NOT_FOUND;
     }
@@ -66,7 +66,7 @@ fn report_start_error(program: &str, error: &io::Error) -> u8 {
         // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a
         // secret.
         Some((start, _)) => print_message(&format!(
-            "cannot run {start}…: {error}; to run a text with a shell, use -c"
+            "cannot run {start}…: {error}; to run a shell command, use -c"
         )),
         None => print_message(&format!("cannot run {program}: {error}")),
     }
