@@ -294,6 +294,7 @@ impl Server {
             () = &mut shutting_down => {}
             _ = async { tokio::join!(&mut serving, &mut background_tasks) } => {}
         }
+        self.telemetry.flush_log();
         tracing::info!("stopped");
         Ok(())
     }
