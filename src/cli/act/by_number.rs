@@ -117,7 +117,7 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::AlreadyReleased { ended_by: None } => {
             Verdict::failure("ALREADY_RELEASED", "the lock was no longer held", exit::LOST)
         }
-        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "no lock was ever granted with this fencing token", exit::LOST),
+        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "the server has no record of this fencing token", exit::LOST),
         UnlockResult::LockByOther => {
             Verdict::failure("LOCK_BY_OTHER", "this fencing token belongs to another owner", exit::LOST)
         }
@@ -169,7 +169,7 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
             Verdict::failure("ALREADY_RELEASED", message, exit::NOT_ACQUIRED)
         }
         ForceUnlockResult::NotFound => {
-            let message = "no lock was ever granted with this fencing token; nothing was changed";
+            let message = "the server has no record of this fencing token; nothing was changed";
             Verdict::failure("NOT_FOUND", message, exit::NOT_ACQUIRED)
         }
         _ => Verdict::unknown(),

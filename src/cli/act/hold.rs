@@ -33,6 +33,13 @@ pub struct ManualArgs {
     pub connection: ConnectionArgs,
 }
 
+fn parse_permits(text: &str) -> Result<u32, &'static str> {
+    match text.parse::<u32>() {
+        Ok(number) if number > 0 => Ok(number),
+        _ => Err("expected a number of pool members, from 1 to the pool's size"),
+    }
+}
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     ticketlock hold deploy/web --for 3d --reason \"datacenter migration\"\n  \
@@ -44,7 +51,7 @@ pub struct HoldArgs {
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive)]
     duration: Duration,
     /// Reserve this many pool members, and print their names. Default: hold the whole key.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = parse_permits)]
     permits: Option<u32>,
     #[command(flatten)]
     pub manual: ManualArgs,

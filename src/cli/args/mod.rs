@@ -327,7 +327,7 @@ pub enum Sort {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit status: 0 the lock is free, 75 it was not free in time, 69 server unavailable.\n\n\
+    after_help = "Exit status: 0 the lock is free, 75 the wait timed out, 69 server unavailable.\n\n\
     Another client can acquire the lock at the same moment. To prevent that, use `ticketlock lock`."
 )]
 pub struct WaitArgs {
@@ -356,6 +356,13 @@ pub struct ShowArgs {
     pub connection: ConnectionArgs,
 }
 
+fn parse_history_limit(text: &str) -> Result<u32, &'static str> {
+    match text.parse::<u32>() {
+        Ok(number) if number > 0 => Ok(number),
+        _ => Err("expected a number of entries; by default, the server allows 1 to 1000"),
+    }
+}
+
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The server retains the latest runs of each job, 20 by default. For other locks and waits, it \
@@ -382,7 +389,7 @@ pub struct HistoryArgs {
     #[arg(long)]
     pub runs: bool,
     /// Maximum number of entries, up to 1000. Default: 100.
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_history_limit)]
     pub limit: Option<u32>,
     /// Output format.
     #[arg(short, long, default_value = "table")]

@@ -25,6 +25,13 @@ use measure::{BenchResult, PhaseResult, Stopwatch};
 /// The time for which the program waits until the server has released its locks, if it is interrupted.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    match text.parse::<u64>() {
+        Ok(number) if number > 0 => Ok(number),
+        _ => Err("expected a whole number of operations per second, at least 1; for no limit, omit the option"),
+    }
+}
+
 #[derive(Debug, clap::Args)]
 #[command(
     after_long_help = "Examples:\n  ticketlock bench pairs\n  ticketlock bench hot --workers 32\n  \
@@ -50,7 +57,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_positive)]
     pub duration: Duration,
     /// Target operations per second across all workers. Default: unlimited. Ignored by `handoff` and `waiters`.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_parser = parse_rate)]
     pub rate: Option<u64>,
     /// Prefix for all benchmark keys.
     #[arg(long, default_value = "bench/")]

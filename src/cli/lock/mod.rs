@@ -228,7 +228,7 @@ async fn run_command(
         // The supervisor ends the command before the lease, so the server may still have the lock. The unlock continues
         // in the background.
         Some(reason) => {
-            let outcome = Outcome::failure(format!("the child process was terminated: {reason}"));
+            let outcome = Outcome::failure(format!("lost the lock while the child process was running: {reason}"));
             let _ = timeout(Duration::ZERO, guard.unlock(outcome)).await;
             if reason == LostReason::Unconfirmed {
                 report_refusal(client, args).await;
