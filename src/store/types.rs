@@ -221,19 +221,19 @@ impl CommitLimits {
 pub enum StoreError {
     /// The shard was acquired again, by another server or this one. Nothing was written, and further commits with this
     /// epoch will be refused.
-    #[error("fenced: the shard was acquired by another server")]
+    #[error("write rejected: the shard was reopened, by another server or this one")]
     Fenced,
     /// This server is not the active one. Nothing was written.
-    #[error("this server is not the active one")]
+    #[error("this server is not active")]
     NotActive,
     /// The store cannot be reached, or has refused the request. Nothing was written.
     #[error("unavailable: {0}")]
     Unavailable(String),
     /// The changes may have been written. The result is known when the shard is acquired again.
-    #[error("result unknown: {0}")]
+    #[error("write outcome unknown: {0}")]
     Unknown(String),
     /// The records cannot be read.
-    #[error("corrupt: {0}")]
+    #[error("corrupt data: {0}")]
     Corrupt(String),
 }
 

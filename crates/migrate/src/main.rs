@@ -38,20 +38,21 @@ fn main() -> anyhow::Result<()> {
             convert_backup(source, &new)?,
             format!("restore {} NEW-DIR", new.display()),
         ),
-        (true, Some(_)) => bail!("{name} is a directory, which is converted in place: leave out the second argument"),
+        (true, Some(_)) => bail!("{name} is a directory, which is converted in place; omit the second argument"),
         (false, None) => bail!("{name} is a file. To convert a backup, run: ticketlock-migrate {name} NEW-BACKUP"),
     };
     let tickets = store.tickets;
     let shards = store.shards;
     Ok(writeln!(
         std::io::stdout(),
-        "{name} is converted: {tickets} holders and waiters, {shards} shards. Continue with: ticketlock {next}"
+        "converted {name}: {tickets} holders and waiters, {shards} shards. Next, run: ticketlock {next}"
     )?)
 }
 
 fn convert_directory(dir: &Path) -> anyhow::Result<OldStore> {
     let conversion =
-        Conversion::begin(dir).context("name the directory of a stopped server, and run this as its user (sudo -u)")?;
+        Conversion::begin(dir).context("cannot convert the store; specify the store directory of a stopped server, \
+             and run as the server's user (sudo -u)")?;
     let store = OldStore::read(conversion.old_database())?;
     store.check_progress(&dir.join("progress"))?;
     conversion.finish(&store.entry)?;

@@ -46,7 +46,8 @@ impl OldStore {
         let content = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
         ensure!(
             content.starts_with(b"redb"),
-            "{name} was not written by version 0.1. Stores and backups of later versions need no conversion"
+            "{name} was not written by version 0.1; stores and backups from later versions do not need to be \
+             converted"
         );
         let read = std::panic::catch_unwind(|| {
             // redb repairs the database of a killed server, so it gets a copy.
@@ -57,16 +58,16 @@ impl OldStore {
             database.check_integrity()?;
             Self::from_tables(&database.begin_read()?)
         });
-        read.unwrap_or_else(|_| Err(anyhow!("its pages are inconsistent")))
-            .with_context(|| format!("{name} is damaged; nothing was changed. Convert an intact backup instead"))
+        read.unwrap_or_else(|_| Err(anyhow!("the database pages are inconsistent")))
+            .with_context(|| format!("{name} is corrupt; nothing was changed. Convert an intact backup instead"))
     }
 
     fn from_tables(tables: &ReadTransaction) -> anyhow::Result<Self> {
         let meta = tables.open_table(META)?;
         let number = |name| anyhow::Ok(meta.get(name)?.with_context(|| format!("`{name}` is missing"))?.value());
-        ensure!(number("format")? == 1, "the format is unknown");
-        let shards = ShardCount::new(number("shards")?.try_into()?).context("the number of shards is invalid")?;
-        let store_id = tables.open_table(IDENTITY)?.get(0)?.context("the id is missing")?;
+        ensure!(number("format")? == 1, "unknown store format");
+        let shards = ShardCount::new(number("shards")?.try_into()?).context("invalid shard count")?;
+        let store_id = tables.open_table(IDENTITY)?.get(0)?.context("the store ID is missing")?;
         let store_id = store_id.value().try_into()?;
         let mut changes = Vec::new();
         let mut base = u64::MAX;
@@ -118,8 +119,8 @@ impl OldStore {
             let last = self.last_commit;
             ensure!(
                 confirmed <= last,
-                "the store is damaged: commit {confirmed} was confirmed, but its last one is {last}. Convert a backup instead, or \
-                 delete {} to accept the loss",
+                "the store is corrupt: commit {confirmed} was acknowledged, but the last commit found is {last}. \
+                 Convert a backup instead, or delete {} to accept the data loss",
                 path.display()
             );
         }

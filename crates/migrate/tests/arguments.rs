@@ -8,7 +8,7 @@ fn wrong_arguments_are_explained() {
     std::fs::write(folder.path().join("notes"), "text").expect("written");
     for (arguments, expected) in [
         (&["missing"][..], "cannot read missing"),
-        (&["file:."], "no store of version 0.1"),
+        (&["file:."], "does not contain a version 0.1 store"),
         (&[".", "new"], "converted in place"),
         (&["notes"], "ticketlock-migrate notes NEW-BACKUP"),
         (&["notes", "new"], "not written by version 0.1"),

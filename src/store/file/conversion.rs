@@ -30,15 +30,15 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
 
     if dir.join(DATABASE).exists() {
         tracing::warn!(
-            "{} of version 0.1 is not used, because the directory also has a newer store. Unless it was converted, its locks are \
-             not held any more. Move the file away to end this warning",
+            "ignoring the version 0.1 store {} because the directory also contains a newer store; unless it was \
+             converted, its locks are no longer held. Move the file elsewhere to silence this warning",
             old.display()
         );
         return Ok(());
     }
 
     let problem = format!(
-        "it contains a store of version 0.1. Convert it with `ticketlock-migrate {}`: see docs/operate/updates.md",
+        "it contains a version 0.1 store; convert it with `ticketlock-migrate {}` (see docs/operate/updates.md)",
         dir.display()
     );
     Err(io_error(dir, io::Error::other(problem)))
@@ -66,7 +66,7 @@ impl Conversion {
         } else if has_journal && has_content(&converted) {
             converted
         } else {
-            return Err(io_error(dir, io::Error::other("it contains no store of version 0.1")));
+            return Err(io_error(dir, io::Error::other("it does not contain a version 0.1 store")));
         };
         Ok(Self {
             old_database,
@@ -87,8 +87,8 @@ impl Conversion {
         let driver = FileDriver::open(self.directory, || first_entry.to_vec()).map_err(failed)?;
         if driver.newest_entry().map_err(failed)?.store != header.store {
             let problem = format!(
-                "a later version has created another store in it, and the server uses that one. To get the old locks as a backup, \
-                 run `ticketlock-migrate {} NEW-BACKUP`",
+                "it already contains a different store, which a later version created and the server uses. To export \
+                 the old locks as a backup, run `ticketlock-migrate {} NEW-BACKUP`",
                 self.old_database.display()
             );
             return Err(io_error(&dir, io::Error::other(problem)));

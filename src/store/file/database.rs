@@ -61,7 +61,7 @@ impl FileDriver {
         if !path.try_exists().map_err(failed)? {
             if progress > 0 {
                 return Err(DriverError::Damaged(format!(
-                    "the file {DATABASE} is missing; it had {progress} entries"
+                    "{DATABASE} is missing, although {progress} journal entries were written"
                 )));
             }
             create(&directory, &first_entry()).map_err(failed)?;
@@ -70,7 +70,7 @@ impl FileDriver {
         let connection = open_connection(&path).map_err(|error| driver_error(&error))?;
         let newest = newest_entry(&connection)?.id.number;
         if newest < progress {
-            let problem = format!("the last entry in {DATABASE} is number {newest}, but number {progress} was written");
+            let problem = format!("{DATABASE} ends at journal entry {newest}, although entry {progress} was written");
             return Err(DriverError::Damaged(problem));
         }
 
@@ -132,7 +132,7 @@ impl FileDriver {
         if rewritten.as_ref().is_err_and(is_out_of_space) && self.directory.free_reserve().map_err(failed)? {
             rewritten = rewrite(&self.log.file);
         }
-        rewritten.map_err(|error| DriverError::Failed(format!("writing {LOG} again: {error}")))?;
+        rewritten.map_err(|error| DriverError::Failed(format!("failed to rewrite {LOG}: {error}")))?;
         self.sync_log()
     }
 
@@ -217,7 +217,8 @@ impl FileDriver {
     fn keep_log(&self, is_kept: bool) {
         let connection = self.connection.lock();
         if let Err(error) = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, is_kept) {
-            tracing::debug!(%error, "the log may be removed when the server stops");
+            tracing::debug!(%error, "failed to configure SQLite's checkpoint on close; the write-ahead log may be \
+                 removed at shutdown");
         }
     }
 
@@ -260,7 +261,7 @@ impl JournalDriver for FileDriver {
 
     fn set_active_time(&self, active_time: Duration) {
         if let Err(error) = self.directory.set_active_time(active_time) {
-            tracing::debug!(%error, "the active time was not stored");
+            tracing::debug!(%error, "failed to persist the server's active time");
         }
     }
 
@@ -299,7 +300,8 @@ impl JournalDriver for FileDriver {
         match self.update_mark().and_then(|()| self.sync_log()) {
             Ok(()) => self.background.lock().remove_witness(),
             Err(error) => {
-                tracing::warn!(%error, "the store is not marked as stopped cleanly, so the next server may pause")
+                tracing::warn!(%error, "failed to record a clean shutdown in the store; grants may be paused after \
+                     the next start")
             }
         }
     }
@@ -393,7 +395,7 @@ fn newest_entry(connection: &Connection) -> Result<EntryHeader, DriverError> {
         .query_row(query, [MARK_NUMBER], |row| row.get::<_, Vec<u8>>(0))
         .optional()
         .map_err(|error| driver_error(&error))?
-        .ok_or_else(|| DriverError::Damaged("it contains no entries".to_owned()))?;
+        .ok_or_else(|| DriverError::Damaged("the journal is empty".to_owned()))?;
     let (header, _) = EntryHeader::decode(&newest)?;
     Ok(header)
 }

@@ -9,24 +9,26 @@ use crate::store::journal::DriverError;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process uses the directory.
-    #[error("{dir} is in use by process {pid}. Stop that process, or name another directory as the store")]
+    #[error("{dir} is in use by process {pid}; stop that process, or use a different store directory")]
     InUse { dir: String, pid: String },
     /// The store was created with another number of shards.
     #[error(
-        "{dir} was created with {recorded} shards, not {requested}: the number cannot be changed, so start with --shards {recorded}"
+        "{dir} was created with {recorded} shards, not {requested}; the shard count cannot be changed, so start the \
+         server with --shards {recorded}"
     )]
     Shards { dir: String, recorded: u32, requested: u32 },
     /// Confirmed changes are missing or cannot be read.
     #[error(
-        "the store in {dir} is damaged: {problem}. Restore a backup with `ticketlock restore BACKUP NEW-DIR`. Without a backup, move \
-         {dir} away and start with an empty store: all locks are lost, but new fencing tokens are still higher than the old ones"
+        "the store in {dir} is corrupt: {problem}. Restore a backup with `ticketlock restore BACKUP NEW-DIR`. \
+         Without a backup, move {dir} aside and start with an empty store: all locks will be lost, but new fencing \
+         tokens will still be higher than the old ones"
     )]
     Damaged { dir: String, problem: String },
     /// A newer version of ticketlock has written the store.
-    #[error("{dir}: {problem}. Use the version of ticketlock that has written it")]
+    #[error("{dir}: {problem}. Use the version of ticketlock that wrote this store")]
     Newer { dir: String, problem: String },
     /// The operating system has returned an error.
-    #[error("the directory {dir} cannot be used: {error}")]
+    #[error("cannot use store directory {dir}: {error}")]
     Io { dir: String, error: io::Error },
 }
 

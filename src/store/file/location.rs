@@ -18,7 +18,7 @@ pub fn exists(dir: &Path) -> bool {
 pub fn resolve(dir: &Path) -> Result<PathBuf, &'static str> {
     let trimmed = dir.to_str().map_or(dir, |text| Path::new(text.trim()));
     if trimmed.as_os_str().is_empty() && !exists(dir) {
-        return Err("the directory is missing: expected file:DIR");
+        return Err("no directory specified; expected file:DIR");
     }
     if exists(dir) {
         return Ok(dir.to_owned());
@@ -36,17 +36,17 @@ pub(super) fn find_mistake(dir: &Path) -> Option<&'static str> {
     let text = dir.to_str()?;
     let starts_name = |rest: &str| rest.starts_with(|first: char| first.is_alphabetic() || "_{(".contains(first));
     if text.trim() != text {
-        Some("the path starts or ends with a space or a line end")
+        Some("the path starts or ends with whitespace; remove it")
     } else if text.starts_with('~') {
-        Some("no shell has replaced the ~: write the whole path")
+        Some("the path starts with an unexpanded ~; specify the full path")
     } else if text.split('$').skip(1).any(starts_name) {
-        Some("no shell has replaced the variable after the $: write the whole path")
+        Some("the path contains an unexpanded $ variable; specify the full path")
     } else if text.contains(" # ") || text.starts_with("file:") || crate::text::printable(text) != text {
-        Some("a comment, a second file: or an invisible character is a part of the path: remove it")
+        Some("the path contains a comment, a second file: prefix or an invisible character; remove it")
     } else if text.trim_matches(['"', '\'']) != text {
-        Some("the quotes are a part of the path: remove them")
+        Some("the path contains literal quotes; remove them")
     } else if text.starts_with("//") && !text.starts_with("///") {
-        Some("file://data means /data: write file:data for a relative path, or file:/data for an absolute one")
+        Some("file://data means /data; use file:data for a relative path, or file:/data for an absolute one")
     } else {
         None
     }

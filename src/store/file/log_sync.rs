@@ -62,7 +62,7 @@ impl Log {
         // Order: the sync may miss the entries that are written while it runs.
         let number = self.written.load(Ordering::Acquire);
         if let Err(error) = self.file.sync_data() {
-            return Err(format!("flushing data to {LOG}: {error}"));
+            return Err(format!("failed to fsync {LOG}: {error}"));
         }
 
         let earlier = self.synced.swap(number, Ordering::Relaxed);

@@ -33,7 +33,8 @@ pub use location::{exists, resolve};
 pub fn check(dir: &Path) -> Result<(), OpenError> {
     if let Some(mistake) = location::find_mistake(dir) {
         tracing::warn!(
-            "the store in {dir:?} is used, but this looks like a mistake. Move it before you correct that: {mistake}"
+            "using the store in {dir:?}, but its path looks like a mistake: {mistake}. Move the store before you \
+             correct the path"
         );
     }
     check_version(dir)
@@ -92,7 +93,8 @@ pub fn create(dir: &Path, first_entry: &[u8]) -> Result<(), OpenError> {
     if dir.join(DATABASE).try_exists().map_err(|error| io_error(dir, error))? {
         let error = io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "it already contains a store; nothing was changed. Move it away, or name another directory",
+            "it already contains a store; nothing was changed. Move that store aside, or specify a different \
+             directory",
         );
         return Err(io_error(dir, error));
     }

@@ -36,10 +36,10 @@ impl Witness {
         let file_system = i128::from(rustix::fs::statfs(FOLDER)?.f_type);
         if !MEMORY_FILE_SYSTEMS.contains(&file_system) {
             return Err(io::Error::other(format!(
-                "{FOLDER} is not in memory: mount a tmpfs there"
+                "{FOLDER} is not an in-memory file system; mount a tmpfs there"
             )));
         }
-        let boot_id = read_boot_id().map_err(|error| io::Error::other(format!("reading {BOOT_ID_FILE}: {error}")))?;
+        let boot_id = read_boot_id().map_err(|error| io::Error::other(format!("failed to read {BOOT_ID_FILE}: {error}")))?;
 
         let identity = std::fs::metadata(database)?;
         let user = rustix::process::geteuid().as_raw();
@@ -51,7 +51,7 @@ impl Witness {
         let found = file.metadata()?;
         if !found.is_file() || found.uid() != user || found.nlink() != 1 {
             return Err(io::Error::other(format!(
-                "{} is not a file of this server",
+                "{} must be a regular file that is owned by the server's user and has no other hard links",
                 path.display()
             )));
         }
@@ -84,7 +84,7 @@ impl Witness {
 
     pub(super) fn remove(self) {
         if let Err(error) = std::fs::remove_file(&self.path) {
-            tracing::debug!(%error, path = ?self.path, "the witness was not removed");
+            tracing::debug!(%error, path = ?self.path, "failed to remove the crash detection file");
         }
     }
 

@@ -93,7 +93,7 @@ impl<J: Journals> Database<J> {
         }
         let first = AssignmentVersion::first(Assignment::initial(), ids);
         if self.0.create(ASSIGNMENT_MARK, &first.encode()).await? {
-            tracing::info!("new assignment: all keys belong to the partition default");
+            tracing::info!("created the partition assignment; all keys belong to the default partition");
         }
         Ok(true)
     }
@@ -108,13 +108,13 @@ impl<J: Journals> Database<J> {
         let names = self.0.names().await?;
         if names.iter().all(|name| name == DEFAULT_PARTITION) {
             return Err(refusal(
-                "the database has no partitions whose assignment could be lost".to_owned(),
+                "the database is not partitioned, so there is no assignment to recreate".to_owned(),
             ));
         }
 
         for (prefix, name) in owners {
             if name != DEFAULT_PARTITION && !names.contains(&name) {
-                return Err(refusal(format!("the database has no journal of a partition {name:?}")));
+                return Err(refusal(format!("the database has no partition named {name:?}")));
             }
             assignment.prefixes.insert(prefix, PrefixOwner::new(name, None));
         }
@@ -131,7 +131,7 @@ impl<J: Journals> Database<J> {
         names: &[String],
         ids: &IdSource,
     ) -> Result<(), DriverError> {
-        let exists = || refusal("the database already has an assignment".to_owned());
+        let exists = || refusal("the database already has a partition assignment".to_owned());
         if names.iter().any(|name| name == ASSIGNMENT_MARK) {
             return Err(exists());
         }
@@ -141,13 +141,14 @@ impl<J: Journals> Database<J> {
         for name in names {
             let Some(journal) = self.load_if_silent(name).await? else {
                 return Err(refusal(format!(
-                    "the partition {name} has an active server: stop all servers first"
+                    "partition {name} has an active server; stop all servers first"
                 )));
             };
             let keys = journal.records.keys_in_use();
             if let Some(key) = keys.iter().find(|key| !assignment.owns(name, key)) {
                 return Err(refusal(format!(
-                    "the partition {name} has a lock on {key:?}, but would not own this key"
+                    "key {key:?} is in use in partition {name}, but the new assignment would give it to another \
+                     partition"
                 )));
             }
             if name != DEFAULT_PARTITION {
@@ -178,7 +179,7 @@ impl<J: Journals> Database<J> {
         {
             let origin = or_default(origin);
             return Err(refusal(format!(
-                "this is a backup of the partition {origin}, so the URL needs partition={origin}"
+                "this is a backup of partition {origin}; set partition={origin} in the store URL"
             )));
         }
         if names.iter().any(|name| name == or_default(own)) {
@@ -282,8 +283,9 @@ impl<J: Journals> Database<J> {
         match prefixes.find(|prefix| restored.owns(own, prefix) && !present.assignment.owns(own, prefix)) {
             None => Ok(()),
             Some(prefix) => Err(refusal(format!(
-                "the backup has the keys of the prefix {prefix:?}, but in this database they belong to another partition. Restore all \
-                 partitions into an empty database, or with another prefix=, before you start a server"
+                "prefix {prefix:?} belongs to this partition in the backup, but to another one in the database. \
+                 Before you start a server, restore all partitions into an empty database or with a different \
+                 prefix= in the store URL"
             ))),
         }
     }
@@ -339,7 +341,7 @@ impl<J: Journals> Database<J> {
         let pause_left = journal.records.pause_left(&journal.newest).unwrap_or_default();
         if !pause_left.is_zero() {
             return Err(refusal(
-                "the database has lost entries, and the pause after that is not over".to_owned(),
+                "the database has lost entries, and grants are still paused in the partition that owns the prefix".to_owned(),
             ));
         }
         if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {
@@ -437,8 +439,8 @@ fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) 
         let prefix = Arc::clone(&scope.prefix);
         if !kept.contains(&(kind, scope)) {
             return Err(refusal(format!(
-                "the partition {name} has the {kind} {prefix:?}, but would not own its keys, so the {kind} would be lost. Name its prefix \
-                 with `ticketlock partitions --recreate PREFIX={name}`"
+                "{kind} {prefix:?} would be lost because partition {name}, which stores it, would no longer own its \
+                 keys. Assign its prefix with `ticketlock partitions --recreate PREFIX={name}`"
             )));
         }
     }
@@ -451,15 +453,15 @@ fn warn_about_moves(received: &[RunTransfer], assignment: &Assignment) {
     for RunTransfer { to, from, prefix, .. } in received {
         let definitions = if assignment.has_definitions {
             format!(
-                ". Its freezes and pools are lost if the data of {from} is newer than the move. Check `ticketlock freezes` and \
-                 `ticketlock pool ls` before clients connect, or use a newer backup of {to}"
+                ". The prefix's freezes and pools are lost if the data in {from} is newer than the move. Check \
+                 `ticketlock freezes` and `ticketlock pool ls` before clients connect, or use a newer backup of {to}"
             )
         } else {
             String::new()
         };
         tracing::warn!(
-            "the backup of the partition {to} is older than the move of {prefix:?} from {from}, so the recorded runs of this prefix \
-             are copied from {from}{definitions}"
+            "the backup of partition {to} predates the move of prefix {prefix:?} from partition {from}, so the \
+             prefix's recorded runs will be copied from {from}{definitions}"
         );
     }
 }
@@ -502,8 +504,8 @@ fn or_default(name: &str) -> &str {
 }
 
 fn store_exists() -> DriverError {
-    let message = "the database already contains a store with this prefix= and partition=; nothing was changed. \
-                   Name an empty database, or put another prefix= into the URL";
+    let message = "the database already contains a store with this prefix= and partition=; nothing was changed. Use \
+         an empty database, or set a different prefix= in the store URL";
     DriverError::Failed(message.to_owned())
 }
 

@@ -73,16 +73,16 @@ const ATTEMPTS_MAX: u32 = 10;
 /// The first rule that the driver does not keep.
 pub async fn check_driver(driver: &impl JournalDriver) -> Result<(), String> {
     let zero = until_known(|| driver.newest()).await.map_err(read_error)?;
-    check("the id of the first entry", &zero.id, &EntryId::default())?;
+    check("the ID of the first entry", &zero.id, &EntryId::default())?;
     let one = next(zero.id, 1);
     let long: Vec<u8> = (0..LONG_ENTRY_BYTES).map(|number| number.to_le_bytes()[0]).collect();
     let long = encode(&zero, one, &long);
     let appended = until_known(|| driver.append(one, &long, zero.id)).await;
-    check("append a long entry after the newest one", &appended, &Ok(()))?;
+    check("append a long entry after the newest entry", &appended, &Ok(()))?;
     let appended = until_known(|| driver.append(one, &long, zero.id)).await;
     check("append the same entry again", &appended, &Ok(()))?;
     for (name, id, after) in [
-        ("another entry with its number", next(zero.id, 2), zero.id),
+        ("a different entry with the same number", next(zero.id, 2), zero.id),
         ("an entry after a missing one", next(next(one, 1), 1), next(one, 1)),
         ("an entry after one that was replaced", next(one, 2), next(zero.id, 2)),
     ] {
@@ -99,7 +99,7 @@ pub async fn check_driver(driver: &impl JournalDriver) -> Result<(), String> {
         return Err("read: the entries differ from those that were appended".to_owned());
     }
     let newest = until_known(|| driver.newest()).await.map(|header| header.id);
-    check("the id of the newest entry", &newest, &Ok(two))?;
+    check("the ID of the newest entry", &newest, &Ok(two))?;
 
     driver.trim(2, next(two, 1)).await;
     driver.trim(1, two).await;
@@ -126,7 +126,7 @@ async fn append_concurrently(
     match appended {
         (Ok(()), Err(DriverError::Taken)) => Ok((first_id, first_entry)),
         (Err(DriverError::Taken), Ok(())) => Ok((second_id, second_entry)),
-        other => Err(format!("one of two concurrent entries must be refused: {other:?}")),
+        other => Err(format!("expected exactly one of two concurrent appends to be rejected, got {other:?}")),
     }
 }
 
@@ -166,7 +166,7 @@ fn check<T: Debug + PartialEq>(rule: &str, actual: &T, expected: &T) -> Result<(
     if actual == expected {
         return Ok(());
     }
-    Err(format!("{rule}: {actual:?} instead of {expected:?}"))
+    Err(format!("{rule}: expected {expected:?}, got {actual:?}"))
 }
 
 /// Waits until all entries before this one are deleted.
@@ -177,5 +177,5 @@ async fn wait_until_first(driver: &impl JournalDriver, entry: &[u8]) -> Result<(
             return Ok(());
         }
     }
-    Err("trim: it must delete the entries before `low` if the entry `because` exists, and only then".to_owned())
+    Err("trim: must delete the entries before `low` if and only if the entry `because` exists".to_owned())
 }

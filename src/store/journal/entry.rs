@@ -168,7 +168,7 @@ impl UnsyncedMark {
         let mark = Self::decode_length_delimited(bytes).map_err(Unreadable::new)?;
         if mark.format != MARK_FORMAT {
             let found = mark.format;
-            let problem = format!("a later version has not stopped cleanly, and has left a mark of format {found}");
+            let problem = format!("a newer version did not shut down cleanly and left a recovery marker in unsupported format {found}");
             return Err(Unreadable::newer(problem));
         }
         Ok(Duration::from_millis(mark.lease_max))
@@ -291,7 +291,8 @@ impl EntryHeader {
             return Ok(header);
         }
         Err(Unreadable::newer(format!(
-            "the journal belongs to the partition {found}: use partition={found} in the URL, and the same prefix= for all partitions"
+            "the journal belongs to partition {found}; set partition={found} in the store URL, and use the same \
+             prefix= for all partitions"
         )))
     }
 
@@ -302,13 +303,14 @@ impl EntryHeader {
         let found = header.format;
         if found > format_of(&header.partition) && found != DEFINITION_FORMAT && found != MEMBERS_FORMAT {
             let problem = format!(
-                "it uses format {found}, but this version only reads format {FORMAT}, and those of its partitions, freezes and pools"
+                "the data uses format {found}, but this version only supports format {FORMAT} and its extensions for \
+                 partitions, freezes and pools"
             );
             return Err(Unreadable::newer(problem));
         }
 
         let id =
-            |bytes: Vec<u8>| <[u8; 16]>::try_from(bytes).map_err(|_| Unreadable::new("an id does not have 16 bytes"));
+            |bytes: Vec<u8>| <[u8; 16]>::try_from(bytes).map_err(|_| Unreadable::new("an ID in a journal entry is not 16 bytes long"));
         let shards = ShardCount::new(header.shards);
         let decoded = Self {
             id: EntryId {
@@ -318,7 +320,7 @@ impl EntryHeader {
             low: header.low,
             store: StoreIdentity {
                 store_id: id(header.store_id)?,
-                shards: shards.ok_or_else(|| Unreadable::new("the number of shards is invalid"))?,
+                shards: shards.ok_or_else(|| Unreadable::new("invalid shard count in a journal entry"))?,
                 base: header.base,
             },
             address: header.address,
@@ -345,9 +347,9 @@ fn format_of(partition: &str) -> u32 {
 pub(super) fn check_entry(entry: &[u8]) -> Result<(EntryHeader, &[u8]), Unreadable> {
     let (content, checksum) = entry
         .split_last_chunk::<CHECKSUM_BYTES>()
-        .ok_or_else(|| Unreadable::new("the entry is too short"))?;
+        .ok_or_else(|| Unreadable::new("truncated journal entry"))?;
     if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
-        return Err(Unreadable::new("the checksum is wrong"));
+        return Err(Unreadable::new("checksum mismatch in a journal entry"));
     }
     EntryHeader::decode(content)
 }

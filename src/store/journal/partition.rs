@@ -27,8 +27,8 @@ use crate::system::random::IdSource;
 /// journal.
 #[doc(hidden)]
 pub const ASSIGNMENT_MARK: &str = "(the assignment)";
-pub(super) const ASSIGNMENT_LOST: &str = "the assignment of keys to partitions is missing, and a new one could give a key a second owner. \
-    State the prefixes again with `ticketlock partitions --recreate PREFIX=PARTITION…`";
+pub(super) const ASSIGNMENT_LOST: &str = "the partition assignment is missing, and creating one automatically could \
+     assign a key to two partitions. Rebuild it with `ticketlock partitions --recreate PREFIX=PARTITION…`";
 /// The timeout for reading or writing the assignment, including a new connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A change is repeated for this time if other changes come first, or if the database does not respond.
@@ -98,7 +98,7 @@ impl Partition {
             .bytes()
             .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
         if !is_plain || !(1..=24).contains(&name.len()) {
-            return Err("partition must have 1 to 24 of the characters a-z, 0-9, - and _");
+            return Err("partition must be 1 to 24 characters from a-z, 0-9, - and _");
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ impl Partition {
     }
 
     fn others(&self) -> Result<&dyn OtherJournals, DriverError> {
-        let no_server = || DriverError::Failed("only a server reads other journals".to_owned());
+        let no_server = || DriverError::Failed("only a server can read the journals of other partitions".to_owned());
         self.others.as_deref().ok_or_else(no_server)
     }
 
@@ -192,7 +192,7 @@ impl Partition {
     pub(super) async fn check_unused(&self) -> Result<(), DriverError> {
         match self.read().await {
             Ok(read) if read.assignment.addresses.contains_key(DEFAULT_PARTITION) => Err(DriverError::Failed(
-                "the database has partitions: add partition=default to the URL, or use another prefix=".to_owned(),
+                "the database is partitioned; add partition=default to the store URL, or use a different prefix=".to_owned(),
             )),
             // A read fails if there is no assignment, but also if the database is slow.
             Err(error) if self.others()?.exists(ASSIGNMENT_MARK).await? => Err(error),
@@ -251,7 +251,7 @@ impl<D: JournalDriver> AssignmentJournal for D {
                 return Ok(known);
             }
             let entry = self.read(newest.id.number).await?.pop();
-            let entry = entry.ok_or_else(|| DriverError::Unknown("the assignment is missing".to_owned()))?;
+            let entry = entry.ok_or_else(|| DriverError::Unknown("the partition assignment is missing".to_owned()))?;
             Ok(Arc::new(AssignmentVersion::decode(&entry)?))
         })
     }

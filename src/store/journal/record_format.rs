@@ -94,7 +94,7 @@ impl Unreadable {
 
 /// The error for a field with an unknown value.
 fn unknown(field: &str, value: impl std::fmt::Display) -> Unreadable {
-    Unreadable::newer(format!("{field}: {value} is not known to this version"))
+    Unreadable::newer(format!("{field}: this version does not support the value {value}"))
 }
 
 /// What the journal keeps about a ticket or a lock delay beside its record.
