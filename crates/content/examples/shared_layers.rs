@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             downloads += usize::from(has_downloaded?);
         }
         println!(
-            "{} nodes pull the {name} layer at once; downloads: {downloads}",
+            "{} nodes pull the {name} layer concurrently; downloads: {downloads}",
             nodes.len()
         );
     }

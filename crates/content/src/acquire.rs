@@ -118,7 +118,7 @@ pub(crate) async fn lock_or_skip(node: &Node, request: &ContentRequest) -> Resul
         return Err(Error::Argument {
             field: "digest",
             problem: digest.to_string(),
-            limit: format!("{digest_in_id}, as in the resource id"),
+            limit: format!("{digest_in_id} (from the resource ID)"),
         });
     }
     let first_request = request.clone();

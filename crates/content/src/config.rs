@@ -54,22 +54,22 @@ impl ClientConfig {
     /// Returns an error if a field has an invalid value.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.endpoints.is_empty() {
-            return Err(Error::argument("endpoints", "none", "at least 1"));
+            return Err(Error::argument("endpoints", "none", "at least one URL"));
         }
         let length = self.node_id.len();
         if !(1..=NODE_ID_BYTES_MAX).contains(&length) {
-            let limit = format!("1 to {NODE_ID_BYTES_MAX}");
+            let limit = format!("1 to {NODE_ID_BYTES_MAX} bytes");
             return Err(Error::argument("node_id", format!("{length} bytes"), limit));
         }
         if self.node_id.chars().any(char::is_control) {
-            return Err(Error::argument("node_id", "a control character", "none"));
+            return Err(Error::argument("node_id", "a control character", "printable text"));
         }
         // It separates the node id from its user in the ids of references.
         if self.node_id.contains('#') {
-            return Err(Error::argument("node_id", "the character #", "none"));
+            return Err(Error::argument("node_id", "the character #", "an ID without #"));
         }
         if self.request_timeout.is_zero() {
-            return Err(Error::argument("request_timeout", "0", "more than 0"));
+            return Err(Error::argument("request_timeout", "0", "a positive duration"));
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl FileStorage {
         change(&path)?;
         self.reserve_space();
         sync_parent_directory(&path).map_err(|error| StorageError::Failed {
-            what: "syncing the directory of reference counts".to_owned(),
+            what: "syncing the reference count directory".to_owned(),
             source: Box::new(error),
         })
     }
@@ -149,7 +149,7 @@ impl RefCountStorage for FileStorage {
         let path = self.path(resource_id);
         match read_record(&path)? {
             Some(record) if record.resource_id != resource_id => {
-                Err(corrupt(&path, "the record belongs to another resource"))
+                Err(corrupt(&path, "the record belongs to a different resource"))
             }
             Some(record) => Ok(record.nodes.into_iter().collect()),
             None => Ok(ReferenceCount::new()),
@@ -254,7 +254,7 @@ fn parse(text: &str) -> Result<Record, &'static str> {
     let lines = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
     let (digest, body) = lines.ok_or("expected two lines")?;
     if Digest::of(body.as_bytes()).to_string() != digest {
-        return Err("the first line is not the digest of the second line");
+        return Err("checksum mismatch: the first line is not the digest of the second");
     }
     let record: Record = serde_json::from_str(body).map_err(|_| "the second line is not a valid JSON record")?;
     if record.format != FORMAT_VERSION {

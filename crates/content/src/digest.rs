@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256, Sha512};
 use crate::Error;
 
 /// A description of the valid text formats, for error messages.
-const FORMATS: &str = "sha256: and 64, or sha512: and 128 lower-case hexadecimal digits";
+const FORMATS: &str = "sha256:HEX (64 lowercase hex digits) or sha512:HEX (128)";
 /// The algorithms whose digests are recognized in every resource id, although only two of them can be verified.
 const ALGORITHMS: [&str; 10] = [
     "md5", "sha1", "sha224", "sha256", "sha384", "sha512", "sha3-256", "sha3-512", "blake2b", "blake3",
@@ -28,7 +28,7 @@ pub enum Digest {
 
 /// The error for a text that is not a valid digest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("digest: {text:?}, expected {FORMATS}")]
+#[error("digest: expected {FORMATS}, got {text:?}")]
 pub struct DigestError {
     /// The text that could not be parsed.
     text: String,

@@ -76,11 +76,11 @@ impl Directory {
         moved.map_err(|error| {
             let partial = self.partial.display();
             let blobs = self.blobs.display();
-            let problem = format!("cannot move a file from {partial} to {blobs}: {error}");
+            let problem = format!("an error moving a file from {partial} to {blobs}: {error}");
             Error::argument(
                 "directory",
                 problem,
-                "both on the same file system, and writable for this user",
+                "writable subdirectories on the same file system",
             )
         })
     }

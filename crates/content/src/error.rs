@@ -13,7 +13,7 @@ use crate::refcount::{self, Operation, Refused};
 #[non_exhaustive]
 pub enum Error {
     /// An argument is invalid. No request was sent.
-    #[error("{field}: {problem}, expected {limit}")]
+    #[error("{field}: expected {limit}, got {problem}")]
     Argument {
         /// The name of the argument.
         field: &'static str,
@@ -29,7 +29,7 @@ pub enum Error {
     #[error("reference counts: {0}")]
     Counts(refcount::Error),
     /// The lock could not be acquired.
-    #[error("cannot lock {key:?} ({attempts} attempts): {source}")]
+    #[error("failed to acquire lock {key:?} (attempts: {attempts}): {source}")]
     Lock {
         /// The key of the lock.
         key: String,
@@ -39,7 +39,8 @@ pub enum Error {
         source: Box<ticketlock_client::Error>,
     },
     /// The call took longer than `request_timeout`. If the request was in the queue, it is cancelled.
-    #[error("cannot lock {key:?}: timed out after {limit:?} (request_timeout); `ticketlock why` explains the reason")]
+    #[error("failed to acquire lock {key:?}: timed out after {limit:?} (request_timeout); run `ticketlock why` to \
+         see what is blocking it")]
     TimedOut {
         /// The key of the lock.
         key: String,
@@ -47,7 +48,7 @@ pub enum Error {
         limit: Duration,
     },
     /// The lock is lost, or the client cannot confirm that it still holds it. No more content is written or published.
-    #[error("the lock may be lost: {}", reason.as_ref().map_or("no renewal was confirmed".to_owned(), ToString::to_string))]
+    #[error("the lock may have been lost: {}", reason.as_ref().map_or("no renewal was acknowledged".to_owned(), ToString::to_string))]
     Lost {
         /// The reason, if it is known.
         reason: Option<LostReason>,
@@ -59,7 +60,7 @@ pub enum Error {
     #[error("the writer is already committed or closed")]
     Closed,
     /// The written content does not have the expected digest.
-    #[error("digest: {actual}, expected {expected}")]
+    #[error("digest mismatch: expected {expected}, got {actual}")]
     Digest {
         /// The digest that the content should have.
         expected: Box<Digest>,
@@ -67,7 +68,7 @@ pub enum Error {
         actual: Box<Digest>,
     },
     /// The content does not have the expected size.
-    #[error("size: {actual} bytes, expected {expected}")]
+    #[error("size mismatch: expected {expected} bytes, got {actual}")]
     Size {
         /// The expected size in bytes.
         expected: u64,
@@ -75,7 +76,7 @@ pub enum Error {
         actual: u64,
     },
     /// A file operation failed.
-    #[error("{what} {}: {source}", path.display())]
+    #[error("error {what} {}: {source}", path.display())]
     Io {
         /// The operation, such as `reading`.
         what: &'static str,
@@ -131,7 +132,7 @@ impl Error {
 /// Explains why a pull is refused. The message about the references is sufficient for other operations.
 fn refusal_cause(refused: &Refused) -> &'static str {
     match refused.operation {
-        Operation::Pull => "the existing content has another digest or size; ",
+        Operation::Pull => "the existing content has a different digest or size; ",
         Operation::Update | Operation::Delete => "",
     }
 }

@@ -164,7 +164,7 @@ impl DamagedCounts {
         if self.problems.is_empty() {
             return Ok(());
         }
-        let place = "damaged counts".to_owned();
+        let place = "corrupt records".to_owned();
         let problem = self.problems.join("; ");
         Err(Error::Counts(StorageError::Corrupt { place, problem }.into()))
     }

@@ -69,7 +69,7 @@ fn check(field: &'static str, name: &str, limit: usize) -> Result<(), Error> {
     Err(Error::argument(
         field,
         format!("{length} bytes"),
-        format!("1 to {limit}"),
+        format!("1 to {limit} bytes"),
     ))
 }
 
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(keys.len(), kinds.len() * ids.len());
         assert_eq!(lock_key("layer", "sha256:00").expect("a key"), "layer/sha256:00");
         let error = lock_key("", "a").expect_err("no kind").to_string();
-        assert_eq!(error, "kind: 0 bytes, expected 1 to 64");
+        assert_eq!(error, "kind: expected 1 to 64 bytes, got 0 bytes");
     }
 
     /// Goal: different resources have different file names, even if the file system ignores case. Names contain no

@@ -71,10 +71,10 @@ impl fmt::Display for Skipped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Referenced(reason) => write!(f, "{reason}"),
-            Self::ReferencedMeanwhile(reason) => write!(f, "{reason}, since this node waited for the lock"),
-            Self::HandedOver => f.write_str("written by the previous lock holder, and verified"),
-            Self::Found => f.write_str("the content already exists, and was verified"),
-            Self::Uncounted(reason) => write!(f, "{reason}, which is the maximum, so this node has no reference"),
+            Self::ReferencedMeanwhile(reason) => write!(f, "{reason} by the time this node acquired the lock"),
+            Self::HandedOver => f.write_str("the previous lock holder wrote the content, and it was verified"),
+            Self::Found => f.write_str("the content already exists and was verified"),
+            Self::Uncounted(reason) => write!(f, "{reason} (the maximum), so no reference was added for this node"),
         }
     }
 }
@@ -226,7 +226,7 @@ impl Node {
     pub fn on_behalf_of(&self, user: &str) -> Result<Self, Error> {
         let reference_id = format!("{}#{user}", self.node_id());
         if user.is_empty() || reference_id.len() > NODE_ID_BYTES_MAX {
-            let limit = format!("1 to {}", NODE_ID_BYTES_MAX.saturating_sub(self.node_id().len() + 1));
+            let limit = format!("1 to {} bytes", NODE_ID_BYTES_MAX.saturating_sub(self.node_id().len() + 1));
             return Err(Error::argument("user", format!("{} bytes", user.len()), limit));
         }
         Ok(Self {

@@ -23,7 +23,8 @@ pub enum Error {
     },
     /// The numbers cannot be those of a grant.
     #[error(
-        "invalid fence: token {token}, lowest_valid {lowest_valid}, expected 1 <= lowest_valid <= token <= {TOKEN_MAX}"
+        "invalid fence: expected 1 <= lowest_valid <= token <= {TOKEN_MAX}, got token {token} and lowest_valid \
+         {lowest_valid}"
     )]
     InvalidFence {
         /// The token that was passed.
@@ -33,15 +34,16 @@ pub enum Error {
     },
     /// The resource has content, but no record of fencing tokens. If the content was never guarded, adopt it. If the
     /// record was lost, restore it together with its content; never create a new one.
-    #[error("{resource}: the content has no record of fencing tokens; restore it, or adopt content that never had one")]
+    #[error("{resource}: the content has no fencing token record; restore the content together with its record, or \
+         adopt the content if it was never guarded")]
     NoRecord {
         /// The path or name of the resource.
         resource: String,
     },
     /// The record of fencing tokens does not have the format of this crate, or a fence column contains NULL.
     #[error(
-        "{resource}: the record of fencing tokens is unreadable; restore a file together with its record; \
-         if a fence column is NULL, set it to 0 if the row was never guarded"
+        "{resource}: the fencing token record is unreadable; for a file, restore it together with its record; for a \
+         row that was never guarded, change the fence column from NULL to 0"
     )]
     Corrupt {
         /// The path or name of the resource.
@@ -49,7 +51,7 @@ pub enum Error {
     },
     /// A file operation failed. If it was part of a write, the content may or may not have been written: read the file
     /// to find out.
-    #[error("{operation} {}: {source}", path.display())]
+    #[error("failed to {operation} {}: {source}", path.display())]
     Io {
         /// The operation as a verb, such as `read`.
         operation: &'static str,
@@ -59,7 +61,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The name of a table or column cannot be quoted in every SQL dialect.
-    #[error("{field} {name:?}: expected 1 to 63 characters of A-Z, a-z, 0-9 and _, not starting with a digit")]
+    #[error("{field} {name:?}: expected 1 to 63 characters from A-Z, a-z, 0-9 and _, not starting with a digit")]
     InvalidName {
         /// The kind of the name, such as `table`.
         field: &'static str,
@@ -76,8 +78,8 @@ pub enum Error {
     /// inserted between two statements, and nothing was written; or the row already had all the new values, and the
     /// server did not count it as changed. To avoid the latter, connect with `CLIENT_FOUND_ROWS`.
     #[error(
-        "{table}: no row was changed although token {given} is not below {seen}; try again, \
-         and on MySQL, connect with CLIENT_FOUND_ROWS"
+        "{table}: no row was updated, although fencing token {given} is not stale (the minimum is {seen}); retry, \
+         and if you use MySQL, connect with CLIENT_FOUND_ROWS"
     )]
     Undecided {
         /// The quoted name of the table.
@@ -89,7 +91,7 @@ pub enum Error {
     },
     /// Too many conditional writes in a row failed because other clients changed the object.
     #[cfg(feature = "object-store")]
-    #[error("{path}: {attempts} conditional writes in a row failed because of concurrent changes; nothing was written")]
+    #[error("{path}: {attempts} consecutive conditional writes failed because of concurrent changes; nothing was written")]
     Contended {
         /// The path of the object.
         path: String,
@@ -99,7 +101,7 @@ pub enum Error {
     /// The store accepted a write although its condition was false. It does not support conditional writes and cannot
     /// be used.
     #[cfg(feature = "object-store")]
-    #[error("the object store accepted {what}: it does not support conditional writes")]
+    #[error("the object store does not support conditional writes: it accepted {what}")]
     NoPreconditions {
         /// The write that the store should have rejected.
         what: &'static str,

@@ -64,8 +64,8 @@ impl FileLock {
         let start = Instant::now();
         let timed_out = || {
             let message = format!(
-                "another thread or process has not released it within {timeout:?}; `lslocks` shows the process, which \
-                 may be stopped"
+                "another thread or process did not release the file lock within {timeout:?}; run `lslocks` to find \
+                 the process, which may be suspended"
             );
             io::Error::new(io::ErrorKind::TimedOut, message)
         };

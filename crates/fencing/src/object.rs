@@ -225,8 +225,8 @@ async fn check_conditions(store: &dyn ObjectStore, scratch: &Path) -> Result<(),
     let first = store.put(scratch, PutPayload::from_static(b"1")).await?;
     store.put(scratch, PutPayload::from_static(b"2")).await?;
     let checks = [
-        (PutMode::Create, "the creation of an existing object"),
-        (PutMode::Update(first.into()), "the update of an outdated version"),
+        (PutMode::Create, "a create-only write to an existing object"),
+        (PutMode::Update(first.into()), "an update based on a stale version"),
     ];
     for (mode, what) in checks {
         let put = store

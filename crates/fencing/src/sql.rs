@@ -334,8 +334,8 @@ mod tests {
                 Some(44),
                 "stale fencing token 41: a later holder has accessed the resource, which now requires at least 44",
             ),
-            (Some(41), "token 41 is not below 41"),
-            (Some(0), "token 41 is not below 0"),
+            (Some(41), "token 41 is not stale (the minimum is 41)"),
+            (Some(0), "token 41 is not stale (the minimum is 0)"),
             (Some(-1), "unreadable"),
         ] {
             let message = rows.refusal(fence, seen).to_string();

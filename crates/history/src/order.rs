@@ -116,7 +116,7 @@ fn check_capacity(key: &KeyHistory) -> Vec<Violation> {
         }
         taken += permits;
         if taken > min_capacity {
-            let text = format!("with token {token}, {taken} permits are held, but the capacity is {min_capacity}");
+            let text = format!("after token {token} was granted, {taken} permits were held, but the capacity is {min_capacity}");
             found.push(key.violation(Property::MutualExclusion, at, text));
         }
     }
@@ -141,7 +141,7 @@ pub fn token_growth(key: &KeyHistory) -> Vec<Violation> {
             found.push(key.violation(Property::TokenGrowth, hold.granted_at, text));
         } else if hold.granted_at < latest_request.at {
             let text = format!(
-                "token {} was granted before the smaller token {} was requested at {}",
+                "token {} was granted before the lower token {} was requested at {}",
                 hold.token,
                 latest_request.token,
                 seconds(latest_request.at)
@@ -242,7 +242,7 @@ fn overtaken_by(key: &KeyHistory, request: &LockAttempt, later: &[EarliestGrant]
         return None;
     }
     let text = format!(
-        "request {} has been in the queue since {}, but token {token} was requested later and granted",
+        "request {} had been queued since {}, but token {token} was requested later and granted first",
         request.id,
         seconds(queued_at)
     );

@@ -17,7 +17,7 @@ pub fn nothing_lost(key: &KeyHistory) -> Vec<Violation> {
             .find(|(_, answer)| *answer == UnlockAnswer::NotFound);
         if let Some((at, _)) = unknown {
             let text = format!(
-                "token {} was granted, but the server did not know it when it was unlocked",
+                "token {} was granted, but the server had no record of it at unlock",
                 hold.token
             );
             found.push(key.violation(Property::NothingLost, *at, text));
@@ -52,7 +52,7 @@ fn check_reads(key: &KeyHistory) -> Vec<Violation> {
         if read.tokens.len() > 1
             && let Some(token) = read.tokens.iter().find(is_exclusive)
         {
-            let text = format!("a read shows other holders beside token {token}, which is exclusive");
+            let text = format!("a read shows other holders alongside token {token}, which is exclusive");
             found.push(key.violation(Property::MutualExclusion, read.received_at, text));
         }
         // The latest hold whose client was notified before the read was sent.
@@ -75,7 +75,7 @@ pub fn lease_kept(key: &KeyHistory) -> Vec<Violation> {
     let mut found = Vec::new();
     for (_, hold) in key.holds() {
         if let Some(lost_at) = hold.lost_at.filter(|lost_at| *lost_at < hold.valid_until) {
-            let text = format!("token {} was lost before its lease was over", hold.token);
+            let text = format!("token {} was lost before its lease expired", hold.token);
             found.push(key.violation(Property::LeaseKept, lost_at, text));
             continue;
         }
@@ -91,7 +91,7 @@ pub fn lease_kept(key: &KeyHistory) -> Vec<Violation> {
         };
         if *answer == UnlockAnswer::AlreadyReleased && *at < hold.valid_until && unlocking_at < hold.valid_until {
             let text = format!(
-                "token {} had already ended when it was unlocked, before its lease was over",
+                "token {} was no longer held at unlock, although its lease had not expired",
                 hold.token
             );
             found.push(key.violation(Property::LeaseKept, *at, text));
@@ -132,7 +132,7 @@ pub fn no_lost_waiter(key: &KeyHistory) -> Vec<Violation> {
     });
     left.map(|request| {
         let at: Time = request.queued_at.unwrap_or(request.requested_at);
-        let text = format!("request {} was neither granted nor refused", request.id);
+        let text = format!("request {} was neither granted nor rejected", request.id);
         key.violation(Property::NoLostWaiter, at, text)
     })
     .collect()

@@ -96,7 +96,7 @@ fn expect_ok(result: Result<(), StorageError>, what: &str) {
 fn expect_conflict(result: Result<(), StorageError>, what: &str) {
     assert!(
         matches!(result, Err(StorageError::Conflict)),
-        "{what}: expected a conflict, not {result:?}"
+        "{what}: expected a conflict, got {result:?}"
     );
 }
 
@@ -113,14 +113,14 @@ fn check_compare_and_set(storage: &impl RefCountStorage) {
     expect_conflict(storage.set_ref_count("cas", &none, &two), "creating an existing record");
     expect_conflict(
         storage.set_ref_count("cas", &record(&["y"]), &two),
-        "changing a record that is not equal to the expected one",
+        "changing a record that does not match the expected value",
     );
     expect_record(storage, "cas", &one);
     expect_ok(storage.set_ref_count("cas", &one, &two), "changing");
     expect_record(storage, "cas", &two);
     expect_conflict(
         storage.delete_ref_count("cas", &one),
-        "removing a record that is not equal to the expected one",
+        "removing a record that does not match the expected value",
     );
     expect_record(storage, "cas", &two);
     expect_ok(storage.delete_ref_count("cas", &two), "removing");
@@ -169,11 +169,11 @@ fn check_handles_share_records(first: &impl RefCountStorage, second: &impl RefCo
     expect_record(second, "shared", &one);
     expect_conflict(
         second.set_ref_count("shared", &none, &one),
-        "creating a record that the other handle has created",
+        "creating a record created through the other handle",
     );
     expect_ok(
         second.delete_ref_count("shared", &one),
-        "removing a record that the other handle has created",
+        "removing a record created through the other handle",
     );
     expect_record(first, "shared", &none);
 }
@@ -202,7 +202,7 @@ fn check_concurrent_creation<S: RefCountStorage>(open: &(impl Fn() -> S + Sync))
     assert_eq!(
         winners.len(),
         1,
-        "expected one successful creation, not those of threads {winners:?}"
+        "expected exactly one thread to create the record, got {winners:?}"
     );
     let created = winners.iter().collect();
     expect_record(&open(), "race", &created);

@@ -9,7 +9,7 @@ use crate::storage::StorageError;
 #[non_exhaustive]
 pub enum Error {
     /// A name is empty or too long. The storage was not called.
-    #[error("{field}: {length} bytes, expected 1 to {limit}")]
+    #[error("{field}: expected 1 to {limit} bytes, got {length}")]
     Name {
         /// The invalid argument: `resource_id` or `node_id`.
         field: &'static str,
@@ -23,15 +23,14 @@ pub enum Error {
     Refused(#[from] Refused),
     /// The resource already has the maximum number of references.
     #[error(
-        "references: the resource already has the maximum of {limit} references; \
-         remove those of nodes that no longer exist"
+        "the resource already has the maximum of {limit} references; remove those of nodes that no longer exist"
     )]
     Full {
         /// The maximum number of references to one resource.
         limit: usize,
     },
     /// Concurrent changes of the same record made every attempt of this call fail.
-    #[error("gave up after {limit} conflicting updates of the same record; try again")]
+    #[error("gave up after {limit} conflicting updates of the same record; retry the call")]
     Contended {
         /// The number of conflicts after which a call gives up.
         limit: usize,

@@ -65,8 +65,8 @@ impl fmt::Display for SkipReason {
 /// The error for an operation that is not allowed because of existing references.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error(
-    "{operation} refused: {references} node(s) must release their references first, such as {example:?}; \
-     remove the references of nodes that no longer exist"
+    "{operation} rejected: still referenced by {references} node(s), including {example:?}; wait until they release \
+     the resource, or remove the references of nodes that no longer exist"
 )]
 pub struct Refused {
     /// The operation that was refused.

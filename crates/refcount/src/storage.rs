@@ -52,7 +52,7 @@ pub trait RefCountStorage: Send + Sync {
     fn resource_ids(&self) -> Result<Vec<String>, StorageError> {
         Err(StorageError::Failed {
             what: "listing resources".to_owned(),
-            source: "this storage does not support it".into(),
+            source: "not supported by this storage backend".into(),
         })
     }
 }
@@ -62,7 +62,7 @@ pub trait RefCountStorage: Send + Sync {
 #[non_exhaustive]
 pub enum StorageError {
     /// The record is not equal to the expected one. Nothing was changed.
-    #[error("the record is not equal to the expected one")]
+    #[error("compare-and-set conflict: the record does not match the expected value")]
     Conflict,
     /// The stored data is damaged: no `set_ref_count` can have written it.
     #[error("{place}: {problem}")]

@@ -48,7 +48,7 @@ fn update_requires_no_references_if_configured() {
     assert!(matches!(refused, Error::Refused(_)), "{refused:?}");
     assert_eq!(
         refused.to_string(),
-        "update refused: 1 node(s) must release their references first, such as \"a\"; \
+        "update rejected: still referenced by 1 node(s), including \"a\"; wait until they release the resource, or \
          remove the references of nodes that no longer exist"
     );
     strict
@@ -129,13 +129,13 @@ fn limits_are_enforced() {
     let message = |result: Result<ReferenceCount, Error>| result.expect_err("refused").to_string();
     assert_eq!(
         message(pull(&long(RESOURCE_ID_BYTES_MAX + 1), "a")),
-        "resource_id: 4097 bytes, expected 1 to 4096"
+        "resource_id: expected 1 to 4096 bytes, got 4097"
     );
     assert_eq!(
         message(pull("r", &long(NODE_ID_BYTES_MAX + 1))),
-        "node_id: 257 bytes, expected 1 to 256"
+        "node_id: expected 1 to 256 bytes, got 257"
     );
-    assert_eq!(message(pull("", "a")), "resource_id: 0 bytes, expected 1 to 4096");
+    assert_eq!(message(pull("", "a")), "resource_id: expected 1 to 4096 bytes, got 0");
     let many: ReferenceCount = (0..REFERENCES_MAX).map(|it| it.to_string()).collect();
     let storage = MemoryStorage::new();
     storage.set_ref_count("r", &ReferenceCount::new(), &many).expect("set");

@@ -133,7 +133,7 @@ impl Jobs {
     fn check_done(&self, key: &Arc<str>, run: SeenRun) {
         let mut state = self.state();
         if run.once > state.keys.get(key).map(|of_key| of_key.highest_id) {
-            let text = format!("the job {:?} counts as done, but has never succeeded", run.once);
+            let text = format!("job {:?} was skipped as already done, but never succeeded", run.once);
             self.add_violation(&mut state, key, Property::ExactlyOnce, text);
         }
     }
@@ -190,7 +190,7 @@ fn find_violation(runs: &BTreeMap<u64, SeenRun>) -> Option<(Property, String)> {
         if let Some(id) = run.once
             && done == Some(id)
         {
-            let text = format!("the job {id} has succeeded, but was granted again with the token {token}");
+            let text = format!("job {id} had already succeeded, but was granted again with token {token}");
             return Some((Property::ExactlyOnce, text));
         }
         if let Some(number) = run.sequence
@@ -198,7 +198,7 @@ fn find_violation(runs: &BTreeMap<u64, SeenRun>) -> Option<(Property, String)> {
             && number < higher
         {
             let text =
-                format!("the sequence {number} was granted with the token {token}, after {higher} had succeeded");
+                format!("sequence number {number} was granted with token {token} after {higher} had succeeded");
             return Some((Property::Fifo, text));
         }
         match run.success {

@@ -52,7 +52,7 @@ pub async fn run(arguments: &[String]) -> Result<(), PullError> {
     let layout = Path::new(layout);
     let node = Node::builder(ClientConfig::new(server_url, node_id), directory).open()?;
     if node.is_id_shared() {
-        writeln!(std::io::stderr(), "warning: another process also has the id {node_id}")?;
+        writeln!(std::io::stderr(), "warning: another process is using the node ID {node_id}")?;
     }
     if is_stepwise {
         wait_for_line("ready").await?;
@@ -105,7 +105,7 @@ async fn wait_for_line(state: &str) -> Result<(), PullError> {
     print_line(state)?;
     let read = || std::io::stdin().read_line(&mut String::new());
     match tokio::task::spawn_blocking(read).await?? {
-        0 => Err("standard input has ended".into()),
+        0 => Err("stdin was closed".into()),
         _ => Ok(()),
     }
 }

@@ -53,15 +53,15 @@ const MESSAGE_BYTES_MAX: usize = 6 * 1024 * 1024;
 #[non_exhaustive]
 pub enum ServiceError {
     /// The URL of the service is invalid.
-    #[error("url: {url:?}, expected http://HOST:PORT")]
+    #[error("url: expected http://HOST:PORT, got {url:?}")]
     Url {
         /// The value that is not a valid URL.
         url: String,
     },
     /// The thread for calls, or its tokio runtime, could not be created.
-    #[error("cannot start the thread for calls to the reference count service: {0}")]
+    #[error("failed to start the client thread for the reference count service: {0}")]
     Thread(std::io::Error),
     /// The server failed while it was running.
-    #[error("reference count service: {0}")]
+    #[error("reference count service failed: {0}")]
     Serve(tonic::transport::Error),
 }

@@ -107,7 +107,7 @@ impl RemoteStorage {
         self.runtime.spawn(async move {
             // The timeout of the endpoint only applies until the headers of the response arrive.
             let bounded = tokio::time::timeout(CONNECT_TIMEOUT + CALL_TIMEOUT, response).await;
-            let timed_out = |_| Err(Status::deadline_exceeded("no response before the timeout"));
+            let timed_out = |_| Err(Status::deadline_exceeded("the reference count service did not respond in time"));
             // The caller waits for this below, so the receiver still exists.
             let _ = response_sender.send(bounded.unwrap_or_else(timed_out));
         });
@@ -115,7 +115,7 @@ impl RemoteStorage {
         let status = match response_receiver.recv() {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("the thread for calls has stopped"),
+            Err(_) => Status::unavailable("the client thread has exited"),
         };
         Err(match status.code() {
             Code::DataLoss => StorageError::Corrupt {
@@ -160,7 +160,7 @@ impl RefCountStorage for RemoteStorage {
             expected_nodes: node_ids(expected),
             new_nodes: node_ids(new),
         };
-        let response = self.call("changing a reference count", |mut client| async move {
+        let response = self.call("updating a reference count", |mut client| async move {
             client.set_ref_count(request).await
         })?;
         check_changed(response.changed)

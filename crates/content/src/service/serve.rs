@@ -60,7 +60,7 @@ impl<S: RefCountStorage + 'static> StorageService<S> {
         match tokio::task::spawn_blocking(move || call(&storage)).await {
             Ok(result) => result.map_err(to_status),
             Err(error) => Err(Status::unavailable(format!(
-                "the call of the storage did not complete: {error}"
+                "the storage call did not complete: {error}"
             ))),
         }
     }
@@ -148,7 +148,7 @@ fn check_resource_id(resource_id: &str) -> Result<(), Status> {
 fn parse_record(field: &str, nodes: Vec<String>) -> Result<ReferenceCount, Status> {
     let count = nodes.len();
     if count > REFERENCES_MAX {
-        let message = format!("{field}: {count} nodes, expected at most {REFERENCES_MAX}");
+        let message = format!("{field}: expected at most {REFERENCES_MAX} nodes, got {count}");
         return Err(Status::invalid_argument(message));
     }
     for (index, node) in nodes.iter().enumerate() {
@@ -162,7 +162,7 @@ fn check_length(field: &str, name: &str, limit: usize) -> Result<(), Status> {
     if (1..=limit).contains(&length) {
         return Ok(());
     }
-    let message = format!("{field}: {length} bytes, expected 1 to {limit}");
+    let message = format!("{field}: expected 1 to {limit} bytes, got {length}");
     Err(Status::invalid_argument(message))
 }
 

@@ -78,7 +78,7 @@ async fn pull_never_uses_content_with_another_digest() {
     let error = strict.pull("latest").digest(new).open().await.expect_err("in use");
     assert!(matches!(error, Error::Refused(_)), "{error}");
     assert!(
-        error.to_string().starts_with("the existing content has another"),
+        error.to_string().starts_with("the existing content has a different"),
         "{error}"
     );
     let error = strict.pull("latest").size(4).open().await.expect_err("in use");

@@ -141,14 +141,14 @@ fn invalid_configurations_are_rejected() {
     let message = |config| Cluster::new(config).expect_err("refused").to_string();
     let mut config = valid();
     config.endpoints.clear();
-    assert_eq!(message(config), "endpoints: none, expected at least 1");
+    assert_eq!(message(config), "endpoints: expected at least one URL, got none");
     let config = ClientConfig::new("http://127.0.0.1:1", "x".repeat(257));
-    assert_eq!(message(config), "node_id: 257 bytes, expected 1 to 256");
+    assert_eq!(message(config), "node_id: expected 1 to 256 bytes, got 257 bytes");
     let config = ClientConfig::new("http://127.0.0.1:1", "a\nb");
-    assert_eq!(message(config), "node_id: a control character, expected none");
+    assert_eq!(message(config), "node_id: expected printable text, got a control character");
     let config = ClientConfig {
         request_timeout: Duration::ZERO,
         ..valid()
     };
-    assert_eq!(message(config), "request_timeout: 0, expected more than 0");
+    assert_eq!(message(config), "request_timeout: expected a positive duration, got 0");
 }

@@ -225,7 +225,7 @@ async fn invalid_requests_are_rejected() {
     };
     let long = "x".repeat(RESOURCE_ID_BYTES_MAX + 1);
     for (resource_id, length) in [(String::new(), 0), (long, RESOURCE_ID_BYTES_MAX + 1)] {
-        let message = format!("resource_id: {length} bytes, expected 1 to 4096");
+        let message = format!("resource_id: expected 1 to 4096 bytes, got {length}");
         let (expected_nodes, new_nodes) = (Vec::new(), vec!["a".to_owned()]);
         let request = GetRefCountRequest {
             resource_id: resource_id.clone(),
@@ -245,12 +245,12 @@ async fn invalid_requests_are_rejected() {
     }
     let many: Vec<String> = (0..=REFERENCES_MAX).map(|it| it.to_string()).collect();
     let invalid_lists = [
-        (vec!["a".to_owned(), String::new()], "[1]: 0 bytes, expected 1 to 256"),
+        (vec!["a".to_owned(), String::new()], "[1]: expected 1 to 256 bytes, got 0"),
         (
             vec!["x".repeat(NODE_ID_BYTES_MAX + 1)],
-            "[0]: 257 bytes, expected 1 to 256",
+            "[0]: expected 1 to 256 bytes, got 257",
         ),
-        (many, ": 10001 nodes, expected at most 10000"),
+        (many, ": expected at most 10000 nodes, got 10001"),
     ];
     for (list, message) in invalid_lists {
         let resource_id = || "r".to_owned();
@@ -289,7 +289,7 @@ async fn invalid_requests_are_rejected() {
 fn invalid_urls_are_rejected() {
     for url in ["", "127.0.0.1:8477", "ftp://127.0.0.1:8477", "http://"] {
         let message = RemoteStorage::new(url).expect_err(url).to_string();
-        assert_eq!(message, format!("url: {url:?}, expected http://HOST:PORT"));
+        assert_eq!(message, format!("url: expected http://HOST:PORT, got {url:?}"));
     }
 }
 

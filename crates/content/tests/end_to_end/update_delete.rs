@@ -36,8 +36,8 @@ async fn update_replaces_content() {
         .expect("opened");
     let before = env.client_metrics().await;
     let error = strict.update("r").open().await.expect_err("node-a holds a reference");
-    let expected = "update refused: 1 node(s) must release their references first, such as \"node-a\"; \
-                    remove the references of nodes that no longer exist";
+    let expected = "update rejected: still referenced by 1 node(s), including \"node-a\"; wait until they release \
+         the resource, or remove the references of nodes that no longer exist";
     assert!(
         matches!(error, Error::Refused(_)) && error.to_string() == expected,
         "{error}"

@@ -91,7 +91,7 @@ async fn writer_opens_with_one_call() {
     assert!(open("node-b").await.expect("opened").is_skipped());
     assert_eq!(nodes(&env.node("any"), &id).await, ["node-a", "node-b"]);
     let error = open("").await.expect_err("an empty node id").to_string();
-    assert_eq!(error, "node_id: 0 bytes, expected 1 to 256");
+    assert_eq!(error, "node_id: expected 1 to 256 bytes, got 0 bytes");
 }
 
 /// Goal: content with a wrong digest or size never becomes visible. After a commit that failed because content is
@@ -116,7 +116,7 @@ async fn wrong_content_is_rejected() {
     let (first, rest) = bytes.split_at(bytes.len() - 1);
     writer.write(first).expect("written");
     let error = writer.commit().await.expect_err("too short");
-    assert_eq!(error.to_string(), format!("size: {} bytes, expected {size}", size - 1));
+    assert_eq!(error.to_string(), format!("size mismatch: expected {size} bytes, got {}", size - 1));
     assert!(matches!(writer.write(b"xy"), Err(Error::Size { actual, .. }) if actual == size + 1));
     assert!(nodes(&node, &id).await.is_empty() && content(&node, &id).is_none());
     write(&mut writer, rest).await;
@@ -172,7 +172,7 @@ async fn lost_lock_stops_writing() {
     let is_lost = |error: &Error| matches!(error, Error::Lost { reason: Some(actual) } if *actual == reason);
     let error = writer.write(b"more").expect_err("lost");
     assert!(
-        is_lost(&error) && error.to_string().contains("ops took it away (maintenance)"),
+        is_lost(&error) && error.to_string().contains("revoked by ops: maintenance"),
         "{error}"
     );
     assert!(is_lost(&writer.commit().await.expect_err("lost")));

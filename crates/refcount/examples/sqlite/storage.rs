@@ -59,7 +59,7 @@ impl RefCountStorage for SqliteStorage {
         };
         from_text(&nodes).ok_or_else(|| StorageError::Corrupt {
             place: format!("table counts, resource_id {resource_id:?}"),
-            problem: "nodes: expected a list of node ids with length prefixes".to_owned(),
+            problem: "nodes: expected a list of length-prefixed node IDs".to_owned(),
         })
     }
 

@@ -135,7 +135,7 @@ impl JobMemory {
         if is_correct {
             return None;
         }
-        let text = format!("the answer to {job:?} is {answer:?}, but the successes and corrections have left {self:?}");
+        let text = format!("{job:?} got the response {answer:?}, which contradicts the job history {self:?}");
         Some((Property::NothingLost, text))
     }
 }

@@ -56,7 +56,7 @@ pub(super) async fn check(round: &mut Round<'_>) -> Result<Found, Error> {
     if let Some(ticket) = early
         && round.clock.now() < reliable_until
     {
-        let text = format!("the ticket {ticket} was granted during a freeze, but was not promoted");
+        let text = format!("ticket {ticket} was granted during a freeze without being promoted");
         return Ok(Some((Property::NothingLost, text)));
     }
     round.client.thaw(&scope, NAME, NAME).await?;
@@ -122,13 +122,13 @@ impl Tickets {
         if granted.iter().filter_map(position_in_queue).is_sorted() {
             return None;
         }
-        let text = format!("the tickets were granted in the order {granted:?}, but the queue was {expected:?}");
+        let text = format!("tickets were granted in the order {granted:?}, but the queue was {expected:?}");
         Some((Property::Fifo, text))
     }
 
     fn check_skipped(&self, granted: &[u64]) -> Found {
         let ticket = granted.iter().find(|ticket| self.skipped.contains(ticket))?;
-        let text = format!("the ticket {ticket} was granted, although a promotion has skipped it");
+        let text = format!("ticket {ticket} was granted, although a promotion had skipped it");
         Some((Property::NothingLost, text))
     }
 
@@ -139,7 +139,7 @@ impl Tickets {
         if removed <= overtaken_max as u64 {
             return None;
         }
-        let text = format!("promotions have removed {removed} tickets, but only had to skip {overtaken_max}");
+        let text = format!("promotions skipped {removed} tickets, expected at most {overtaken_max}");
         Some((Property::NoLostWaiter, text))
     }
 }

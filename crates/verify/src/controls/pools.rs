@@ -149,7 +149,7 @@ async fn take_free(
     match round.lock(wanted).no_wait().await {
         Ok(guard) => held.push(GrantedRequest { wanted, sent_at, guard }),
         Err(error) if is_refusal(&error, RefusedReason::WouldWait) => {
-            let text = format!("the pool has free members for {wanted:?}, but has refused that: {error}");
+            let text = format!("the pool has free members for {wanted:?}, but the request was rejected: {error}");
             return Ok(Some((Property::NoLostWaiter, text)));
         }
         Err(error) => return Err(error),
@@ -161,12 +161,12 @@ async fn take_free(
 /// All members are out, although one of them was removed and added again.
 async fn expect_none_free(round: &Round<'_>) -> Result<Found, Error> {
     if round.availability().await == Availability::Free {
-        let text = "all members are out, but the pool is called free".to_owned();
+        let text = "all members are out of service, but the pool is reported as free".to_owned();
         return Ok(Some((Property::NothingLost, text)));
     }
     match round.lock(ANY_MEMBER).no_wait().await {
         Ok(guard) => {
-            let text = format!("all members are out, but {:?} was granted", guard.members());
+            let text = format!("all members are out of service, but {:?} was granted", guard.members());
             Ok(Some((Property::NothingLost, text)))
         }
         Err(error) if is_refusal(&error, RefusedReason::WouldWait) => Ok(None),
@@ -208,7 +208,7 @@ fn check_holders(holders: &[Holder], definitions: &[Definition]) -> Found {
         } else if !possible.any(has_all) {
             "a holder has a member that was removed before its request"
         } else if capacity > 0 && holder.slot >= Some(capacity) {
-            "the slot of a holder is not below its capacity"
+            "a holder's slot is not below its capacity"
         } else if !slots.insert(holder.slot) || !holder.members.iter().all(|name| members.insert(name)) {
             "a member or a slot has two holders"
         } else {
