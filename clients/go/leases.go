@@ -164,7 +164,7 @@ func (s *session) onRenewed(c *call, result *pb.RenewResult, now time.Duration) 
 		if t.hasMissedGrant(reason, now) {
 			s.onGrantMissed(t)
 		} else {
-			s.lose(t, t.expired("was lost: the lease expired"))
+			s.lose(t, t.expired(wasLost("EXPIRED")))
 		}
 		return
 	}

@@ -139,7 +139,7 @@ func (l *Lock) UnlockWithOutcome(success bool, note string) error {
 	l.hold.client.mu.Lock()
 	defer l.hold.client.mu.Unlock()
 	if t := &l.hold.ticket; err == nil && t.options.isJobSuccess(outcome) && !t.options.isJobSuccess(l.outcome) {
-		return t.lost("UNLOCKED", "is no longer held, but no server acknowledged the job's success; the job may run again")
+		return t.lost("UNLOCKED", "was released or detached before the job's success was reported; the job may run again")
 	}
 	return err
 }

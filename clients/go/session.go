@@ -303,7 +303,7 @@ func (s *session) onWelcome(welcome *pb.Welcome) {
 	for _, t := range tickets {
 		t.renewing = false
 		if storeChanged && t.token != 0 {
-			s.lose(t, t.lost("STORE_CHANGED", "was lost: the server now uses a different store"))
+			s.lose(t, t.lost("STORE_CHANGED", wasLost("STORE_CHANGED")))
 		} else if t.isWanted() && !t.delayed {
 			s.add(&call{kind: lockCall, ticket: t})
 		}

@@ -251,6 +251,44 @@ func (t *ticket) request(now time.Duration) *pb.LockRequest {
 	return request
 }
 
+// lossCauses and refusalCauses hold the text for each reason code. All clients use the same words.
+var lossCauses = map[string]string{
+	"EXPIRED":       "the lease expired",
+	"DISCONNECTED":  "the server no longer has this lock, for example after a disconnect or data loss in its store",
+	"REVOKED":       "revoked by an operator",
+	"MAX_HOLD":      "its maximum hold time was reached",
+	"NOT_ACKED":     "the grant was not acknowledged in time",
+	"STORE_CHANGED": "the server now uses a different store",
+	"UNLOCKED":      "another process released it",
+}
+
+var refusalCauses = map[string]string{
+	"WOULD_WAIT":   "the lock is not free",
+	"WAIT_TIMEOUT": "the wait timed out",
+	"CANCELLED":    "the request was cancelled",
+	"DEADLOCK":     "waiting would cause a deadlock",
+	"REVOKED":      "an operator cancelled the request",
+	"DISCONNECTED": "the request lost its queue position, for example after a disconnect",
+	"REPLACED":     "superseded by another request",
+	"ALREADY_DONE": "a job with this ID has already succeeded",
+}
+
+// wasLost returns the part of a loss message that follows the key.
+func wasLost(reason string) string {
+	if cause, isKnown := lossCauses[reason]; isKnown {
+		return "was lost: " + cause
+	}
+	return "was lost"
+}
+
+// refusalCause returns the text to append to "was not acquired". It is empty for an unknown reason.
+func refusalCause(reason string) string {
+	if cause, isKnown := refusalCauses[reason]; isKnown {
+		return ": " + cause
+	}
+	return ""
+}
+
 func (t *ticket) lost(reason, problem string) *Error {
 	return &Error{Reason: reason, Message: "lock " + t.key + " " + problem, kind: ErrLockLost}
 }
@@ -258,13 +296,13 @@ func (t *ticket) lost(reason, problem string) *Error {
 // expired returns the loss at the end of a lease. At the end of MaxHold, the problem is not the cause.
 func (t *ticket) expired(problem string) *Error {
 	if t.atMaxHold {
-		return t.lost("MAX_HOLD", "was lost: its maximum hold time was reached")
+		return t.lost("MAX_HOLD", wasLost("MAX_HOLD"))
 	}
 	return t.lost("EXPIRED", problem+t.stall.explanation())
 }
 
 func (t *ticket) forgotten() error {
-	loss := t.lost("DISCONNECTED", "was lost: the server no longer has this lock, for example after a disconnect or data loss in its store")
+	loss := t.lost("DISCONNECTED", wasLost("DISCONNECTED"))
 	loss.isForgotten = true
 	return loss
 }
@@ -280,17 +318,18 @@ func (t *ticket) noteLateLoss(event *pb.SessionEvent) {
 }
 
 func (t *ticket) unlockedByOther() error {
-	return t.lost("UNLOCKED", "was lost: another process released it")
+	return t.lost("UNLOCKED", wasLost("UNLOCKED"))
 }
 
 func (t *ticket) loss(lost *pb.Lost) error {
-	problem := "was lost"
+	reason := withoutPrefix(lost.Reason)
+	problem := wasLost(reason)
 	if lost.By != "" {
-		problem += ": revoked by " + lost.By + ": " + lost.Message
+		problem = "was lost: revoked by " + lost.By + ": " + lost.Message
 	} else if lost.Reason == pb.LostReason_LOST_REASON_EXPIRED || lost.Reason == pb.LostReason_LOST_REASON_DISCONNECTED {
 		problem += t.stall.explanation()
 	}
-	return t.lost(withoutPrefix(lost.Reason), problem)
+	return t.lost(reason, problem)
 }
 
 func (t *ticket) notAcquired(reason, cause string) error {
@@ -299,19 +338,22 @@ func (t *ticket) notAcquired(reason, cause string) error {
 
 func (t *ticket) refusal(refused *pb.Refused) error {
 	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_ALREADY_DONE {
-		message := "lock " + t.key + " was not acquired: a job with this ID has already succeeded"
+		message := "lock " + t.key + " was not acquired" + refusalCause("ALREADY_DONE")
 		return &Error{Reason: "ALREADY_DONE", Message: message, kind: ErrAlreadyDone}
 	}
 	if refused.GetReason() == pb.RefusedReason_REFUSED_REASON_NOT_HELD {
-		return t.notAcquired("DISCONNECTED", ": the request lost its queue position, for example after a disconnect")
+		return t.notAcquired("DISCONNECTED", refusalCause("DISCONNECTED"))
 	}
-	cause := ""
-	if holder := refused.GetObstacle().GetHolder(); holder != nil {
-		cause = ": held by " + holder.Owner
+	reason := withoutPrefix(refused.GetReason())
+	cause := refusalCause(reason)
+	if holder := refused.GetObstacle().GetHolder(); holder != nil && holder.Owner == "" {
+		cause += ": held by another client"
+	} else if holder != nil {
+		cause += ": held by " + holder.Owner
 	} else if operator := refused.GetObstacle().GetOperator(); operator != nil {
-		cause = ": " + operator.By + ": " + operator.Message
+		cause += ": " + operator.By + ": " + operator.Message
 	}
-	return t.notAcquired(withoutPrefix(refused.GetReason()), cause)
+	return t.notAcquired(reason, cause)
 }
 
 // failure returns the error of a lock call for its caller.
@@ -424,7 +466,12 @@ func (c *call) unlockResult(response *pb.UnlockResponse) error {
 	case response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_OTHER:
 		return t.unlockedByOther()
 	case response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED || c.started >= t.deadline:
-		loss := t.expired("was lost")
+		problem := wasLost("EXPIRED")
+		if response.Result != pb.UnlockResult_UNLOCK_RESULT_ALREADY_RELEASED {
+			// The server does not know the lock, so the message must not claim that the lease expired.
+			problem = wasLost("DISCONNECTED")
+		}
+		loss := t.expired(problem)
 		loss.isForgotten = true
 		return loss
 	case c.firstAttempt && response.ReleasedBy == pb.ReleasedBy_RELEASED_BY_UNKNOWN:

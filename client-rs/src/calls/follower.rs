@@ -169,7 +169,7 @@ impl FollowerTask {
                 return error;
             }
             if pause == RETRY_PAUSE_MIN {
-                tracing::warn!(key = self.key, %error, "follower reconnects");
+                tracing::warn!(key = self.key, %error, "failed to follow the leader; retrying");
             }
 
             // Followers must not all come back at the same moment.

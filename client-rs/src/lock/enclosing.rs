@@ -63,7 +63,8 @@ impl Enclosing {
         if self.blocks(request, client) {
             tracing::warn!(
                 key = request.key,
-                "this task is waiting for lock {}, which it already holds; use `same_owner(SameOwner::Reenter)`",
+                "this task is waiting for lock {}, which it already holds; use `same_owner(SameOwner::Reenter)` \
+                 on the client that holds it",
                 request.key
             );
         }

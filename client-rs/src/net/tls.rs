@@ -161,7 +161,7 @@ fn add_ca_file(trust: &mut ServerTrust, path: &Path) -> io::Result<()> {
     }
     if !has_usable {
         return Err(io::Error::other(format!(
-            "{}: invalid content; expected a PEM file with certificates",
+            "{}: invalid content; expected a PEM file with certificates, but all of its certificates are corrupt",
             shown_path(path)
         )));
     }

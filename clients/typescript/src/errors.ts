@@ -276,7 +276,7 @@ export function notAcquired(
       .replace(".000Z", "Z");
     text += `: frozen until ${until} by ${freeze.by}: ${freeze.reason ?? ""}`;
   } else if (obstacle?.holder) {
-    text += `: held by ${obstacle.holder.owner}`;
+    text += `: held by ${obstacle.holder.owner || "another client"}`;
   } else if (obstacle?.operator) {
     text += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }

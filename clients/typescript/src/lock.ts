@@ -599,7 +599,9 @@ export class Lock {
       return loss;
     }
     const seconds = Math.floor(stallMs / 10) / 100;
-    const text = `${messageOf(loss)} (this process stalled for at least ${seconds} s)`;
+    // Drop the last connection error, which would blame the server for the stall.
+    const message = messageOf(loss).replace(/(renewed in time): [^]*/, "$1");
+    const text = `${message} (this process stalled for at least ${seconds} s)`;
     return new LockLost(
       loss.reason,
       `${text}; the event loop was blocked, or the process was paused or starved of CPU`,

@@ -36,7 +36,10 @@ def checked(headers: object) -> dict[str, str]:
     for given_name, value in headers.items():
         name = _checked_name(given_name)
         if name in result:
-            raise ValueError(f"headers: {name!r} is specified more than once")
+            raise ValueError(
+                f"headers: {name!r} is specified more than once; "
+                "header names are case-insensitive"
+            )
         result[name] = _checked_value(name, value)
     if "user-agent" in result:
         result["user-agent"] = f"{USER_AGENT} {result['user-agent']}".strip()
@@ -55,7 +58,7 @@ def _checked_name(name: object) -> str:
         )
     name = name.lower()
     if name in _RESERVED or name.startswith("grpc-"):
-        raise ValueError(f"headers: {name!r} is reserved for gRPC or HTTP/2")
+        raise ValueError(f"headers: {name!r} is reserved for gRPC or HTTP/2; remove it")
     if name.endswith("-bin"):
         raise ValueError(
             f"headers: {name!r} names a binary header, which is not supported; "

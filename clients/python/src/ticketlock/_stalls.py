@@ -42,9 +42,11 @@ class Stalls:
         seconds = max(end - max(start, lease_start) for start, end in stalls)
         if seconds < ticket.lease * _CAUSE_PART:
             return loss
+        # Drop the last connection error, which would blame the server for the stall.
+        start, cause, _ = loss._message.partition("could not be renewed in time")
         explained = LockLost(
             loss.reason,
-            f"{loss._message} (this process stalled for at least {seconds:.2f} s)",
+            f"{start}{cause} (this process stalled for at least {seconds:.2f} s)",
         )
         explained._is_forgotten = loss._is_forgotten
         return explained

@@ -300,7 +300,7 @@ class Ticket:
         if refused.HasField("freeze"):
             text += because_of(_freeze(refused.freeze))
         elif kind == "holder":
-            text += f": held by {refused.obstacle.holder.owner}"
+            text += f": held by {refused.obstacle.holder.owner or 'another client'}"
         elif kind == "operator":
             operator = refused.obstacle.operator
             text += f": {operator.by}: {operator.message}"

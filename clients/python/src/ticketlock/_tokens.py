@@ -120,7 +120,10 @@ class TokenSource:
 
     def _report(self, problem: str) -> None:
         if problem != self.problem:
-            logging.getLogger("ticketlock").warning("%s", problem)
+            text = "%s"
+            if self._settings.token_of_function:
+                text = "failed to refresh the access token; keeping the current one: %s"
+            logging.getLogger("ticketlock").warning(text, problem)
         self.problem = problem
 
 

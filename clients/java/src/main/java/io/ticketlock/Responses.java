@@ -263,8 +263,7 @@ final class Responses {
       }
     } else {
       // If there is another reason, it has arrived before as an event.
-      requests.loseOrQueueAgain(
-          ticket, ticket.loss(ticket.expiryReason, "was lost: the lease expired"), now);
+      requests.loseOrQueueAgain(ticket, ticket.loss(ticket.expiryReason), now);
     }
     requests.answer(call, null, null);
   }

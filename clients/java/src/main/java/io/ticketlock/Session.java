@@ -472,9 +472,7 @@ final class Session {
     for (Ticket ticket : List.copyOf(requests.tickets)) {
       ticket.isRenewing = false;
       if (isNewStore && ticket.token != 0) {
-        requests.lose(
-            ticket,
-            ticket.loss("STORE_CHANGED", "was lost: the server now uses a different store"));
+        requests.lose(ticket, ticket.loss("STORE_CHANGED"));
       } else if (ticket.isWanted() && !ticket.isDelayed && ticket.coordinator == null) {
         outbox.add(Call.lock(ticket, outbox.nestedBytesMax));
       }

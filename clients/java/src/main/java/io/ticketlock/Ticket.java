@@ -275,19 +275,19 @@ final class Ticket {
   }
 
   LockLostException loss(Lost lost) {
-    return loss(
-        name(lost.getReason()),
-        "was lost"
-            + (lost.getBy().isEmpty()
-                ? ""
-                : ": revoked by " + lost.getBy() + ": " + lost.getMessage()));
+    String reason = name(lost.getReason());
+    return lost.getBy().isEmpty()
+        ? loss(reason)
+        : loss(reason, "was lost: revoked by " + lost.getBy() + ": " + lost.getMessage());
+  }
+
+  /** Returns a loss with the usual text for its reason. */
+  LockLostException loss(String reason) {
+    return loss(reason, "was lost" + lossCause(reason));
   }
 
   LockLostException forgotten() {
-    return forgotten(
-        "DISCONNECTED",
-        "was lost: the server no longer has this lock, for example after a disconnect or data loss"
-            + " in its store");
+    return forgotten("DISCONNECTED", "was lost" + lossCause("DISCONNECTED"));
   }
 
   /** Returns a loss for which the server has no reason, so it can have come at any time. */
@@ -298,22 +298,21 @@ final class Ticket {
   }
 
   LockLostException unlockedByOther() {
-    return new LockLostException(
-        "UNLOCKED", "lock " + key + " was lost: another process released it");
+    return loss("UNLOCKED");
   }
 
   NotAcquiredException refusal(Refused refused) {
     String text = "lock " + key + " was not acquired";
     if (refused.getReason() == RefusedReason.REFUSED_REASON_NOT_HELD) {
-      text += ": the request lost its queue position, for example after a disconnect";
-      return new NotAcquiredException("DISCONNECTED", text);
+      return new NotAcquiredException("DISCONNECTED", text + refusalCause("DISCONNECTED"));
     }
+    text += refusalCause(name(refused.getReason()));
     if (refused.getReason() == RefusedReason.REFUSED_REASON_ALREADY_DONE) {
-      text += ": a job with this ID has already succeeded";
       return new AlreadyDoneException("ALREADY_DONE", text);
     }
     if (refused.getObstacle().hasHolder()) {
-      text += ": held by " + refused.getObstacle().getHolder().getOwner();
+      String owner = refused.getObstacle().getHolder().getOwner();
+      text += ": held by " + (owner.isEmpty() ? "another client" : owner);
     } else if (refused.getObstacle().hasOperator()) {
       Operator operator = refused.getObstacle().getOperator();
       text += ": " + operator.getBy() + ": " + operator.getMessage();
@@ -340,14 +339,17 @@ final class Ticket {
       return null;
     }
     if (response.getEndedBy() != LostReason.LOST_REASON_UNSPECIFIED) {
-      return loss(name(response.getEndedBy()), "was lost");
+      return loss(name(response.getEndedBy()));
     }
     if (response.getReleasedBy() == ReleasedBy.RELEASED_BY_OTHER) {
       return unlockedByOther();
     }
-    if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED
-        || call.started >= deadline) {
-      return forgotten(expiryReason, "was lost");
+    if (response.getResult() != UnlockResult.UNLOCK_RESULT_ALREADY_RELEASED) {
+      // The server does not know the lock, so the message must not claim that the lease expired.
+      return forgotten(expiryReason, "was lost" + lossCause("DISCONNECTED"));
+    }
+    if (call.started >= deadline) {
+      return forgotten(expiryReason, "was lost" + lossCause(expiryReason));
     }
     if (call.attempts <= 1 && response.getReleasedBy() == ReleasedBy.RELEASED_BY_UNKNOWN) {
       return forgotten();
@@ -366,6 +368,38 @@ final class Ticket {
       return new UnavailableException("UNAVAILABLE", text);
     }
     return null;
+  }
+
+  /** Returns the text that follows "was lost". All clients use the same words. */
+  private static String lossCause(String reason) {
+    return switch (reason) {
+      case "EXPIRED" -> ": the lease expired";
+      case "DISCONNECTED" ->
+          ": the server no longer has this lock, for example after a disconnect or data loss in its"
+              + " store";
+      case "REVOKED" -> ": revoked by an operator";
+      case "MAX_HOLD" -> ": its maximum hold time was reached";
+      case "NOT_ACKED" -> ": the grant was not acknowledged in time";
+      case "STORE_CHANGED" -> ": the server now uses a different store";
+      case "UNLOCKED" -> ": another process released it";
+      default -> "";
+    };
+  }
+
+  /** Returns the text that follows "was not acquired". All clients use the same words. */
+  private static String refusalCause(String reason) {
+    return switch (reason) {
+      case "WOULD_WAIT" -> ": the lock is not free";
+      case "WAIT_TIMEOUT" -> ": the wait timed out";
+      case "CANCELLED" -> ": the request was cancelled";
+      case "DEADLOCK" -> ": waiting would cause a deadlock";
+      case "REVOKED" -> ": an operator cancelled the request";
+      case "DISCONNECTED" ->
+          ": the request lost its queue position, for example after a disconnect";
+      case "REPLACED" -> ": superseded by another request";
+      case "ALREADY_DONE" -> ": a job with this ID has already succeeded";
+      default -> "";
+    };
   }
 
   /** Returns the name of a reason without its prefix, such as {@code WAIT_TIMEOUT}. */

@@ -407,7 +407,8 @@ class SessionTest extends ScriptedSession {
     receive("events { id: %d lost { reason: LOST_REASON_EXPIRED } }", ticket.callId);
     assertEquals(List.of("k lost EXPIRED"), events());
     assertEquals(
-        "lock k was lost (this process stalled for at least 40.0 s)", lastError.text());
+        "lock k was lost: the lease expired (this process stalled for at least 40.0 s)",
+        lastError.text());
   }
 
   @Test
