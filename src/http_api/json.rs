@@ -6,13 +6,13 @@ use serde_json::{Map, Value};
 
 /// Returns the fields of the JSON object in a body. An empty body has none. The error is a message for the client.
 pub(super) fn parse_body(body: &[u8]) -> Result<Map<String, Value>, String> {
-    let text = ticketlock_input::decode(body).map_err(|error| format!("the body: {error}"))?;
+    let text = ticketlock_input::decode(body).map_err(|error| format!("invalid request body: {error}"))?;
     if text.trim().is_empty() {
         return Ok(Map::new());
     }
     serde_json::from_str(&text).map_err(|error| {
         let problem = ticketlock_input::without_values(&error.to_string());
-        format!("the body must be one JSON object, with double quotes and without comments: {problem}")
+        format!("the request body must be a single JSON object, with double quotes and no comments: {problem}")
     })
 }
 
@@ -52,8 +52,8 @@ pub(super) fn find_invalid(message: &MessageDescriptor, fields: &Map<String, Val
         let field = field.or_else(|| message.get_field_by_json_name(name));
         let library_problem = || ticketlock_input::without_values(&error.to_string());
         let problem = match field.map(|field| field.kind()) {
-            Some(Kind::Uint32) => format!("must be a whole number from 0 to {}", u32::MAX),
-            Some(Kind::Uint64) => format!("must be a whole number from 0 to {}", u64::MAX),
+            Some(Kind::Uint32) => format!("must be an integer from 0 to {}", u32::MAX),
+            Some(Kind::Uint64) => format!("must be an integer from 0 to {}", u64::MAX),
             Some(Kind::Bytes) => "must be a UUID, or 16 bytes in Base64".to_owned(),
             Some(Kind::Message(kind)) if kind.full_name() == "google.protobuf.Duration" => {
                 "must be a duration in seconds, such as \"30s\" or \"0.5s\"".to_owned()

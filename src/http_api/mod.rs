@@ -295,7 +295,7 @@ impl HttpApi {
                 return Ok(message);
             }
         }
-        Err(Status::unavailable("the server has ended the request without a result").into())
+        Err(Status::unavailable("the stream ended without a result").into())
     }
 
     /// Converts a request with JSON into one with a message. Its fields come from the query, the path and the body, and
@@ -307,7 +307,7 @@ impl HttpApi {
         delivery: Delivery,
     ) -> Result<(MethodDescriptor, tonic::Request<DynamicMessage>), Problem> {
         let method = find_method(&self.types, call);
-        let method = method.ok_or_else(|| Status::unimplemented("this server does not support the call"))?;
+        let method = method.ok_or_else(|| Status::unimplemented("this server does not support this RPC"))?;
         let (mut parts, body) = request.into_parts();
         let malformed = |error: String| Problem::from(Status::invalid_argument(error));
 

@@ -43,7 +43,7 @@ pub(super) fn describe(types: &DescriptorPool) -> Value {
         "info": {
             "title": "Ticketlock",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The calls of the gRPC service with JSON.",
+            "description": "The Ticketlock gRPC API as JSON over HTTP.",
         },
         // Relative to this description, because a proxy can add a prefix to all paths.
         "servers": [{ "url": "." }],
@@ -80,7 +80,7 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
 
     if ["Lock", "TryLock"].contains(&route.call) {
         let refused = json!({
-            "description": "The lock was refused (`refused`), or the request contradicts an earlier one.",
+            "description": "The lock was not acquired (`refused`), or the request conflicts with an earlier one.",
             "content": {
                 "application/json": { "schema": reference(&method.output()) },
                 "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } },
@@ -228,12 +228,12 @@ fn reference(message: &MessageDescriptor) -> Value {
 fn problem_schema() -> Value {
     json!({
         "type": "object",
-        "description": "An error. docs/reference/errors.md explains the reasons.",
+        "description": "An error. See docs/reference/errors.md for the reason codes.",
         "required": ["status", "title", "detail"],
         "properties": {
-            "status": { "type": "integer", "description": "The HTTP status." },
-            "title": { "type": "string", "description": "The reason, for programs." },
-            "detail": { "type": "string", "description": "The message for people." },
+            "status": { "type": "integer", "description": "The HTTP status code." },
+            "title": { "type": "string", "description": "The machine-readable reason code." },
+            "detail": { "type": "string", "description": "The human-readable error message." },
             "metadata": { "type": ["object", "null"], "additionalProperties": { "type": "string" } },
         },
     })

@@ -35,14 +35,14 @@ pub(super) struct Problem {
 impl Problem {
     pub(super) fn not_found(path: &str) -> Self {
         let hint = if ["/metrics", "/healthz", "/readyz"].contains(&path) {
-            "it is on the port of `serve --http`, 8477 by default"
+            "it is served on the monitoring port (`serve --http`, 8477 by default)"
         } else {
             "/openapi.json describes the API"
         };
         Self {
             status: StatusCode::NOT_FOUND,
             reason: ErrorReason::Unimplemented.name().to_owned(),
-            detail: format!("there is no page {path} on this port; {hint}"),
+            detail: format!("path {path} was not found on this port; {hint}"),
             metadata: Value::Null,
             retry_after: None,
             is_logged: false,
@@ -69,7 +69,7 @@ impl Problem {
         Self {
             status: StatusCode::PAYLOAD_TOO_LARGE,
             reason: ErrorReason::MessageTooLarge.name().to_owned(),
-            detail: format!("the request is too large, the limit is {limit} bytes"),
+            detail: format!("the request body is too large: the limit is {limit} bytes"),
             metadata: json!({ "limit": limit.to_string() }),
             retry_after: None,
             is_logged: false,

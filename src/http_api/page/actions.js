@@ -12,7 +12,7 @@ import { endTime } from "./times.js";
 import { describe } from "./versions.js";
 
 const STOP =
-  "The holder is told so, and ticketlock lock then ends its command.";
+  "The holder is notified, and ticketlock lock stops its child process.";
 const RESTORE = "To restore it, freeze the same keys again until that time.";
 /** The number of keys whose waiters the dialog for a thaw names. */
 const QUEUES_SHOWN = 10;
@@ -35,7 +35,7 @@ function scopeOperands({ key, is_exact }) {
 
 const otherPartitions = (scope) =>
   scope?.other_partitions.length
-    ? ` This does not apply to the keys of ${scope.other_partitions.join(", ")}.`
+    ? ` This does not apply to keys in other partitions: ${scope.other_partitions.join(", ")}.`
     : "";
 
 /** Names all requests that a promotion removes, and all that follow it. */
@@ -50,11 +50,11 @@ function promoteWarning({
   const following = others.filter((waiter) => !skipped.includes(waiter));
   const names = listText(following.map(describe), following.length + unlisted);
   const fate = keepsVersion
-    ? "These wait until you thaw this key"
-    : "These get the lock after it, and would replace a hotfix";
+    ? "These requests wait until you thaw this key"
+    : "These requests get the lock afterwards and would overwrite a hotfix";
   return [
     skipped.length > 0 &&
-      `These leave the queue, and fail with your reason: ${listText(skipped.map(describe))}.`,
+      `These requests will be cancelled and fail with your reason: ${listText(skipped.map(describe))}.`,
     names && `${fate}: ${names}.`,
   ]
     .filter(Boolean)
@@ -72,10 +72,10 @@ export async function findFreeze(subject) {
 
 function freezeWarning({ present, endsEarlier, shortens }) {
   if (!present) return "";
-  if (shortens) return `This shortens the freeze ${freezeText(present)}`;
+  if (shortens) return `This shortens the freeze set ${freezeText(present)}`;
   if (endsEarlier)
-    return `This changes nothing, because of the longer freeze ${freezeText(present)}`;
-  return `This extends the freeze ${freezeText(present)}`;
+    return `This has no effect because a longer freeze was set ${freezeText(present)}`;
+  return `This extends the freeze set ${freezeText(present)}`;
 }
 
 /** Returns the first `queues` of a freeze. For a prefix, it leaves out the keys that stay frozen. */
@@ -108,7 +108,7 @@ function thawWarning({ present, queues = [], hasMoreQueues }) {
     RESTORE,
     ...nextSentences(queues),
   ];
-  if (hasMoreQueues) sentences.push("Further keys go on, too.");
+  if (hasMoreQueues) sentences.push("Additional keys will also be unblocked.");
   return sentences.join(" ");
 }
 
@@ -119,13 +119,13 @@ const HOLD = {
   path: "hold",
   inputs: ["until"],
   effect: () =>
-    "You take this one lock by hand, and keep it until this time or until you release it. Clients that already hold it or wait for it come first.",
+    "This places a manual hold on the key until the time below, or until you release it. Existing holders and waiters go first.",
   fields: ({ time }) => ({ duration: time }),
   options: ({ time }) => ["--for", time],
   result({ is_held, until }) {
     const status = is_held
       ? "The lock is held"
-      : "The request waits in the queue, and then holds the lock";
+      : "The request is queued. Once granted, it holds the lock";
     return `${status} until ${endTime(until)}.`;
   },
 };
@@ -159,10 +159,10 @@ export const ACTIONS = {
     path: "force-unlock",
     inputs: ["within"],
     effect: ({ owner }) =>
-      `${owner} is asked to release the lock. After this time, the lock is taken away, even if its work is still running. ${STOP}`,
+      `${owner} will be asked to release the lock. At the deadline, the lock is revoked even if the holder is still running. ${STOP}`,
     fields: ({ fencing_token, time }) => ({ fencing_token, within: time }),
     options: ({ time }) => ["--within", time],
-    result: ({ owner }) => owner && `${owner} was asked to finish.`,
+    result: ({ owner }) => owner && `${owner} was asked to release the lock.`,
   },
   "force-unlock": {
     label: "Force unlock",
@@ -171,15 +171,15 @@ export const ACTIONS = {
     path: "force-unlock",
     effect: ({ owner }) =>
       owner
-        ? `The next client gets the lock, although the work of ${owner} may still be running. ${STOP}`
-        : "The next client gets the lock at once, although the last holder has asked for a delay.",
+        ? `This revokes the lock immediately. The next waiter can acquire it while ${owner} is still running. ${STOP}`
+        : "This clears the previous holder's lock delay, so the next waiter can acquire the lock without waiting for it.",
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
     result({ owner }, subject) {
       if (!owner) return null;
       return subject.owner
-        ? `The lock was taken away from ${owner}.`
-        : "The lock is not blocked any more.";
+        ? `The lock was revoked from ${owner}.`
+        : "The lock delay was cleared.";
     },
   },
   cancel: {
@@ -188,7 +188,7 @@ export const ACTIONS = {
     permission: "cancel",
     path: "cancel-ticket",
     effect: ({ owner }) =>
-      `The request of ${owner} leaves the queue, and fails with your reason.`,
+      `This removes ${owner} from the queue. The request fails with your reason.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ owner }) => owner && `${owner} was removed from the queue.`,
@@ -198,7 +198,7 @@ export const ACTIONS = {
     permission: "promote",
     path: "promote",
     effect: ({ owner }) =>
-      `This lets ${owner} through: the request moves to the front of the queue, and past a freeze. It still waits for the holders.`,
+      `This moves ${owner} to the front of the queue and lets the request bypass freezes. It still waits for the current holders.`,
     warning: promoteWarning,
     // The freeze comes first, so that no other request is granted if the promoted one ends at once.
     before: ({ key, keepsVersion }) =>
@@ -218,20 +218,20 @@ export const ACTIONS = {
     consequences: promoteConsequences,
     result: ({ promotion, is_held }) =>
       promotion &&
-      `${promotion.owner} ${is_held ? "has the lock now" : "is next"}.`,
+      `${promotion.owner} ${is_held ? "now holds the lock" : "is next in the queue"}.`,
   },
   hold: HOLD,
   "hold pool": {
     ...HOLD,
     label: "Hold whole pool",
     effect: () =>
-      "You take all members by hand, so no further job gets one until this time or until you release them. For a single member, use Reserve.",
+      "This places a manual hold on all members, so no new job gets one until the time below, or until you release them. For a single member, use Reserve.",
   },
   reserve: {
     ...HOLD,
     label: "Reserve",
     effect: () =>
-      "You get one member, and keep it until this time or until you release it. Jobs go on with the other members. If none is free, you wait in the queue.",
+      "This reserves one member until the time below, or until you release it. Jobs can still use the others. If no member is free, your request is queued.",
     fields: ({ time }) => ({ duration: time, permits: 1 }),
     options: ({ time }) => ["--permits", "1", "--for", time],
     async complete({ ticket }, { key }) {
@@ -242,8 +242,8 @@ export const ACTIONS = {
     },
     result({ is_held, member, until }) {
       const status = is_held
-        ? `You have ${member?.name ?? "a member"}`
-        : "The request waits in the queue, and then has a member";
+        ? `You reserved ${member?.name ?? "a member"}`
+        : "The request is queued. Once granted, it reserves a member";
       return `${status} until ${endTime(until)}.`;
     },
   },
@@ -253,16 +253,16 @@ export const ACTIONS = {
     path: "extend-hold",
     inputs: ["until"],
     effect: ({ owner }) =>
-      `The hold of ${owner} gets a new end and a new reason.`,
+      `This sets a new end time and reason for the manual hold by ${owner}.`,
     fields: ({ ticket, time }) => ({ ticket, duration: time }),
     options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
-    result: ({ until }) => until && `The new end is ${endTime(until)}.`,
+    result: ({ until }) => until && `The manual hold now expires on ${endTime(until)}.`,
   },
   release: {
     label: "Release",
     permission: "hold",
     path: "release-hold",
-    effect: ({ owner }) => `This ends the hold of ${owner}.`,
+    effect: ({ owner }) => `This releases the manual hold by ${owner}.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ released }) => released && "The lock was released.",
@@ -272,9 +272,9 @@ export const ACTIONS = {
     permission: "freeze",
     path: "freeze",
     inputs: ["until"],
-    keyInput: "Keys that start with",
+    keyInput: "Key prefix",
     effect: ({ key, is_exact }) =>
-      `This stops the grants for ${scopeText(key, is_exact)}. Holders keep their locks, but have to wait if they request another frozen key. Waiting clients keep their places and see your reason.`,
+      `This blocks new grants for ${scopeText(key, is_exact)}. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see your reason.`,
     lookUp: findFreeze,
     warning: freezeWarning,
     fields: (subject) => ({
@@ -292,14 +292,14 @@ export const ACTIONS = {
       !is_kept &&
       `Frozen until ${endTime(freeze.until)}: ${scopeText(freeze.prefix, freeze.is_exact)}.${otherPartitions(scope)}`,
     unchanged: ({ freeze, scope }) =>
-      `Nothing was changed, because these keys are already frozen ${freezeText(freeze)}.${otherPartitions(scope)}`,
+      `Nothing was changed because these keys are already frozen ${freezeText(freeze)}.${otherPartitions(scope)}`,
   },
   thaw: {
     label: "Thaw",
     permission: "freeze",
     path: "thaw",
     effect: ({ key, is_exact }) =>
-      `This ends the freeze of ${scopeText(key, is_exact)}. Waiting clients get their locks, unless another freeze applies to them.`,
+      `This lifts the freeze on ${scopeText(key, is_exact)}. Grants resume unless another freeze applies.`,
     lookUp: findQueues,
     warning: thawWarning,
     fields: scopeFields,
@@ -307,22 +307,22 @@ export const ACTIONS = {
     consequences: thawConsequences,
     result: ({ thawed, ended, scope }) =>
       thawed &&
-      `The freeze has ended. It was set ${[...new Set(ended.map(freezeText))].join("; ")}. ${RESTORE}${otherPartitions(scope)}`,
+      `The freeze was lifted. It was set ${[...new Set(ended.map(freezeText))].join("; ")}. ${RESTORE}${otherPartitions(scope)}`,
   },
   "forget id": {
-    label: "Forget an id",
+    label: "Forget a job ID",
     command: "forget",
     isDangerous: true,
     permission: "forget",
     path: "forget",
     inputs: ["once"],
     effect: () =>
-      "The success with this id no longer counts, so the job can run again. You have to start it yourself.",
+      "This clears the recorded success for the job ID, so the job can run again. It does not start the job.",
     fields: ({ once }) => ({ once }),
     options: ({ once }) => [`--once=${once}`],
     result: ({ corrected }, { once }) =>
-      corrected && `The id ${once} can run again.`,
-    unchanged: () => "Nothing was changed, because no success has this id.",
+      corrected && `The job with ID ${once} can run again.`,
+    unchanged: () => "Nothing was changed because no success is recorded for this job ID.",
   },
   "forget number": {
     label: "Lower the sequence",
@@ -332,13 +332,13 @@ export const ACTIONS = {
     path: "forget",
     inputs: ["number"],
     effect: ({ highest }) =>
-      `This key skips all sequences below ${highest}. Enter the lowest sequence that may run from now on. This deploys nothing.`,
+      `This key skips jobs with a sequence number below ${highest}. Enter the lowest number to allow from now on. This does not start a deployment.`,
     fields: ({ number }) => ({ lower_to: number }),
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>
-      corrected && `Sequences from ${number} on can run again.`,
+      corrected && `Jobs with sequence number ${number} or higher can run again.`,
     unchanged: () =>
-      "Nothing was changed, because no success has a higher number.",
+      "Nothing was changed because no successful run has a higher sequence number.",
   },
   "pool set": {
     label: "Edit pool",
@@ -348,7 +348,7 @@ export const ACTIONS = {
     inputs: ["members"],
     keyInput: "Key",
     effect: () =>
-      "Each job gets one of these members for each of its permits. They replace those that the key has now, but holders keep theirs.",
+      "Each job is assigned one member per permit. This list replaces any existing members, but current holders keep theirs.",
     fields: ({ members }) =>
       isCapacity(members)
         ? { capacity: members.trim() }
@@ -367,7 +367,7 @@ export const ACTIONS = {
     permission: "pool",
     path: "remove-pool",
     effect: () =>
-      "The key loses its members, so requests that state no capacity fail. This is only possible while nobody uses the pool.",
+      "This removes the pool and its members, so requests for permits will fail unless they specify a capacity. The pool must have no holders or waiters.",
     result: ({ removed }) => removed && "The pool was removed.",
   },
   "pool take-out": {
@@ -375,18 +375,18 @@ export const ACTIONS = {
     permission: "pool",
     path: "set-member",
     effect: ({ member }) =>
-      `No further job gets ${member}. Its present holder keeps it.`,
+      `This takes ${member} out of service, so it is not assigned to new jobs. Its current holder, if any, keeps it.`,
     fields: ({ member }) => ({ member, is_out: true }),
     operands: ({ key, member }) => ["--", key, member],
-    result: ({ member }) => member && `${member.name} was taken out.`,
+    result: ({ member }) => member && `${member.name} was taken out of service.`,
   },
   "pool put-back": {
     label: "Put back",
     permission: "pool",
     path: "set-member",
-    effect: ({ member }) => `Jobs can get ${member} again.`,
+    effect: ({ member }) => `This returns ${member} to service, so it can be assigned to jobs again.`,
     fields: ({ member }) => ({ member, is_out: false }),
     operands: ({ key, member }) => ["--", key, member],
-    result: ({ member }) => member && `${member.name} was put back.`,
+    result: ({ member }) => member && `${member.name} is back in service.`,
   },
 };

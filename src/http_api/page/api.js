@@ -46,14 +46,14 @@ export async function call(path, query, { body, token = state.token } = {}) {
   );
   const url = `${base}/v1/${path}?${parameters}`;
   const response = await fetch(url, options).catch(() => null);
-  if (!response) throw new Error("The server does not answer.");
+  if (!response) throw new Error("The server is not responding.");
   const answer = await response.json().catch(() => null);
   if (response.ok && answer) return answer;
   if (!answer?.detail)
     throw new Error(
-      `A proxy has answered instead of the server: HTTP ${response.status}.`,
+      `Received an unexpected response (HTTP ${response.status}), possibly from a proxy.`,
     );
-  const error = new Error(`The server says: ${visible(answer.detail)}.`);
+  const error = new Error(`The server returned an error: ${visible(answer.detail)}.`);
   error.status = response.status;
   throw error;
 }

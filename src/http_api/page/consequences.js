@@ -32,7 +32,7 @@ export const nextSentences = (queues) =>
 
 export function freezeConsequences({ replaced, covered }) {
   return [
-    replaced && warning(`This has replaced the freeze ${freezeText(replaced)}`),
+    replaced && warning(`This replaced the freeze set ${freezeText(replaced)}`),
     covered && coverageNotes(covered),
   ];
 }
@@ -44,26 +44,26 @@ function coverageNotes(covered) {
   if (longer_keys.length)
     notes.push(
       warning(
-        `It also covers keys with longer names: ${keysText(longer_keys)}.`,
+        `The prefix also matches keys with longer names: ${keysText(longer_keys)}.`,
       ),
     );
   if (permanent_prefixes.length)
     notes.push(
       warning(
-        `It covers the leaders below ${keysText(permanent_prefixes)}. If one of them fails, no other can take over during the freeze.`,
+        `The freeze covers leader election keys under ${keysText(permanent_prefixes)}. If a leader fails, no new one can be elected during the freeze.`,
       ),
     );
   if (held_keys.length)
     notes.push(
       note(
-        `The holders of ${keysText(held_keys)} go on, but have to wait if they request another frozen key.`,
+        `The holders of ${keysText(held_keys)} keep their locks, but must wait if they request another frozen key.`,
       ),
     );
   for (const { owner, key, held_key } of nested_waits) {
     const held = held_key ? shownKey(held_key) : "another lock";
     notes.push(
       warning(
-        `${owner} keeps ${held} while it waits for ${shownKey(key)}. To let it finish, promote that request.`,
+        `${owner} is holding ${held} while waiting for ${shownKey(key)}. To let it finish, promote that request.`,
       ),
     );
   }
@@ -72,11 +72,11 @@ function coverageNotes(covered) {
 
 function coverageTotal({ keys_total, is_total_exact }) {
   if (!is_total_exact)
-    return note(`It covers at least ${counted(keys_total, "known key")}.`);
+    return note(`The freeze covers at least ${counted(keys_total, "known key")}.`);
   if (keys_total > 0)
-    return note(`It covers ${counted(keys_total, "known key")}.`);
+    return note(`The freeze covers ${counted(keys_total, "known key")}.`);
   return note(
-    "It covers no known key, but also applies to idle and new ones. Check the spelling: upper and lower case differ, and a comma, a space or a * only stands for itself.",
+    "The freeze covers no known keys, but also applies to idle and new ones. Check the spelling: keys are case-sensitive, and commas, spaces and * match literally.",
   );
 }
 
@@ -88,8 +88,8 @@ export function thawConsequences({
 }) {
   const waiters =
     waiters_total > 0
-      ? `${counted(waiters_total, "waiting client")} of ${counted(keys_total, "key")} can go on, in the order of the queue.`
-      : "No waiting client goes on because of this.";
+      ? `${counted(waiters_total, "waiter")} on ${counted(keys_total, "key")} can now proceed in queue order.`
+      : "No waiters were unblocked.";
   const stillFrozen = (freeze) =>
     warning(
       `Still frozen: ${scopeText(freeze.prefix, freeze.is_exact)}, ${freezeText(freeze)}`,
@@ -108,18 +108,18 @@ export function promoteConsequences({
   skipped_total,
 }) {
   const skipped =
-    skipped_total > 0 && note(`Skipped: ${counted(skipped_total, "request")}.`);
+    skipped_total > 0 && note(`Cancelled ${counted(skipped_total, "earlier request")}.`);
   const following = lock && queueText(lock, promotion.ticket);
   if (!key_freeze)
     return [
       skipped,
-      following && warning(`These get the lock after it: ${following}.`),
+      following && warning(`These requests get the lock afterwards: ${following}.`),
     ];
   return [
     skipped,
     note(
-      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or a rollback, thaw it when the main branch has the fix.`,
+      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw it once the fix is on the main branch.`,
     ),
-    following && note(`These wait for that: ${following}.`),
+    following && note(`These requests wait for the thaw: ${following}.`),
   ];
 }

@@ -7,9 +7,9 @@ import { openSignIn } from "./session.js";
 import { may, proposedPrefix, request, state } from "./state.js";
 import { quoted, shownKey, visible } from "./text.js";
 
-const GONE = "Nothing was changed, because that has ended in the meantime.";
+const GONE = "Nothing was changed because this action no longer applies.";
 const UNSEEN =
-  "Nothing was changed, because these keys have a freeze that you have not seen yet. Read it, and confirm again.";
+  "Nothing was changed because these keys have a freeze that you have not seen yet. Review it above, then confirm again.";
 const MINUTE_MS = 60 * 1000;
 const HOUR_MS = 60 * MINUTE_MS;
 /** The longest time that the dialog offers for a hold or a freeze. */
@@ -131,10 +131,10 @@ function entered() {
 function refusalCause(permission) {
   const { identity, has_access_file } = state.server;
   if (!has_access_file)
-    return "This page only reads, because the server has no access file.";
+    return "The web UI is read-only because the server has no access file.";
   if (identity)
-    return `${visible(identity)} does not have the permission "${permission}" here.`;
-  return `Sign in with a token that has the permission "${permission}".`;
+    return `Identity ${visible(identity)} does not have the "${permission}" permission for this key or prefix.`;
+  return `Sign in with an access token that has the "${permission}" permission.`;
 }
 
 /** Returns the command that does the same as an action. */
@@ -171,11 +171,11 @@ export function updateAction() {
   $("confirm").hidden = !isAllowed;
   $("operator").hidden = !isAllowed;
   $("operator").textContent =
-    `Others and the audit log will see that ${visible(identity)} did this.`;
+    `This action will be attributed to ${visible(identity)} in the audit log and for other users.`;
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
-    `${refusalCause(missing ?? action.permission)} Instead, root or the server's user can run this on the server:`;
+    `${refusalCause(missing ?? action.permission)} You can also run this command on the server's host, as root or the server's user:`;
   const command = steps.map(commandLine).join(" &&\n");
   // The time in a command changes every second, and a new text would end the selection of a user who copies it.
   const isSelected = $("command").contains(getSelection().anchorNode);
@@ -213,7 +213,7 @@ async function send(action, subject) {
   }
 
   const gone = firstResult
-    ? `The request has ended in the meantime. ${firstResult}`
+    ? `The request is no longer queued. ${firstResult}`
     : GONE;
   const text = result ? `${result} Done by ${state.server.identity}.` : gone;
   const notes = result && action.consequences?.(response);
@@ -256,7 +256,7 @@ async function perform(event) {
     $("action-problem").textContent =
       error.message +
       (isUnknown
-        ? " It may have happened nevertheless, so look before you repeat it."
+        ? " The action may still have been applied, so check before you retry."
         : "");
   }
   $("confirm").disabled = false;

@@ -7,14 +7,14 @@ import { timeText } from "./times.js";
 const END_REASONS = {
   LOST_REASON_EXPIRED: "expired: the lease was not renewed",
   LOST_REASON_DISCONNECTED: "disconnected",
-  LOST_REASON_MAX_HOLD: "expired: reached its longest hold",
-  LOST_REASON_NOT_ACKED: "withdrawn: the client did not confirm the grant",
+  LOST_REASON_MAX_HOLD: "expired: the maximum hold time was reached",
+  LOST_REASON_NOT_ACKED: "expired: the grant was not acknowledged in time",
   REFUSED_REASON_WAIT_TIMEOUT: "timed out",
-  REFUSED_REASON_WOULD_WAIT: "timed out: busy",
+  REFUSED_REASON_WOULD_WAIT: "timed out: the lock was not free",
   REFUSED_REASON_CANCELLED: "withdrawn",
   REFUSED_REASON_REVOKED: "cancelled by an operator",
   REFUSED_REASON_REPLACED: "replaced by a newer request",
-  REFUSED_REASON_ALREADY_DONE: "skipped: already done",
+  REFUSED_REASON_ALREADY_DONE: "skipped: a job with this ID already succeeded",
   OUTCOME_STATUS_SUCCESS: "succeeded",
   OUTCOME_STATUS_FAILURE: "failed",
   OUTCOME_STATUS_UNSPECIFIED: "released",
@@ -55,10 +55,10 @@ function refusalText({ reason, obstacle, freeze, paused, winner }) {
   if (reason === "REFUSED_REASON_ALREADY_DONE" && winner)
     return `skipped: already done by ${ownerText(winner.owner)}, ${timeText(winner.time)}`;
   if (winner?.sequence != null)
-    return `skipped: sequence ${winner.sequence} of ${ownerText(winner.owner)} ${progressText(winner)}`;
+    return `skipped: sequence ${winner.sequence} from ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
-    return `replaced by a newer request of ${ownerText(winner.owner)}`;
-  if (paused) return "timed out: paused, because locks may have been forgotten";
+    return `replaced by a newer request from ${ownerText(winner.owner)}`;
+  if (paused) return "timed out: grants were paused because the server may have lost locks";
   return reasonText(reason);
 }
 
@@ -102,8 +102,8 @@ export function correctionText(correction) {
     correction;
   const changes = [];
   if (forgotten_once != null)
-    changes.push(`removed the success of ${forgotten_once}`);
+    changes.push(`cleared the recorded success of job ID ${forgotten_once}`);
   if (lowered_from != null)
-    changes.push(`lowered the sequence ${lowered_from} to ${lowered_to}`);
+    changes.push(`lowered the sequence from ${lowered_from} to ${lowered_to}`);
   return `${by || "an operator"} ${changes.join(" and ")} (${timeText(time)}): ${reason}`;
 }

@@ -27,7 +27,7 @@ function metricsLink(address) {
   if (["0.0.0.0", "[::]"].includes(url.hostname))
     url.hostname = location.hostname;
   if (isLoopback(url.hostname) && !isLoopback(location.hostname))
-    return element("span", {}, `metrics on its ${address}`);
+    return element("span", {}, `metrics at ${address} on the server`);
   return element("a", { href: url }, "Metrics");
 }
 
@@ -57,17 +57,17 @@ function serverNotices({ is_active, warnings, since_take_over }) {
   const texts = [];
   if (!is_active)
     texts.push(
-      "This server is a standby. The page of the active server shows the locks.",
+      "This server is a standby. Open the active server's web UI to see locks.",
     );
   // Screen readers repeat a notice whenever it changes, so this one has no seconds.
   const minutes = Math.floor(seconds(since_take_over) / 60) + 1;
   if (since_take_over && minutes <= RECENT_TAKE_OVER_MINUTES)
     texts.push(
-      `This server took over from another one less than ${counted(minutes, "minute")} ago.`,
+      `This server became active in a failover less than ${counted(minutes, "minute")} ago.`,
     );
   if (state.isPaused)
     texts.push(
-      `This page is paused, and shows the state of ${exactTime(state.loadedAt)}. Locks and jobs go on.`,
+      `Auto-refresh is paused. Showing data from ${exactTime(state.loadedAt)}. Locks and jobs are not affected.`,
     );
   return [
     ...warnings.map(({ message }) =>

@@ -12,16 +12,16 @@ export function readInvitation(text) {
   if (invitation === undefined) {
     if (!/^tli\d+_/.test(line)) return null;
     throw new Error(
-      "This invitation has a newer format than this server. Paste the access token instead.",
+      "This invitation uses a newer format than this server supports. Paste the access token instead.",
     );
   }
   if (further !== undefined)
-    throw new Error("These are several invitations. Paste only one.");
+    throw new Error("The input contains multiple invitations. Paste only one.");
 
   const { token, endpoints } = invitationContent(invitation) ?? {};
   if (typeof token !== "string" || !Array.isArray(endpoints))
     throw new Error(
-      "This invitation is cut off or damaged. Copy the whole line again.",
+      "This invitation is truncated or corrupt. Copy the whole line again.",
     );
   return { token, endpoints };
 }

@@ -76,7 +76,7 @@ async function load() {
   } catch (error) {
     if (number !== requests) return;
     if (error.status === 401 && state.token) {
-      signOut("Your token has expired or was removed. Sign in again.");
+      signOut("Your access token expired or was removed. Sign in again.");
       return;
     }
     noteLoadFailure(error);
@@ -109,7 +109,7 @@ function noteLoadFailure(error) {
   if (state.needsToken) {
     state.problem = "";
   } else if (state.data) {
-    state.problem = `${error.message} This is the state of ${exactTime(state.loadedAt)}. The page keeps trying.`;
+    state.problem = `${error.message} Showing data from ${exactTime(state.loadedAt)}. Retrying automatically.`;
   } else {
     state.problem = error.message;
   }

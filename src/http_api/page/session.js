@@ -94,13 +94,13 @@ async function checkedToken(text) {
   const token = invitation?.token ?? text.trim();
   if (!/^[ -~]+$/.test(token))
     throw new Error(
-      "This is not a token: it contains other characters than ASCII.",
+      "This is not a valid access token. Expected printable ASCII characters.",
     );
   try {
     state.server = await call("server", {}, { token });
   } catch (error) {
     if (invitation && error.status === 401)
-      error.message += ` This invitation is for ${visible(invitation.endpoints.join(", "))}. If that is this server, ask for a new one.`;
+      error.message += ` This invitation is for ${visible(invitation.endpoints.join(", "))}. If that address is this server, ask for a new invitation.`;
     throw error;
   }
   return token;

@@ -73,17 +73,17 @@ export const isFree = ({ availability }) =>
   availability === "AVAILABILITY_FREE";
 
 const OBSTACLES = {
-  AVAILABILITY_HELD: "A request would wait for a holder.",
-  AVAILABILITY_WAITERS: "A request would wait behind others.",
+  AVAILABILITY_HELD: "A new request would wait for a holder to release the lock.",
+  AVAILABILITY_WAITERS: "A new request would queue behind other waiters.",
   AVAILABILITY_LOCK_DELAY:
-    "A request would wait for the delay of an earlier holder.",
-  AVAILABILITY_FROZEN: "A request would wait for the end of the freeze.",
+    "A new request would wait for a previous holder's lock delay to expire.",
+  AVAILABILITY_FROZEN: "A new request would wait until the freeze ends.",
   AVAILABILITY_TOO_FEW_MEMBERS:
-    "A request would wait, because too few members of the pool are in service.",
+    "A new request would wait because too few pool members are in service.",
   AVAILABILITY_MOVING:
-    "A request would wait until the key has moved to another partition.",
+    "A new request would wait until the key has moved to another partition.",
   AVAILABILITY_PAUSED:
-    "A request would wait for the end of the server's pause.",
+    "A new request would wait because grants are paused.",
 };
 
 /** Says why a request for a key or a pool would not be granted now. The text is empty if it would be. */

@@ -21,7 +21,7 @@ export function versionParts({ once, sequence, metadata: { commit, ref } }) {
   return [
     commit && `commit ${isHash ? commit.slice(0, COMMIT_LENGTH) : commit}`,
     ref,
-    once != null && `id ${once}`,
+    once != null && `ID ${once}`,
     sequence != null && `sequence ${sequence}`,
   ].filter(Boolean);
 }

@@ -201,7 +201,7 @@ class PageTest(unittest.TestCase):
 
     def sign_in(self, identity: str) -> None:
         self.page.locator("#account").click()
-        self.page.get_by_label("Token", exact=True).fill(f"{identity}-token")
+        self.page.get_by_label("Invitation or access token").fill(f"{identity}-token")
         self.page.keyboard.press("Enter")
         expect(self.page.locator("#account")).to_have_text(f"Sign out ({identity})")
 

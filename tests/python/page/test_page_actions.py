@@ -44,11 +44,11 @@ class ActionsTest(PageTest):
         holder = self.lock("web", "ann")
         self.open_key()
         self.sign_in("ops")
-        self.act("Revoke: team/ann", "urgent fix", "ann was asked to finish")
+        self.act("Revoke: team/ann", "urgent fix", "ann was asked to release the lock")
         holder.expect("ops.*urgent fix")
         self.page.reload()
         expect(self.page.locator("#view")).to_contain_text(
-            "team/ann was asked by ops to finish, and loses the lock in "
+            "team/ann was asked by ops to release the lock, and will lose it in "
         )
         self.assert_recorded("ForceUnlock", "urgent fix")
 
@@ -61,7 +61,7 @@ class ActionsTest(PageTest):
         self.sign_in("ops")
         self.act("Cancel: team/bob", "wrong branch", "bob was removed")
         first.expect("wrong branch")
-        self.act("Force unlock: team/ann", "it hangs", "taken away from team/ann")
+        self.act("Force unlock: team/ann", "it hangs", "revoked from team/ann")
         holder.expect("it hangs")
         second.expect("acquired")
         expect(self.rows("Timeline").first).to_contain_text("revoked by ops: it hangs")
@@ -84,9 +84,9 @@ class ActionsTest(PageTest):
         self.open_key()
         self.sign_in("ops")
         expect(self.page.locator("#verdict")).to_contain_text(
-            "blocked by the last holder"
+            "blocked by the previous holder's lock delay"
         )
-        self.act("Force unlock", "the machine is off", "not blocked any more")
+        self.act("Force unlock", "the machine is off", "lock delay was cleared")
         expect(self.page.locator("#verdict")).to_have_text("Free.")
 
     def test_take_a_lock_by_hand_then_extend_and_release_it(self) -> None:
@@ -118,7 +118,7 @@ class ActionsTest(PageTest):
         self.post("release-hold", "ops-token", key="web", by="bob", reason="x")
         self.open_key()
         self.sign_in("ops")
-        expect(self.rows("Timeline")).to_contain_text("ended by ops/bob")
+        expect(self.rows("Timeline")).to_contain_text("released by ops/bob")
 
     def test_freeze_all_deployments_and_let_one_through(self) -> None:
         self.page.goto(self.url)
@@ -136,7 +136,7 @@ class ActionsTest(PageTest):
         )
         self.follow("all keys that start with deploy/", "web")
         self.act(
-            "Promote: team/hotfix", "fixes the checkout", "team/hotfix has the lock now"
+            "Promote: team/hotfix", "fixes the checkout", "team/hotfix now holds the lock"
         )
         hotfix.expect("acquired")
         expect(self.page.locator("#view")).to_contain_text(
@@ -144,7 +144,7 @@ class ActionsTest(PageTest):
         )
         hotfix.stop()
         expect(self.page.locator("#verdict")).to_contain_text("Not held, but frozen")
-        self.act("Thaw", "the sale is over", "The freeze has ended")
+        self.act("Thaw", "the sale is over", "The freeze was lifted")
         build.expect("acquired")
         for operation, reason in [
             ("Freeze", "the sale"),
@@ -165,11 +165,11 @@ class ActionsTest(PageTest):
         )
         self.act("Take out", "broken", f"{ODD_TEXTS[0]} was taken out")
         job = self.lock("staging", "ci", "--permits=1", waits=True)
-        self.act("Put back", "repaired", "was put back")
+        self.act("Put back", "repaired", "is back in service")
         job.expect("acquired")
         self.open_action("Remove pool")
         self.page.locator("#confirm").click()
-        expect(self.page.locator("#action-problem")).to_contain_text("The server says")
+        expect(self.page.locator("#action-problem")).to_contain_text("The server returned an error")
         self.page.keyboard.press("Escape")
         job.stop()
         expect(self.rows("Members of staging").locator(".badge")).to_have_text("free")
@@ -189,13 +189,13 @@ class ActionsTest(PageTest):
         self.page.goto(f"{self.url}/#view=pools")
         self.sign_in("ops")
 
-        self.act("Reserve", "a demo", "You have b until")
+        self.act("Reserve", "a demo", "You reserved b until")
         second = self.lock("staging", "ci-2", "--permits=1")
         members = self.rows("Members of staging")
         expect(members.locator(".badge")).to_have_text(["in use", "reserved", "in use"])
         expect(members.nth(1)).to_contain_text("a demo, until")
         self.follow("Overview")
-        expect(self.rows("Needs attention")).to_contain_text("has member b: a demo")
+        expect(self.rows("Needs attention")).to_contain_text("holds member b: a demo")
         self.follow("Pools")
         self.act("Release", "it is over", "The lock was released")
 
@@ -246,7 +246,7 @@ class ActionsTest(PageTest):
                     if label == "Freeze":
                         self.page.locator("#key").fill("deploy/")
                     expect(self.page.locator("#refusal")).to_contain_text(
-                        f'the permission "{permission}"'
+                        f'the "{permission}" permission'
                     )
                     expect(self.page.locator("#confirm")).to_be_hidden()
                     # The server must refuse it, too.
@@ -254,7 +254,7 @@ class ActionsTest(PageTest):
                         "button => { button.hidden = false; button.click(); }"
                     )
                     refusal = re.compile(
-                        f"(may not|permission) (change the )?{permission}"
+                        f"may not (change the )?{permission}|the {permission} permission"
                     )
                     expect(self.page.locator("#action-problem")).to_contain_text(
                         refusal
@@ -273,7 +273,7 @@ class ActionsTest(PageTest):
             permissions={"team": PERMISSIONS["team"], "shop": ["check"]}, text=rule
         )
         self.page.goto(f"{self.url}/#view=locks")
-        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.get_by_label("Invitation or access token")).to_be_visible()
         expect(self.page.locator("#problem")).to_be_empty()
         self.sign_in("shop")
         expect(self.rows("Locks")).to_contain_text("cart")
@@ -291,7 +291,7 @@ class ActionsTest(PageTest):
         self.page.locator("#account").click()
         self.page.go_back()
         self.page.reload()
-        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.get_by_label("Invitation or access token")).to_be_visible()
         expect(self.page.locator("#problem")).to_be_empty()
 
     def test_an_expired_token_is_dropped(self) -> None:
@@ -300,10 +300,10 @@ class ActionsTest(PageTest):
         self.sign_in("ops")
         self.open_action("Force unlock")
         self.write_access(expires="2020-01-01")
-        expect(self.page.locator("#problem")).to_contain_text("Your token has expired")
+        expect(self.page.locator("#problem")).to_contain_text("Your access token expired")
         expect(self.page.locator("#confirm")).to_be_hidden()
         self.page.locator("#action-sign-in").click()
-        self.page.get_by_label("Token", exact=True).fill("ops-token")
+        self.page.get_by_label("Invitation or access token").fill("ops-token")
         self.page.keyboard.press("Enter")
         expect(self.page.locator("#sign-in-problem")).to_contain_text("expired")
 
@@ -311,7 +311,7 @@ class ActionsTest(PageTest):
         self.lock("web", "ann")
         self.write_access(permissions={**PERMISSIONS, "anonymous": ["check"]})
         self.page.goto(f"{self.url}/#view=locks")
-        expect(self.page.get_by_label("Token", exact=True)).to_be_visible()
+        expect(self.page.get_by_label("Invitation or access token")).to_be_visible()
         expect(self.page.locator("#problem")).to_be_empty()
         self.sign_in("ops")
         expect(self.rows("Locks")).to_contain_text("ann")
@@ -382,7 +382,7 @@ class ActionsTest(PageTest):
                 self.rows("Locks").get_by_role("link", name=text, exact=True).click()
                 expect(self.page.locator("h1")).to_have_text(text)
                 expect(self.rows("Holders")).to_contain_text(text + "\\u{202e}")
-                self.act("Force unlock", text, f"taken away from team/{text}")
+                self.act("Force unlock", text, f"revoked from team/{text}")
                 expect(self.rows("Timeline")).to_contain_text(f"revoked by ops: {text}")
                 self.assertEqual(
                     self.page.evaluate(
@@ -413,7 +413,7 @@ class ActionsTest(PageTest):
         steps += [("Freeze", "frozen"), ("Thaw", "Free.")]
         for label, then in steps:
             self.open_action(label, f"{text} step {then}")
-            expect(self.page.locator("#refusal")).to_contain_text("only reads")
+            expect(self.page.locator("#refusal")).to_contain_text("read-only")
             command = self.page.locator("#command").inner_text()
             self.assertNotIn("\u202e", command)
             self.page.locator("#confirm").evaluate(
@@ -433,7 +433,7 @@ class ActionsTest(PageTest):
             ("New pool", "free"),
             ("Take out", "out"),
             ("Put back", "free"),
-            ("Remove pool", "no pool"),
+            ("Remove pool", "No pools"),
         ]:
             self.open_action(label, text)
             if label == "New pool":
@@ -445,7 +445,7 @@ class ActionsTest(PageTest):
             self.page.keyboard.press("Escape")
             run("sh", "-c", command, cwd=self.folder, env=self.environment)
             expect(
-                self.page.locator("#view" if then == "no pool" else ".badge")
+                self.page.locator("#view" if then == "No pools" else ".badge")
             ).to_contain_text(then)
         self.assertFalse((self.folder / "ran").exists())
 
@@ -473,7 +473,7 @@ class ActionsTest(PageTest):
                 keyboard.type(f"{typed}\n")
                 expect(self.page.get_by_role("dialog")).to_have_count(0)
         expect(self.page.get_by_role("status")).to_contain_text(
-            "taken away from team/ann"
+            "revoked from team/ann"
         )
 
 

@@ -55,7 +55,7 @@ class ExplanationsTest(PageTest):
             r"has not acknowledged the grant, which will be withdrawn within \d+s"
         )
         expect(verdict).to_contain_text(re.compile(sentence))
-        note = re.compile(r"grant unacknowledged, withdrawn within \d+s")
+        note = re.compile(r"unacknowledged grant, will be withdrawn within \d+s")
         expect(self.page.get_by_role("table").first).to_contain_text(note)
         self.page.goto(f"{self.url}/#view=locks")
         expect(self.page.get_by_role("table").first).to_contain_text(note)
@@ -88,7 +88,7 @@ class ExplanationsTest(PageTest):
         self.open_key("web")
         for owner, reason in [
             ("twin", "skipped: already done by ann (team)"),
-            ("old", "skipped: sequence 42 of new (team) was waiting"),
+            ("old", "skipped: sequence 42 from new (team) was waiting"),
             ("new", "cancelled by ops: wrong branch"),
             ("late", "timed out: frozen by ops until"),
         ]:
@@ -114,8 +114,8 @@ class ExplanationsTest(PageTest):
         self.open_key("web")
         self.follow("Jobs")
         for key, text in [
-            ("report", "id monday, skipped: already done by ann"),
-            ("web", "id v7, timed out: frozen by ops"),
+            ("report", "ID monday, skipped: already done by ann"),
+            ("web", "ID v7, timed out: frozen by ops"),
             ("sync", "revoked by ops: urgent"),
         ]:
             expect(self.rows("Jobs").filter(has_text=key)).to_contain_text(text)
@@ -131,17 +131,17 @@ class ExplanationsTest(PageTest):
         expect(self.region("Skipped")).to_contain_text("sequence 42")
         record = self.rows("Timeline")
         self.operate("forget", key="web", lower_to=41, reason="a typo")
-        expect(record.last).to_contain_text("ops lowered the sequence 9000 to 41")
+        expect(record.last).to_contain_text("ops lowered the sequence from 9000 to 41")
         self.screenshot("record")
         self.operate("forget", key="web", lower_to=0, reason="a new pipeline")
         expect(self.page.locator("#verdict")).to_have_text("Free.")
         self.run_job("report", once="monday")
         self.open_key("report")
         expect(self.page.locator("details")).to_contain_text(
-            "Requests with an id that has succeeded are skipped."
+            "Requests with a job ID that has already succeeded are skipped."
         )
         self.operate("forget", key="report", once="monday", reason="it was empty")
-        expect(record.last).to_contain_text("ops removed the success of monday")
+        expect(record.last).to_contain_text("ops cleared the recorded success of job ID monday")
         self.follow("Jobs")
         expect(self.rows("Jobs").filter(has_text="report")).to_contain_text(
             "it was empty"
@@ -221,7 +221,7 @@ class ExplanationsTest(PageTest):
         self.page.locator("#key").fill("deploy/web")
         expect(warning).to_be_empty()
         self.page.locator("#key").fill("deploy/")
-        self.page.get_by_label("Shorten the present freeze").check()
+        self.page.get_by_label("Shorten the existing freeze").check()
         self.freeze("deploy/", "the audit")
         confirm.click()
         expect(problem).to_contain_text("you have not seen yet")
@@ -231,10 +231,10 @@ class ExplanationsTest(PageTest):
         self.screenshot("shorten-freeze")
         confirm.click()
         expect(self.page.locator("#result")).to_contain_text(
-            "This has replaced the freeze by ops"
+            "This replaced the freeze set by ops"
         )
         expect(self.page.locator("#result")).to_contain_text("the audit")
-        expect(self.page.locator("#result")).to_contain_text("It covers no known key")
+        expect(self.page.locator("#result")).to_contain_text("covers no known keys")
 
     def test_a_freeze_that_cannot_be_read_is_not_shortened(self) -> None:
         """The server keeps it even if the user may freeze the keys, but not inspect them."""
@@ -264,17 +264,17 @@ class ExplanationsTest(PageTest):
         self.request_lock("deploy/web", "eve", enclosing={"keys": ["build"]})
         self.page.goto(f"{self.url}/#view=freezes")
         self.sign_in("ops")
-        self.act("Freeze", "the sale", "It covers 2 known keys.", key="deploy/web")
+        self.act("Freeze", "the sale", "The freeze covers 2 known keys.", key="deploy/web")
         expect(self.page.locator("#result .bad")).to_contain_text(
             [
                 "longer names: deploy/webhooks",
-                "the leaders below deploy/web/leader/",
-                "team/eve keeps build while it waits for deploy/web",
+                "leader election keys under deploy/web/leader/",
+                "team/eve is holding build while waiting for deploy/web",
             ]
         )
         self.screenshot("covered-keys")
         self.freeze("deploy/webhooks", "the audit")
-        self.act("Thaw", "the sale is over", "1 waiting client of 1 key can go on")
+        self.act("Thaw", "the sale is over", "1 waiter on 1 key can now proceed")
         expect(self.page.locator("#result")).to_contain_text(
             "Still frozen: all keys that start with deploy/webhooks"
         )
@@ -303,7 +303,7 @@ class ExplanationsTest(PageTest):
         self.screenshot("thaw")
         self.page.locator("#confirm").click()
         expect(self.page.locator("#result")).to_contain_text(
-            "The freeze has ended. It was set by no-hold until"
+            "The freeze was lifted. It was set by no-hold until"
         )
 
     def test_a_leader_and_its_stand_in_need_no_attention(self) -> None:
@@ -345,7 +345,7 @@ class ExplanationsTest(PageTest):
         deploy(8, "FAILURE")
         self.open_key("web")
         expect(incomplete).to_contain_text("commit c7sequence 7")
-        expect(incomplete).to_contain_text("Before: commit c6")
+        expect(incomplete).to_contain_text("Previous version: commit c6")
         expect(self.page.locator("#view")).not_to_contain_text("live", ignore_case=True)
         self.screenshot("incomplete")
 
@@ -374,17 +374,17 @@ class ExplanationsTest(PageTest):
         self.sign_in("no-cancel")
         self.open_action("Promote: team/fix-1")
         expect(self.page.locator("#action-warning")).to_contain_text(
-            "would replace a hotfix: team/old, team/fix-2, team/later."
+            "would overwrite a hotfix: team/old, team/fix-2, team/later."
         )
         self.screenshot("promote")
         self.page.locator("#skip").check()
-        expect(self.page.locator("#refusal")).to_contain_text('the permission "cancel"')
+        expect(self.page.locator("#refusal")).to_contain_text('the "cancel" permission')
         expect(self.page.locator("#command")).to_contain_text("--skip-overtaken")
         self.page.keyboard.press("Escape")
         self.act(
             "Promote: team/fix-1",
             "urgent",
-            "These get the lock after it: team/old, team/fix-2, team/later.",
+            "These requests get the lock afterwards: team/old, team/fix-2, team/later.",
         )
         self.page.locator("#account").click()
         self.sign_in("ops")
@@ -392,7 +392,7 @@ class ExplanationsTest(PageTest):
         self.page.locator("#skip").check()
         self.page.locator("#confirm").click()
         expect(self.page.locator("#result")).to_contain_text(
-            "Skipped: 1 request.These get the lock after it: team/later."
+            "Cancelled 1 earlier request.These requests get the lock afterwards: team/later."
         )
         expect(self.rows("Queue").locator("td:first-child")).to_have_text(
             ["team/fix-2", "team/later"]
@@ -419,13 +419,13 @@ class ExplanationsTest(PageTest):
         self.sign_in("ops")
 
         self.act(
-            "Promote: team/ann", "c7 is broken", f"These wait for that: {following}"
+            "Promote: team/ann", "c7 is broken", f"These requests wait for the thaw: {following}"
         )
         self.assertEqual(rollback.process.wait(), 0)
-        self.act("Thaw: deploy/", "the sale is over", "No waiting client goes on")
+        self.act("Thaw: deploy/", "the sale is over", "No waiters were unblocked")
         expect(self.region("Live")).to_contain_text("commit c6v6")
         expect(self.region("Live")).to_contain_text(
-            "a rollback to sequence 6.Before: commit c7, sequence 7"
+            "a rollback to sequence 6.Previous version: commit c7, sequence 7"
         )
         expect(self.page.get_by_role("button", name="Change freeze")).to_be_visible()
         expect(self.region("Live").get_by_role("link")).to_have_text(RUN_URL)
@@ -452,7 +452,7 @@ class ExplanationsTest(PageTest):
         )
         self.open_key("empty")
         expect(self.page.locator("#verdict")).to_have_text(
-            "Not held. A request would wait, because too few members of the pool are in service."
+            "Not held. A new request would wait because too few pool members are in service."
         )
         self.operate("set-pool", key="gpu", members=["a", "b", "c"])
         self.request_lock("gpu", "ann", mode="LOCK_MODE_PERMITS", permits=2)
@@ -464,7 +464,7 @@ class ExplanationsTest(PageTest):
         self.freeze("gpu", "new drivers")
         expect(badges).to_have_text(["in use", "in use", "unused"])
         expect(self.page.locator("#view")).to_contain_text(
-            "0 of 3 free. A request would wait for the end of the freeze."
+            "0 of 3 free. A new request would wait until the freeze ends."
         )
         self.screenshot("frozen-pool")
 
@@ -478,7 +478,7 @@ class ExplanationsTest(PageTest):
         self.start(store=f"file:{copy}")
         self.open_key("web")
         expect(self.page.locator("#notices")).to_contain_text("grants nothing")
-        expect(self.page.locator("#view")).to_contain_text("the server's pause")
+        expect(self.page.locator("#view")).to_contain_text("grants are paused")
 
     def test_only_web_addresses_become_links(self) -> None:
         """The metadata `url` of holders and waiters is a link for HTTP and HTTPS, and otherwise text."""

@@ -104,7 +104,7 @@ class PermissionsTest(SceneTest):
         self.expect_pages("search=5", [key for key in own if "5" in key])
         self.expect_pages("client=team/worker", own)
         expect(self.page.locator("#summary")).to_contain_text(
-            "180 keys of team/worker, 180 holders"
+            "180 keys used by team/worker, 180 holders"
         )
 
         listed: list[str] = []
@@ -150,9 +150,9 @@ class PermissionsTest(SceneTest):
         self.sign_in("shop")
         findings = self.rows("Needs attention")
         expect(findings.first).to_contain_text("Overdue jobteams/shop/never")
-        for what in ["Failed job", "Held by hand", "Lost lock"]:
+        for what in ["Failed job", "Manual hold", "Lost lock"]:
             expect(findings.filter(has_text=what)).to_have_count(3)
-        for title in ["Skipped deployments", "Pools with nothing free"]:
+        for title in ["Skipped deployments", "Exhausted pools"]:
             expect(self.region(title).locator("li")).to_have_count(3)
         expect(self.page.locator(".tiles strong")).to_have_text(
             ["6 holding", "3 waiting"]
@@ -202,11 +202,11 @@ class PermissionsTest(SceneTest):
         self.url = f"https://{server.grpc}"
         self.page = self.new_page(width=390, ignore_https_errors=True)
         self.page.goto(self.url)
-        field = self.page.get_by_label("Token", exact=True)
+        field = self.page.get_by_label("Invitation or access token")
 
         for text, problem in [
-            (invitation[:200], "cut off or damaged"),
-            (invitation + foreign, "several invitations"),
+            (invitation[:200], "truncated or corrupt"),
+            (invitation + foreign, "multiple invitations"),
             (invitation.replace("tli1_", "tli2_"), "newer format"),
             (foreign, "This invitation is for https://other.example"),
         ]:

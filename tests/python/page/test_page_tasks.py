@@ -18,7 +18,7 @@ class TasksTest(SceneTest):
         self.page = self.new_page(width=1280, height=700)
         self.page.goto(self.url)
         expect(self.region("Freezes")).to_contain_text("during the sale")
-        expect(self.region("Pools with nothing free")).to_contain_text(
+        expect(self.region("Exhausted pools")).to_contain_text(
             "staging0 of 3 free"
         )
         expect(self.region("Skipped deployments")).to_contain_text(
@@ -28,13 +28,13 @@ class TasksTest(SceneTest):
             "Unusual holddeploy/web"
         )
         expect(self.rows("Needs attention").first).to_contain_text(
-            "waits for db/schema"
+            "is waiting for db/schema"
         )
         self.screenshot("manual-overview")
         self.follow("deploy/web")
         expect(self.region("Live")).to_contain_text("sequence 41")
         expect(self.region("Deploying now")).to_contain_text("sequence 42")
-        expect(self.page.locator("#view h2").first).to_have_text("Why it waits")
+        expect(self.page.locator("#view h2").first).to_have_text("Wait chain")
         self.screenshot("manual-key")
         self.follow("Jobs")
         expect(self.rows("Jobs").first).to_contain_text("deploy/webrunning for")
@@ -42,7 +42,7 @@ class TasksTest(SceneTest):
         expect(self.rows("Jobs").filter(has_text="release/ios")).to_contain_text(
             "waiting for"
         )
-        expect(self.rows("Jobs").first).to_contain_text("waits for db/schema")
+        expect(self.rows("Jobs").first).to_contain_text("is waiting for db/schema")
         self.screenshot("jobs")
         self.follow("Locks")
         expect(self.rows("Locks").filter(has_text="deploy/")).to_contain_text(
@@ -59,13 +59,13 @@ class TasksTest(SceneTest):
             "Nothing was changed"
         )
         self.page.keyboard.press("Escape")
-        self.act("Lower the sequence", "a typo", "Sequences from 87 on", number="87")
+        self.act("Lower the sequence", "a typo", "number 87 or higher", number="87")
         expect(self.rows("Timeline").nth(1)).to_contain_text(
-            "ops lowered the sequence 8700 to 87"
+            "ops lowered the sequence from 8700 to 87"
         )
-        expect(self.region("Skipped")).to_contain_text("It can run now")
+        expect(self.region("Skipped")).to_contain_text("can now run")
         self.follow("Overview")
-        expect(self.region("Skipped deployments")).to_contain_text("It can run now")
+        expect(self.region("Skipped deployments")).to_contain_text("can now run")
         self.follow("deploy/api")
         self.deploy("deploy/api", 88)
         expect(self.region("Live")).to_contain_text("sequence 88")
@@ -88,10 +88,10 @@ class TasksTest(SceneTest):
         expect(self.rows("Freezes")).to_contain_text("the audit")
         expect(self.page.locator("#view a[href='#key=report']")).to_have_count(0)
         self.follow("jobs/report")
-        expect(self.region("Latest success")).to_contain_text("id monday")
-        expect(self.page.get_by_role("button", name="Forget an id")).to_be_hidden()
+        expect(self.region("Latest success")).to_contain_text("ID monday")
+        expect(self.page.get_by_role("button", name="Forget a job ID")).to_be_hidden()
         self.page.get_by_text("What this key skips").click()
-        self.act("Forget an id", "it was empty", "The id monday can run again")
+        self.act("Forget a job ID", "it was empty", "ID monday can run again")
 
     def test_a_new_tab_is_signed_in_and_out_with_the_others(self) -> None:
         self.page.goto(self.url)

@@ -132,18 +132,18 @@ class ViewsTest(PageTest):
             expect(self.rows("Locks").first).to_contain_text(first)
         self.screenshot("sorted")
         self.follow("app1")
-        expect(self.page.locator("#summary")).to_contain_text("28 keys of app1")
+        expect(self.page.locator("#summary")).to_contain_text("28 keys used by app1")
         for search, expected in [
-            ("migrate@", "1 key for"),
-            ("app9", "1 key for"),
-            ("mail/", "39 keys for"),
+            ("migrate@", "1 key matching"),
+            ("app9", "1 key matching"),
+            ("mail/", "39 keys matching"),
         ]:
             self.page.get_by_role("searchbox").fill(search)
             self.page.keyboard.press("Enter")
             expect(self.page.locator("#summary")).to_contain_text(
                 f"{expected} “{search}”"
             )
-        self.follow("Open the folder mail/", "all keys")
+        self.follow("Browse prefix mail/", "all keys")
         expect(self.rows("Locks")).to_have_count(6)
 
     def test_a_server_without_an_access_file(self) -> None:
@@ -180,7 +180,7 @@ class ViewsTest(PageTest):
             expect(self.page.locator(".chain button")).to_have_text(
                 ["Revoke", "Force unlock"]
             )
-            expect(self.rows("Holders")).to_contain_text(f"process {pid}")
+            expect(self.rows("Holders")).to_contain_text(f"PID {pid}")
             expect(self.rows("Timeline")).to_contain_text(
                 ["succeeded", "failed", "succeeded", "succeeded"]
             )
@@ -206,7 +206,7 @@ class ViewsTest(PageTest):
         self.screenshot("deadlock")
         self.sign_in("ops")
         self.act("Cancel: team/bob@web2", "ends the deadlock", "bob@web2 was removed")
-        expect(self.page.get_by_role("region", name="Why it waits")).to_be_visible()
+        expect(self.page.get_by_role("region", name="Wait chain")).to_be_visible()
 
     def test_failed_night(self) -> None:
         self.script("job.sh", 'exit "$1"')
@@ -226,7 +226,7 @@ class ViewsTest(PageTest):
         expect(self.rows("Needs attention")).to_contain_text("Failed jobjobs/report")
         self.follow("Jobs")
         expect(self.rows("Jobs")).to_contain_text(
-            ["jobs/reportfailed: exit status 3id 2026-12-24", "✓✕✓✓", "jobs/cleanup"]
+            ["jobs/reportfailed: exit status 3ID 2026-12-24", "✓✕✓✓", "jobs/cleanup"]
         )
         self.screenshot("failed-night")
 
@@ -243,7 +243,7 @@ class ViewsTest(PageTest):
         expect(last_run).to_contain_text(re.compile(r"\d:\d\d:\d\d GMT\+9"))
 
         self.page.get_by_role("button", name="Pause page").click()
-        expect(self.page.locator("#notices")).to_contain_text("Locks and jobs go on.")
+        expect(self.page.locator("#notices")).to_contain_text("Locks and jobs are not affected.")
 
     def test_pools(self) -> None:
         self.post(
@@ -267,10 +267,10 @@ class ViewsTest(PageTest):
         self.page.goto(self.url)
         self.follow("Pools")
         expect(self.rows("Members of staging")).to_contain_text(
-            ["berlinin useteam/ci@runner-1", "outby ops: the disk is full", "oslofree"]
+            ["berlinin useteam/ci@runner-1", "out of serviceby ops: the disk is full", "oslofree"]
         )
         expect(self.page.locator("#view")).to_contain_text(
-            "0 of 1 free. A request would wait for a holder. Waiting: team/train@ml2."
+            "0 of 1 free. A new request would wait for a holder to release the lock. Waiting: team/train@ml2."
         )
         self.screenshot("pools")
 
@@ -319,10 +319,10 @@ class ViewsTest(PageTest):
         expect(self.rows("Locks")).to_have_count(1)
         self.server.process.kill()
         expect(self.page.get_by_role("alert").first).to_contain_text(
-            "The server does not answer. This is the state of"
+            "The server is not responding. Showing data from"
         )
         expect(self.rows("Locks")).to_have_count(1)
         self.screenshot("lost-server")
         self.start(listen=self.server.grpc)
-        expect(self.page.locator("#view")).to_contain_text("Nobody holds or waits")
+        expect(self.page.locator("#view")).to_contain_text("No matching keys")
         expect(self.page.locator("#problem")).to_be_empty()

@@ -27,5 +27,5 @@ export async function loadBlockers(keys) {
 
 export function blockerNote(blockers, key) {
   const awaited = awaitedKeys(blockers?.get(key));
-  return awaited && note(["(its holder waits for ", awaited, ")"]);
+  return awaited && note(["(its holder is waiting for ", awaited, ")"]);
 }

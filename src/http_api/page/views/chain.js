@@ -63,7 +63,7 @@ function cycleBox(key, requests, why) {
     return box("", keyLink(key), note("possible deadlock"));
   const [request] = requests;
   const cancel = requests.length === 1 && [
-    note(`request of ${request.owner}`),
+    note(`requested by ${request.owner}`),
     buttons(actionButton("cancel", key, request)),
   ];
   return box("cause", keyLink(key), note("deadlock", "bad"), cancel);
@@ -182,7 +182,7 @@ function keyNode(step, why) {
           "blocked",
           box(
             kind,
-            `by its last holder, for another ${age(seconds(lock_delay_left))}`,
+            `by a lock delay for another ${age(seconds(lock_delay_left))}`,
           ),
         ),
       availability === "AVAILABILITY_TOO_FEW_MEMBERS" &&
@@ -197,19 +197,19 @@ function chainCaption({ steps, cycle, is_cycle_guessed }) {
     return {
       title: "Deadlock",
       kind: "bad",
-      text: "The holders wait for each other, so none of them can continue. Cancel one of their requests, and its client can release what it holds.",
+      text: "The holders are waiting for each other, so none of them can continue. Cancel one of their requests so that its client can release its locks.",
     };
   if (cycle.length)
     return {
       title: "Possible deadlock",
-      text: "This is a guess. Clients with the same name can be independent programs, and another holder of permits can make room. Then these waits end by themselves.",
+      text: "This is a guess. Clients with the same owner can be independent, and other semaphore holders can release permits. In either case, the waits resolve on their own.",
     };
   const hasGuess = steps.some((step) => step.is_guessed);
   return {
-    title: "Why it waits",
+    title: "Wait chain",
     text:
       hasGuess &&
-      "A part of this is a guess: a holder and a waiter have the same name, but can be independent programs.",
+      "Part of this chain is a guess: a holder and a waiter have the same owner, but may be independent clients.",
   };
 }
 

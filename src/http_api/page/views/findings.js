@@ -33,11 +33,11 @@ const clientAndCommand = ({ owner, metadata }) => [
 
 const deadlockFinding = ({ keys, is_guessed, lasted }) => ({
   keys,
-  what: is_guessed ? "Deadlock?" : "Deadlock",
+  what: is_guessed ? "Possible deadlock" : "Deadlock",
   kind: is_guessed ? "waiting" : "bad",
   text: is_guessed
-    ? "This is a guess: the holders of these keys have the same names as their waiters, but can be independent programs."
-    : `The holders of these keys have waited for each other for ${age(seconds(lasted))}.`,
+    ? "This is a guess: the holders and waiters of these keys have the same owners, but may be independent clients."
+    : `The holders of these keys have been waiting for each other for ${age(seconds(lasted))}.`,
   when: startTime(lasted),
 });
 
@@ -90,8 +90,8 @@ function manualText(client) {
   const members = membersText(client.members ?? []);
   return [
     clientName(client.owner),
-    members && ` has ${members}`,
-    !client.fencing_token && " waits",
+    members && ` holds ${members}`,
+    !client.fencing_token && " is waiting",
     `: ${manualPurpose(client)}`,
   ];
 }
@@ -104,11 +104,11 @@ function manualFinding(row, lock) {
   const manual = clients.filter((client) => client && isManual(client));
   const text = manual.length
     ? manual.map((client, index) => [index > 0 && "; ", manualText(client)])
-    : "Open the key to see who holds it or waits by hand";
+    : "Open the key to see its active or queued manual holds";
   const first = manual[0] ?? row.holder ?? row.waiter;
   return {
     keys: [row.key],
-    what: "Held by hand",
+    what: "Manual hold",
     kind: "manual",
     text: [text, waitingText(row), !row.holder && note(obstacleText(row))],
     when: startTime(first.held ?? first.waited),

@@ -41,7 +41,7 @@ export const freezesView = {
       element(
         "p",
         {},
-        "Nothing is frozen. A freeze stops all grants for the keys with a prefix, such as deploy/.",
+        "Nothing is frozen. A freeze blocks new grants for a key or a prefix, such as deploy/.",
       ),
     pageLinks(place, nextOffset(place, freezes, total)),
   ],

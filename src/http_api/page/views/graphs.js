@@ -49,7 +49,7 @@ const GRAPHS = [
   },
   {
     title: "Contention",
-    text: (share) => `${Math.round(100 * share)} % of grants waited`,
+    text: (share) => `${Math.round(100 * share)}% of grants waited`,
     of(intervals) {
       const contended = sum(intervals, (interval) => interval.contended_grants);
       const grants = sum(intervals, (interval) => interval.grants);

@@ -221,7 +221,7 @@ export const jobsView = {
       element(
         "p",
         {},
-        "No run is recorded yet. The server records each run of ",
+        "No runs have been recorded yet. The server records every run of ",
         element("code", {}, "ticketlock lock KEY -- COMMAND"),
         ".",
       ),

@@ -64,10 +64,10 @@ function verdict({ summary, lock, why, pool }) {
   if (holder && !isManual(holder) && (!hasMember || is_unusual || isDeadlock))
     sentences.push(assessment(summary, isDeadlock));
   const awaited = awaitedKeys(why);
-  if (awaited) sentences.push(["Its holder waits for ", awaited, "."]);
+  if (awaited) sentences.push(["Its holder is waiting for ", awaited, "."]);
   if (waiter)
     sentences.push(
-      `${count(waiters_total)} waiting, the first for ${age(seconds(waiter.waited))}.`,
+      `${count(waiters_total)} waiting, the first in the queue for ${age(seconds(waiter.waited))}.`,
     );
   let kind = "";
   if (is_unusual || isDeadlock) {
@@ -104,7 +104,7 @@ function holdSentence(summary, skipsRequests) {
   }
   if (isFree(summary)) return skipsRequests ? "Not held." : "Free.";
   if (lock_delay_left)
-    return `Not held, but blocked by the last holder for another ${age(seconds(lock_delay_left))}.`;
+    return `Not held, but blocked by the previous holder's lock delay for another ${age(seconds(lock_delay_left))}.`;
   return freeze
     ? "Not held, but frozen."
     : `Not held. ${obstacleText(summary)}`;
@@ -117,7 +117,7 @@ function assessment({ usual_hold, is_unusual, is_permanent }, isDeadlock) {
   if (!usual_hold) return null;
   const usual = age(seconds(usual_hold));
   if (is_unusual) return `That is much longer than the usual ${usual}.`;
-  return `That is not unusual: it usually takes ${usual}.`;
+  return `That is normal: the usual hold time is ${usual}.`;
 }
 
 /** Returns the version, command line, host and process of a client, and its other metadata. */
@@ -126,7 +126,7 @@ function processCell(client) {
   const { command, host, pid, ...others } = client.metadata;
   const place = [
     host && ["host ", clientLink(host), ", "],
-    [pid && `process ${pid}`, client.address].filter(Boolean).join(", "),
+    [pid && `PID ${pid}`, client.address].filter(Boolean).join(", "),
   ];
   const rest = Object.entries(others)
     .filter(([name]) => !["commit", "ref", "url"].includes(name))
@@ -174,7 +174,7 @@ function clientColumns(lock, title, length, details) {
     !client.connected &&
     note(
       client.recovered
-        ? "not heard from since a restart of the server"
+        ? "not seen since a server restart or failover"
         : "no open connection",
     );
   return [
@@ -214,7 +214,7 @@ function notices({ lock, revokes, freezes }) {
     return element(
       "p",
       { class: "banner" },
-      `${owner} was asked by ${by || "an operator"} to finish, and loses the lock in ${age(seconds(left))}.`,
+      `${owner} was asked by ${by || "an operator"} to release the lock, and will lose it in ${age(seconds(left))}.`,
     );
   };
   const promoted = ({ owner, by, reason }) =>
@@ -226,7 +226,7 @@ function notices({ lock, revokes, freezes }) {
   const frozen = (freeze) => {
     const scope = freeze.is_exact
       ? "This key is"
-      : ["With ", frozenKeys(freeze), ", it is"];
+      : ["This key and ", frozenKeys(freeze), " are"];
     return element(
       "p",
       { class: "banner frozen" },
@@ -297,10 +297,10 @@ export const keyView = {
       note(`fencing token ${client.fencing_token}`, "minor"),
       unacknowledgedNote(client) ||
         (!client.connected &&
-          note(`lease ends in ${age(seconds(client.lease_left))}`)),
+          note(`lease expires in ${age(seconds(client.lease_left))}`)),
     ];
     const place = (client) => [
-      note(`place ${count(Number(client.position) + 1)} in the queue`),
+      note(`queue position ${count(Number(client.position) + 1)}`),
       note(`ticket ${client.ticket}`, "minor"),
     ];
     return [
@@ -334,7 +334,7 @@ export const keyView = {
         element(
           "p",
           { class: "muted" },
-          "No earlier holds of this key are known.",
+          "No history is available for this key.",
         ),
       skipRules(lock),
     ];

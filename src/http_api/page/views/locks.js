@@ -38,7 +38,7 @@ function holderCell(summary) {
   const { holder, holders_total, lock_delay_left } = summary;
   if (!holder) {
     const obstacle = lock_delay_left
-      ? `blocked by the last holder for another ${age(seconds(lock_delay_left))}`
+      ? `blocked by the previous holder's lock delay for another ${age(seconds(lock_delay_left))}`
       : obstacleText(summary);
     return ["nobody", note(obstacle)];
   }
@@ -112,7 +112,7 @@ function lockColumns(place, { hasFolders, least, found, freezes }) {
   const waiting = ({ waiter, waiters_total }) =>
     waiters_total > 0 && [
       count(waiters_total),
-      waiter && note(`the first for ${age(seconds(waiter.waited))}`),
+      waiter && note(`first in the queue for ${age(seconds(waiter.waited))}`),
     ];
   return [
     column({
@@ -180,7 +180,7 @@ function otherMatches({ rows, jobs, pools, freezes }, { search }, past) {
     table("Jobs", FOUND_JOB_COLUMNS, jobs),
     table("Pools", keyColumns, pools),
     table("Freezes", FREEZE_COLUMNS, freezes.filter(isMatch)),
-    table("Used earlier", keyColumns, earlier),
+    table("Previously used", keyColumns, earlier),
   ].filter(Boolean);
 }
 
@@ -206,18 +206,18 @@ function listSummary(
   { prefix, search, client },
   least,
 ) {
-  const filter = client ? ` of ${client}` : search && ` for “${search}”`;
+  const filter = client ? ` used by ${client}` : search && ` matching “${search}”`;
   const folder = link({ view: "locks", prefix: search });
   const direct =
     search.endsWith("/") &&
     keys_total > 0 &&
     may("inspect", search) &&
-    element("a", { href: folder }, `Open the folder ${shownKey(search)}`);
+    element("a", { href: folder }, `Browse prefix ${shownKey(search)}`);
   const all =
     client &&
     element("a", { href: link({ view: "locks", prefix }) }, "Show all clients");
   const text = `${least}${counted(keys_total, "key")}${filter}, ${counted(holders_total, "holder")}, ${count(waiters_total)} waiting. `;
-  const idle = !filter && "Keys that nobody holds or waits for are not listed.";
+  const idle = !filter && "Keys with no holders or waiters are not listed.";
   return element(
     "p",
     { id: "summary", class: "muted" },
@@ -286,7 +286,7 @@ export const locksView = {
         element(
           "p",
           {},
-          `Nobody holds or waits for such a lock${scope ? " in this partition" : ""}.`,
+          `No matching keys have holders or waiters${scope ? " in this partition" : ""}.`,
         ),
       pageLinks(place, next_offset),
       place.search && otherMatches(data, place, extra),

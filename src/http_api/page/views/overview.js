@@ -19,7 +19,7 @@ const ROW_PIXELS_MIN = 36;
 const KEYS_DETAILED = 5;
 
 const findingColumns = (blockers) => [
-  { title: "What", cell: (row) => badge(row.kind, row.what), isNarrow: true },
+  { title: "Type", cell: (row) => badge(row.kind, row.what), isNarrow: true },
   { title: "Key", cell: findingKeys },
   {
     title: "Details",
@@ -57,7 +57,7 @@ const skipItem = ({ event, skipped, time }, locks) => [
 const emptyPoolItem = ({ key, capacity, out_total, waiters_total }) => [
   keyLink(key),
   note(
-    `0 of ${count(capacity)} free, ${count(out_total)} out, ${count(waiters_total)} waiting`,
+    `0 of ${count(capacity)} free, ${count(out_total)} out of service, ${count(waiters_total)} waiting`,
   ),
 ];
 
@@ -68,7 +68,7 @@ function emptyPools(listed) {
   if (total > pools.length)
     items.push(note(`Only the first ${pools.length} pools were checked.`));
   return sideList(
-    "Pools with nothing free",
+    "Exhausted pools",
     "waiting",
     items,
     listed ? "None." : "…",
@@ -114,7 +114,7 @@ function firstSteps({ prefix }) {
     element(
       "p",
       {},
-      "Nobody holds or waits for a lock. Run this in two terminals, and the second one waits here for the first:",
+      "No locks are in use. Run this command in two terminals to see the second one wait for the first:",
     ),
     element(
       "pre",
@@ -122,7 +122,7 @@ function firstSteps({ prefix }) {
       `${token}ticketlock lock ${quoted(key)} --endpoint ${quoted(location.origin)} -- sleep 60`,
     ),
     token &&
-      note("After ticketlock join, leave out the token and the endpoint."),
+      note("If you have run ticketlock join, omit the token and endpoint."),
   );
 }
 
@@ -130,7 +130,7 @@ function firstSteps({ prefix }) {
 function attention(found, { are_lists_exact }, blockers) {
   const partial =
     !are_lists_exact &&
-    "There are too many keys to compare all waits. A longer prefix makes this list exact.";
+    "This list may be incomplete because there are too many keys to check every wait. Use a longer prefix to narrow it.";
   if (!found.length)
     return element(
       "p",
@@ -138,7 +138,7 @@ function attention(found, { are_lists_exact }, blockers) {
       state.server.warnings.length
         ? "No key needs attention"
         : "Nothing needs attention",
-      ": no deadlock, unusual hold, lost lock, or failed or overdue job. ",
+      ": no deadlocks, unusual holds, lost locks, or failed or overdue jobs. ",
       partial,
     );
   return table("Needs attention", findingColumns(blockers), found, {

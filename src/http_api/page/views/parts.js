@@ -26,7 +26,7 @@ export function clientName(owner) {
   return [
     element(
       "span",
-      { class: "identity", title: "The identity of its token" },
+      { class: "identity", title: "Identity of the client's access token" },
       identity,
     ),
     // The slash is only for screen readers and for copying, because the name would look like a key.
@@ -76,7 +76,7 @@ export function heading(title, { view, prefix, key }, ...controls) {
     path &&
       element(
         "nav",
-        { class: "crumbs", "aria-label": "Folders" },
+        { class: "crumbs", "aria-label": "Key prefixes" },
         crumb(hasSeveralRoots ? "your keys" : "all keys", ""),
         crumbs,
       ),
@@ -100,11 +100,11 @@ export function scopeBanner(scope) {
   if (!scope) return null;
   const others =
     scope.other_partitions.length > 0 &&
-    ` Further keys belong to ${scope.other_partitions.join(", ")}, and may be held there.`;
+    ` Keys in other partitions (${scope.other_partitions.join(", ")}) are not shown and may be held there.`;
   return element(
     "p",
     { id: "scope", class: "banner" },
-    `These are the keys of the partition ${scope.partition}.`,
+    `Showing keys in partition ${scope.partition}.`,
     others,
   );
 }
@@ -117,7 +117,7 @@ export function pageLinks(place, next) {
   const links = [];
   if (place.offset) links.push(page("First page", ""));
   if (next > OFFSET_MAX) {
-    links.push("A longer prefix shows the further rows.");
+    links.push("Use a longer prefix to see the remaining rows.");
   } else if (next > 0) {
     links.push(page("Next page", next));
   }
@@ -154,9 +154,9 @@ export function timeSince(duration) {
 /** Says why a monitored job is overdue. */
 export function overdueText({ last_success, success_within }) {
   const last = last_success
-    ? `Its last success was ${timeText(last_success)}`
-    : "No success is known";
-  return `${last}, but it needs one every ${age(seconds(success_within))}.`;
+    ? `The last success was ${timeText(last_success)}`
+    : "This job has no recorded success";
+  return `${last}, but one is expected every ${age(seconds(success_within))}.`;
 }
 
 /** Returns the reason and the end of a request by hand. */
@@ -183,4 +183,4 @@ export const thawButton = (freeze) =>
 /** Says when the server withdraws a holder's grant. Returns nothing if the holder owes no acknowledgment. */
 export const unacknowledgedNote = ({ withdrawn_in }) =>
   withdrawn_in &&
-  note(`grant unacknowledged, withdrawn within ${age(seconds(withdrawn_in))}`);
+  note(`unacknowledged grant, will be withdrawn within ${age(seconds(withdrawn_in))}`);

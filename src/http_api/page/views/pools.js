@@ -19,7 +19,7 @@ import {
 } from "./parts.js";
 
 function memberBadge({ holder, is_blocked, out }, pool) {
-  if (out) return { kind: "bad", text: "out" };
+  if (out) return { kind: "bad", text: "out of service" };
   if (holder && isManual(holder)) return { kind: "manual", text: "reserved" };
   if (holder) return { kind: "running", text: "in use" };
   if (is_blocked) return { kind: "waiting", text: "blocked" };
@@ -86,7 +86,7 @@ function editedMembers({ members, members_total, capacity, is_numbered }) {
 /** Says how many members are free, and why a request would wait. */
 export function poolSentence(pool) {
   const { available_total, capacity, out_total } = pool;
-  const out = out_total ? `, ${count(out_total)} out` : "";
+  const out = out_total ? `, ${count(out_total)} out of service` : "";
   return `${count(available_total)} of ${count(capacity)} free${out}. ${obstacleText(pool)}`.trim();
 }
 
@@ -155,7 +155,7 @@ export const poolsView = {
       element(
         "p",
         {},
-        "There is no pool yet. A pool gives each job one of its members, such as a staging environment or a GPU.",
+        "No pools are defined. A pool assigns each job one of its members, such as a staging environment or a GPU.",
       ),
     pageLinks(place, nextOffset(place, pools, total)),
   ],

@@ -23,8 +23,8 @@ import { buttons, clientName, timeSince } from "./parts.js";
 export function skipSentence(jobs) {
   const skipped = [];
   if (jobs?.highest?.sequence > 0)
-    skipped.push(`a sequence below ${jobs.highest.sequence}`);
-  if (jobs?.ids_total > 0) skipped.push("an id that has succeeded");
+    skipped.push(`a sequence number below ${jobs.highest.sequence}`);
+  if (jobs?.ids_total > 0) skipped.push("a job ID that has already succeeded");
   if (!skipped.length) return "";
   return `Requests with ${skipped.join(" or ")} are skipped.`;
 }
@@ -117,8 +117,8 @@ function outOfOrderNotes(success, runs, highest) {
           `This is a rollback to sequence ${original.run.sequence}.`,
           "waiting",
         )
-      : note("It has no sequence, so it may be a hotfix or a rollback."),
-    replaced && note(`Before: ${replaced}`),
+      : note("This run has no sequence number, so it may be a hotfix or a rollback."),
+    replaced && note(`Previous version: ${replaced}`),
   ];
 }
 
@@ -131,11 +131,11 @@ function incompleteTile(success, unfinished, runs) {
     "May be incomplete",
     pastJob(unfinished),
     note(
-      `One of its jobs has succeeded, but not a later one: ${endText(unfinished.event)}`,
+      `One job for this version succeeded, but a later one did not: ${endText(unfinished.event)}`,
       "bad",
     ),
     originNote(unfinished),
-    replaced && note(`Before: ${replaced}`),
+    replaced && note(`Previous version: ${replaced}`),
   );
 }
 
@@ -156,7 +156,7 @@ function successTile(report) {
     latest !== success &&
       !latest.run.correction &&
       note(
-        `A later run of ${describe(pastJob(latest))}: ${endText(latest.event)}`,
+        `A later run by ${describe(pastJob(latest))}: ${endText(latest.event)}`,
         resultKind(latest.event),
       ),
   );
@@ -201,7 +201,7 @@ export function correctedSkipNote({ sequence }, jobs) {
   const number = BigInt(sequence);
   if (number < BigInt(lowered_to) || number >= BigInt(lowered_from))
     return null;
-  return note("It can run now, if you start it again.", "good");
+  return note("This job can now run if you start it again.", "good");
 }
 
 const lowerButton = ({ key, jobs }) =>

@@ -30,8 +30,8 @@ const wasManual = ({ event }) => event.is_manual ?? isManual(event);
 
 /** Names the operators who have changed the manual hold of another. */
 const colleagueNotes = ({ extended_by, released_by }) => [
-  extended_by && note(`end changed by ${extended_by}`),
-  released_by && note(`ended by ${released_by}`),
+  extended_by && note(`end time changed by ${extended_by}`),
+  released_by && note(`released by ${released_by}`),
 ];
 
 function outcomeCell({ event, run }, live) {
