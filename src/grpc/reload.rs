@@ -46,7 +46,7 @@ impl Reloader {
     /// Lets the server warn that its settings could not be read again. `None` ends the warning.
     #[doc(hidden)]
     pub fn set_problem(&self, problem: Option<String>) {
-        self.service.set_reload_problem("settings", problem);
+        self.service.set_reload_problem("configuration", problem);
     }
 
     /// Applies [`ServerOptions::monitored_jobs`] and [`ServerOptions::overdue_after`], and ignores the other options.

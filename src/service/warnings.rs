@@ -11,7 +11,7 @@ use crate::system::clock::{rfc3339, unix_seconds};
 const CERTIFICATE_NOTICE_SECONDS: u64 = 14 * 24 * 60 * 60;
 /// The name of the reload problem with the files for the database.
 const CREDENTIALS: &str = "database credentials";
-const RENEW: &str = "Renew it with `ticketlock init --renew`, or replace the files if they are your own.";
+const RENEW: &str = "Run `ticketlock init --renew`, or replace the files if you manage your own certificates.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WarningKind {
@@ -150,8 +150,8 @@ impl Service {
         }
         if !files.is_empty() {
             sentences.push(format!(
-                "This server could not reload its {}, so the earlier content still applies. Correct the content or \
-                 the permissions, and reload the server.",
+                "This server failed to reload its {} and is still using what it loaded before. Fix the file contents \
+                 or permissions, then reload the server.",
                 files.join(" and its ")
             ));
         }
@@ -172,14 +172,14 @@ impl Service {
         let condition = self.store().condition();
         if let Some(lasted) = condition.hanging_write {
             let message = format!(
-                "A commit has been hanging for {}, so no lock can be granted. Check the disk of the store.",
+                "A commit has been hanging for {}, so no locks can be granted. Check the store's disk or database.",
                 whole_seconds(lasted)
             );
             warnings.push(Warning::new(WarningKind::HangingCommit, message));
         }
         if let Some(took) = condition.slow_write {
             let message = format!(
-                "Commits are slow: a recent one took {}ms. Check the disk or the database of the store.",
+                "Commits are slow: a recent one took {}ms. Check the store's disk or database.",
                 took.as_millis()
             );
             warnings.push(Warning::new(WarningKind::SlowCommits, message));
@@ -192,7 +192,7 @@ impl Service {
         let reason = store.problem().or(store.condition().write_obstacle)?;
         Some(Warning {
             kind: WarningKind::CannotTakeOver,
-            message: "This standby could not take over, because it cannot use its database.".to_owned(),
+            message: "This standby cannot take over because it cannot use its database.".to_owned(),
             reason: Some(reason),
         })
     }
@@ -203,7 +203,7 @@ impl Service {
         match expiry.checked_sub(unix_seconds()) {
             None => Some(Warning::new(
                 WarningKind::CertificateExpired,
-                format!("A certificate in tls-cert has expired at {time}, so clients may refuse this server. {RENEW}"),
+                format!("A certificate in tls-cert expired at {time}, so clients may fail to connect. {RENEW}"),
             )),
             Some(left) if left < CERTIFICATE_NOTICE_SECONDS => Some(Warning::new(
                 WarningKind::CertificateExpiring,
@@ -216,7 +216,7 @@ impl Service {
     fn pause_warning(&self) -> Option<Warning> {
         let left = whole_seconds(self.paused_for()?);
         let message =
-            format!("This server grants nothing for another {left}, because a crash may have made it forget locks.");
+            format!("Grants are paused for another {left} because the server may have lost locks that are in use.");
         Some(Warning::new(WarningKind::GrantsPaused, message))
     }
 }

@@ -158,7 +158,7 @@ impl Client {
             endpoints.push(parse_endpoint(address, config.tls.as_ref(), &credentials, timeout)?);
         }
         if endpoints.is_empty() {
-            return Err(Error::Refused("there must be at least one endpoint".to_owned()));
+            return Err(Error::Refused("at least one endpoint is required".to_owned()));
         }
 
         let response_timeout = match store {
@@ -313,7 +313,7 @@ impl Client {
         // Read the end of the stream. Otherwise, it would be reset, and the number of resets per connection is limited.
         let _ = with_timeout(self.shared.cluster.response_timeout, responses.message()).await;
         let Some(lease) = lease else {
-            return Err(Error::Unknown("the stream ended without a response".to_owned()));
+            return Err(Error::Unknown("the lease keep-alive stream ended without a response".to_owned()));
         };
         Ok((lease.ttl > 0).then_some(lease.ttl))
     }
@@ -396,7 +396,7 @@ impl Client {
     /// Returns the member with this number, when it is ready for a request. The numbers start again after the last member.
     async fn member(&self, number: usize) -> Result<Grpc<Channel>, Status> {
         let Some(member) = self.shared.members.get(number % self.shared.members.len()) else {
-            return Err(Status::unavailable("there must be at least one endpoint"));
+            return Err(Status::unavailable("at least one endpoint is required"));
         };
         let mut grpc = Grpc::new(member.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         with_timeout(self.shared.cluster.response_timeout, async {
@@ -520,12 +520,12 @@ fn parse_endpoint(
     let scheme = if tls.is_some() { "https" } else { "http" };
     if address.starts_with("https://") && tls.is_none() {
         return Err(Error::Refused(
-            "an endpoint with https:// needs the setting `tls`".to_owned(),
+            "an https:// endpoint requires the `tls` option".to_owned(),
         ));
     }
     let address = address.trim_start_matches("http://").trim_start_matches("https://");
     // The error does not contain the endpoint, because that could contain a password.
-    let invalid = || Error::Refused("an endpoint is not HOST:PORT".to_owned());
+    let invalid = || Error::Refused("invalid endpoint; expected HOST:PORT".to_owned());
     if address.is_empty() || address.contains(['/', '@', ' ']) {
         return Err(invalid());
     }

@@ -97,7 +97,7 @@ impl Route {
         if let Some(address) = self.address {
             return Ok(vec![address]);
         }
-        let name = host_name(&self.endpoint).ok_or("the endpoint has no host name")?;
+        let name = host_name(&self.endpoint).ok_or("the endpoint has no hostname")?;
         let lookup = name.look_up();
         // DNS may be slow when the other members are needed.
         for other in self.cluster.names.iter().filter(|other| !Arc::ptr_eq(other, &name)) {
@@ -118,7 +118,7 @@ impl Route {
                 return Err(reason.to_string());
             }
             let checked = select_ok(checks).await;
-            let (address, _) = checked.map_err(|problem| format!("{reason}; at its last address: {problem}"))?;
+            let (address, _) = checked.map_err(|problem| format!("{reason}; at the last known address: {problem}"))?;
             *self.remembered() = Some(RememberedAddress::new(lookup, address));
             return Ok(vec![address]);
         }
@@ -145,7 +145,7 @@ impl Route {
             };
             let found = client.range(request).await.map_err(|error| error.to_string())?;
             if !found.kvs.iter().any(|newest| store.owns(&newest.value)) {
-                return Err("the cluster does not show the known store".to_owned());
+                return Err("the cluster does not contain the expected store".to_owned());
             }
             Ok(address)
         })

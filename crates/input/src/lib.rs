@@ -29,7 +29,7 @@ pub use secrets::{is_name, shown_path, without_secrets, without_values};
 pub use text::{BYTES_MAX, decode, line_at, read, read_password, read_text};
 
 /// The explanation for a duration for which [`has_months`] is true.
-pub const MONTHS: &str = "M means months; write m for minutes";
+pub const MONTHS: &str = "M means months; use m for minutes";
 
 /// True if a duration has the unit `M`, which people take for minutes.
 #[must_use]

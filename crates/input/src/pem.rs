@@ -39,15 +39,15 @@ pub fn identity(
         Ok(_) => return Ok((chain, key)),
         Err(Error::InconsistentKeys(_)) => match chain.chunks(1).position(|one| check(one).is_ok()) {
             Some(index) => format!(
-                "the chain is in the wrong order: certificate {} belongs to the key, so it must come first",
+                "the chain is in the wrong order: certificate {} matches the private key, so it must come first",
                 index + 1
             ),
-            None => format!("the certificate does not belong to the key in {}", shown_path(key_file)),
+            None => format!("the certificate does not match the private key in {}", shown_path(key_file)),
         },
-        Err(Error::InvalidCertificate(_)) => "the first certificate is damaged, or is not X.509 version 3".to_owned(),
+        Err(Error::InvalidCertificate(_)) => "the first certificate is corrupt or is not X.509 version 3".to_owned(),
         Err(_) => {
             let problem =
-                "the key is damaged, or is not RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+                "the key is corrupt or unsupported; use RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) or Ed25519";
             return Err(invalid(key_file, problem));
         }
     };
@@ -63,10 +63,10 @@ pub fn find_expired(path: &Path, certificates: &[CertificateDer<'_>]) -> Option<
         let nobody = RootCertStore::empty();
         let problem = match verify_server_cert_signed_by_trust_anchor(&parsed, &nobody, &[], UnixTime::now(), &[]) {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. } | CertificateError::Expired)) => {
-                "has expired: renew it"
+                "has expired; renew it"
             }
             Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { .. })) => {
-                "is not valid yet: check the clock"
+                "is not valid yet; check this host's clock"
             }
             _ => return None,
         };
@@ -108,12 +108,12 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<Sections<T>> {
         }
         let damaged = |problem| {
             let number = found.len() + 1;
-            let problem = format!("{} {number} {problem}: copy it again", kind.to_lowercase());
+            let problem = format!("{} {number} {problem}; copy it again", kind.to_lowercase());
             invalid(path, &problem)
         };
         let (body, _) = rest
             .split_once("-----END ")
-            .ok_or_else(|| damaged("is cut off before its END line"))?;
+            .ok_or_else(|| damaged("is truncated before its END line"))?;
         let body: String = body.split_whitespace().collect();
         let section = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
         found.push(T::from_pem_slice(section.as_bytes()).map_err(|_| damaged("is not valid Base64"))?);
@@ -121,7 +121,7 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<Sections<T>> {
     }
     if found.is_empty() {
         let problem = format!(
-            "contains no {} that can be used: {}",
+            "contains no usable {}: {}",
             kind.to_lowercase(),
             explain(&bytes, &text, kind)
         );
@@ -149,16 +149,16 @@ fn is_comment(line: &str) -> bool {
 fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
     let is_der = bytes.starts_with(b"0") && str::from_utf8(bytes).is_err();
     match kind {
-        KEY if is_der => "it has the binary format DER or PKCS #12. Convert it with `openssl pkey -in FILE -out NEW`",
-        _ if is_der => "it has the binary format DER or PKCS #12. Convert it with `openssl x509 -in FILE -out NEW`",
-        KEY if text.contains("ENCRYPTED") => "the key is encrypted. Decrypt it with `openssl pkey -in FILE -out NEW`",
-        KEY if text.contains("BEGIN OPENSSH") => "this is a key for SSH",
-        _ if text.contains("CERTIFICATE REQUEST") => "this is a request, which an authority still has to sign",
+        KEY if is_der => "the file is binary DER or PKCS #12; convert it with `openssl pkey -in FILE -out NEW`",
+        _ if is_der => "the file is binary DER or PKCS #12; convert it with `openssl x509 -in FILE -out NEW`",
+        KEY if text.contains("ENCRYPTED") => "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`",
+        KEY if text.contains("BEGIN OPENSSH") => "this is an SSH key",
+        _ if text.contains("CERTIFICATE REQUEST") => "this is a certificate signing request; have a CA sign it",
         KEY if text.contains(CERTIFICATE) => "it contains a certificate, so the files may be swapped",
         CERTIFICATE if text.contains(KEY) => "it contains a private key, so the files may be swapped",
         _ if text.contains("BEGIN PUBLIC KEY") => "this is a public key",
         _ if text.trim().is_empty() => "the file is empty",
-        _ if text.starts_with("LS0tLS1") => "the whole file is Base64. Decode it with `base64 -d`",
-        _ => "expected the PEM format, with nothing before -----BEGIN in its line",
+        _ if text.starts_with("LS0tLS1") => "the whole file is Base64-encoded; decode it with `base64 -d`",
+        _ => "expected PEM format, with -----BEGIN at the start of a line",
     }
 }

@@ -86,7 +86,7 @@ fn is_key_or_token(value: &str) -> bool {
 #[must_use]
 pub fn shown_path(path: &Path) -> String {
     match without_secrets(&path.to_string_lossy()) {
-        name if name == HIDDEN => format!("{HIDDEN} (this looks like a secret, but must be the name of a file)"),
+        name if name == HIDDEN => format!("{HIDDEN} (expected a file path, but this looks like a secret)"),
         name if name.trim() != name => format!("{name:?}"),
         name => name,
     }

@@ -14,7 +14,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
         .read_to_end(&mut bytes)?;
     if bytes.len() > BYTES_MAX {
         return Err(io::Error::other(format!(
-            "larger than the limit of {} MiB",
+            "the file exceeds the size limit of {} MiB",
             BYTES_MAX >> 20
         )));
     }
@@ -57,9 +57,9 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
         _ => str::from_utf8(bytes)
             .map(str::to_owned)
-            .map_err(|error| format!("line {} is not UTF-8", line_at(bytes, error.valid_up_to()))),
+            .map_err(|error| format!("line {} is not valid UTF-8", line_at(bytes, error.valid_up_to()))),
     };
-    let text = text.map_err(|problem| io::Error::other(format!("{problem}: save the text as UTF-8")))?;
+    let text = text.map_err(|problem| io::Error::other(format!("{problem}; use UTF-8 encoding")))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

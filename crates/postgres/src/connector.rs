@@ -92,7 +92,7 @@ impl Connector {
         if settings.choice("sslnegotiation", &["postgres", "direct"])? == "direct" {
             if tls.mode == SslMode::Prefer {
                 return Err(invalid(
-                    "sslnegotiation=direct needs sslmode=verify-full, verify-ca or require",
+                    "sslnegotiation=direct requires sslmode=verify-full, verify-ca or require",
                 ));
             }
             config.ssl_negotiation(SslNegotiation::Direct);
@@ -202,7 +202,7 @@ impl Connector {
             let connected = self.connect_to_remembered(host, &lookup, store, setup, deadline).await;
             // Even a refused login is temporary, because it can come from another database.
             return connected
-                .map_err(|error| ConnectError::unavailable(format!("{reason}; at its last address: {error}")));
+                .map_err(|error| ConnectError::unavailable(format!("{reason}; at the last known address: {error}")));
         }
 
         let _ = timeout_at(deadline, lookup.finished()).await;
@@ -227,7 +227,7 @@ impl Connector {
             let rows = connection.client.query_typed(&store.request, &[]).await;
             let mut entries = rows.iter().flatten().filter_map(|row| row.try_get(0).ok());
             if !entries.any(|entry| store.owns(entry)) {
-                return Err(ConnectError::unavailable("the database does not show the known store"));
+                return Err(ConnectError::unavailable("could not find the expected store in the database"));
             }
             connection.remembered = Some(RememberedAddress::new(lookup.clone(), address));
             Ok(connection)
@@ -306,8 +306,8 @@ fn warn_about_plain_connection(host: &str, error: &ConnectError) {
     static HOSTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if HOSTS.lock().is_ok_and(|mut hosts| hosts.insert(host.to_owned())) {
         tracing::warn!(
-            "the connection to PostgreSQL at {host} is not encrypted, because TLS has failed: {error}. \
-             Choose sslmode=verify-full to require TLS, or sslmode=disable"
+            "the connection to PostgreSQL at {host} is unencrypted because the TLS attempt failed: {error}; \
+             set sslmode=verify-full to require TLS, or sslmode=disable to skip it"
         );
     }
 }

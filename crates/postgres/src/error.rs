@@ -84,14 +84,14 @@ impl From<tokio_postgres::Error> for ConnectError {
             Some(rustls::Error::InvalidCertificate(cause)) => match cause {
                 // rustls does not export the type of this cause.
                 CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
-                    " (the certificate of the database has X.509 version 1, which is not supported: sign it again with a \
+                    " (the database's certificate is X.509 version 1, which is not supported; reissue it with a \
                      subjectAltName, for example with `openssl x509 -req -extfile`)"
                 }
                 CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::Other(_) => {
-                    " (name the authority of the database in the URL: sslrootcert=FILE)"
+                    " (add the database's CA certificate to the URL with sslrootcert=FILE)"
                 }
                 CertificateError::NotValidForNameContext { .. } => {
-                    " (use a name of the certificate, or a URL with sslmode=verify-ca&sslrootcert=FILE)"
+                    " (use a hostname that the certificate lists, or set sslmode=verify-ca&sslrootcert=FILE in the URL)"
                 }
                 _ => "",
             },

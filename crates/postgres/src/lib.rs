@@ -37,8 +37,8 @@ pub async fn warn_about_second_table(client: &Client, table: &str, column: &str,
     let schemas: Vec<String> = rows.iter().flatten().map(|row| row.get(0)).collect();
     if schemas.len() > 1 {
         tracing::warn!(
-            "the table {table} exists in several schemas ({}), whose users can hold the same lock at the same time: \
-             choose one with {setting}",
+            "table {table} exists in several schemas ({}), so database users with different search paths can hold \
+             the same lock at the same time; choose one schema with {setting}",
             schemas.join(", ")
         );
     }

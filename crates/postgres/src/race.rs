@@ -56,6 +56,6 @@ where
             Ok(None) | Err(_) => {}
         }
     }
-    let silent = || ConnectError::unavailable("no response in time");
+    let silent = || ConnectError::unavailable("the connection attempt timed out");
     Err(errors.into_iter().map(|error| error.unwrap_or_else(silent)).collect())
 }

@@ -14,7 +14,7 @@ use ticketlock_input::lookup::HostName;
 use crate::error::{InvalidSetting, invalid};
 
 const DEFAULT_PORT: u16 = 5432;
-const ENCODING: &str = "in a user or password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
+const ENCODING: &str = "in a username or password, encode @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
 
 /// The parameters that a connector reads.
 const USED: &str = "host hostaddr port user password password_file dbname options application_name target_session_attrs \
@@ -26,10 +26,10 @@ const IGNORED: &str = "connect_timeout tcp_user_timeout keepalives keepalives_id
 const REFUSED: [(&str, &str); 6] = [
     (
         "passfile",
-        "use password_file=FILE with only the password, or PGPASSWORD",
+        "use PGPASSWORD, or password_file=FILE with a file that contains only the password",
     ),
-    ("service", "write the settings of the service into the URL"),
-    ("sslpassword", "use an sslkey that is not encrypted"),
+    ("service", "put the service's connection parameters in the URL"),
+    ("sslpassword", "use an unencrypted sslkey"),
     ("ssl", "use sslmode=verify-full"),
     ("requiressl", "use sslmode=verify-full"),
     ("require_auth", "use channel_binding=require, which requires SCRAM"),
@@ -101,15 +101,15 @@ impl Settings {
     fn parse_query(&mut self, query: &str, is_known: impl Fn(&str) -> bool) -> Result<(), InvalidSetting> {
         for (parameter, number) in query.split('&').filter(|part| !part.is_empty()).zip(1..) {
             let Some((name, value)) = parameter.split_once('=') else {
-                return Err(invalid(format!("parameter {number} is not NAME=VALUE; {ENCODING}")));
+                return Err(invalid(format!("parameter {number}: expected NAME=VALUE; {ENCODING}")));
             };
             if !is_known(name) {
                 return Err(invalid(match REFUSED.iter().find(|(refused, _)| *refused == name) {
-                    Some((_, alternative)) => format!("{name} is not supported: {alternative}"),
+                    Some((_, alternative)) => format!("{name} is not supported; {alternative}"),
                     None if self.is_ambiguous || self.values.contains_key("password") => {
-                        format!("parameter {number} is not supported: remove it; {ENCODING}")
+                        format!("parameter {number} is not supported; remove it or, {ENCODING}")
                     }
-                    None => format!("the parameter {name:?} is not supported: correct or remove it"),
+                    None => format!("parameter {name:?} is not supported; correct or remove it"),
                 }));
             }
             let entry = self.values.entry(name.to_owned()).or_default();
@@ -157,8 +157,8 @@ impl Settings {
     pub fn warning(&self) -> Option<&'static str> {
         let has_both = self.get("host").is_some() && self.authority.iter().any(|(name, _)| !name.is_empty());
         has_both.then_some(
-            "the URL has a host before its path, and also the parameter host=. psql only uses the parameter, but Ticketlock tries \
-             the other host first. Remove one of them, as in postgres://USER@/DATABASE?host=HOST",
+            "the URL has both a hostname and a host= parameter. psql uses only the parameter, but Ticketlock tries \
+             the hostname first. Remove one of them, as in postgres://USER@/DATABASE?host=HOST",
         )
     }
 
@@ -203,7 +203,7 @@ impl Settings {
         ports.extend(list("port"));
         if names.is_empty() {
             return Err(invalid(
-                "the host is missing: write postgres://USER@HOST/DATABASE, or add host=DIRECTORY for a socket",
+                "the host is missing; use postgres://USER@HOST/DATABASE, or add host=DIRECTORY for a Unix socket",
             ));
         }
         // A single port applies to all hosts.
@@ -215,11 +215,11 @@ impl Settings {
         let host = |(index, name): (usize, String)| {
             let port = ports.get(index).or(ports.first()).filter(|port| !port.is_empty());
             let port = port.map_or(Ok(DEFAULT_PORT), |port| port.parse());
-            let port = port.map_err(|_| invalid(format!("a port is not a number up to 65535; {ENCODING}")))?;
+            let port = port.map_err(|_| invalid(format!("invalid port: expected a number up to 65535; {ENCODING}")))?;
             let address = addresses.get(index).map(|address| address.parse()).transpose();
-            let address = address.map_err(|_| invalid("hostaddr must be an IP address; use host for a name"))?;
+            let address = address.map_err(|_| invalid("hostaddr must be an IP address; use host for a hostname"))?;
             let label = match &name {
-                _ if self.is_ambiguous => format!("host {} (not shown: write each further @ as %40)", index + 1),
+                _ if self.is_ambiguous => format!("host {} (name hidden; encode any extra @ as %40)", index + 1),
                 name if name.contains(':') => format!("[{name}]:{port}"),
                 name => format!("{name}:{port}"),
             };
@@ -248,7 +248,7 @@ fn decode(text: &str) -> OsString {
 
 /// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port can be missing.
 fn split_port(text: &str) -> Result<(String, String), InvalidSetting> {
-    let malformed = || invalid(format!("a host is not HOST:PORT; {ENCODING}"));
+    let malformed = || invalid(format!("invalid host: expected HOST:PORT; {ENCODING}"));
     if text.contains(['@', '&', '=', ' ']) {
         return Err(malformed());
     }

@@ -101,7 +101,7 @@ pub(crate) fn load_files(settings: &Settings, password: Password) -> Result<Cred
     {
         let key = settings
             .get("sslkey")
-            .ok_or_else(|| invalid("sslcert needs sslkey=FILE"))?;
+            .ok_or_else(|| invalid("sslcert requires sslkey=FILE"))?;
         let provider = Arc::unwrap_or_clone(crypto_provider());
         let identity = load_identity("sslcert and sslkey", chain.as_ref(), key.as_ref(), provider);
         credentials.identity = Some(identity.map_err(invalid_identity)?);
@@ -110,7 +110,7 @@ pub(crate) fn load_files(settings: &Settings, password: Password) -> Result<Cred
 }
 
 fn invalid_identity(error: impl std::fmt::Display) -> InvalidSetting {
-    invalid(format!("sslcert and sslkey cannot be used: {error}"))
+    invalid(format!("cannot use sslcert and sslkey: {error}"))
 }
 
 /// Returns whether TLS is required. Unlike in psql, `require` checks the certificate.
@@ -124,7 +124,7 @@ fn ssl_mode(settings: &Settings) -> Result<SslMode, InvalidSetting> {
         "allow" | "prefer" => Ok(SslMode::Prefer),
         // Everybody can get a certificate of a public authority for some name.
         "verify-ca" if settings.authority_file().is_none() => Err(invalid(
-            "sslmode=verify-ca needs sslrootcert=FILE; for a public authority, use verify-full",
+            "sslmode=verify-ca requires sslrootcert=FILE; for a public CA, use verify-full",
         )),
         _ => Ok(SslMode::Require),
     }
@@ -149,7 +149,7 @@ impl Authorities {
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
             return Err(invalid(
-                "sslmode: no certificate authority was found; name one with sslrootcert=FILE or SSL_CERT_FILE",
+                "sslmode: no CA certificates found; set sslrootcert=FILE or SSL_CERT_FILE",
             ));
         }
         Ok(Arc::new(Self { roots, certificates }))

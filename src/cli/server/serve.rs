@@ -235,7 +235,7 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
             let changed_since_start = applied.join(", ");
             // A problem with the database must not keep an operator from changing limits or revoking tokens.
             match reloader.reload_credentials().await {
-                Ok(()) => tracing::info!(changed_since_start, "the configuration was read again"),
+                Ok(()) => tracing::info!(changed_since_start, "configuration reloaded"),
                 Err(error) => tracing::error!(
                     changed_since_start,
                     error,
@@ -245,11 +245,11 @@ async fn reload(earlier: &Settings, reloader: &Reloader, log_filter: &FilterHand
             if !after_restart.is_empty() {
                 tracing::warn!(
                     settings = after_restart.join(", "),
-                    "these settings only change with a restart"
+                    "some changed settings require a restart to take effect"
                 );
             }
         }
-        Err(error) => tracing::error!("nothing was changed: {error:#}"),
+        Err(error) => tracing::error!("failed to reload the configuration; nothing was changed: {error:#}"),
     }
 }
 

@@ -162,7 +162,7 @@ impl EtcdDriver {
         partition: Option<&str>,
         store: Option<Arc<KnownStore>>,
     ) -> Result<Self, DriverError> {
-        let invalid = |problem| DriverError::Failed(format!("the URL of the etcd store is invalid: {problem}"));
+        let invalid = |problem| DriverError::Failed(format!("invalid etcd store URL: {problem}"));
         let url = ClusterUrl::parse(url, credentials).map_err(invalid)?;
         let partition = partition.unwrap_or(&url.partition).to_owned();
         let prefix = match partition.as_str() {
@@ -220,7 +220,7 @@ impl EtcdDriver {
                 check_version(&version).map_err(|problem| DriverError::Failed(format!("etcd {version}: {problem}")))?;
             }
             None => tracing::warn!(
-                "skipping the etcd version check, because this etcd shows its status only to the root role"
+                "skipping the etcd version check because reading the cluster status requires the root role"
             ),
         }
 
@@ -454,7 +454,7 @@ impl JournalDriver for EtcdDriver {
     }
 
     async fn newest_with_access(&self) -> Result<(EntryHeader, Option<u64>), DriverError> {
-        let missing = || DriverError::Failed(format!("there is no store with the prefix {}", self.prefix));
+        let missing = || DriverError::Failed(format!("etcd has no store with the prefix {}", self.prefix));
         let header = self.read_newest().await?.ok_or_else(missing)?;
         let access_digest = EntryHeader::access_digest_in(&header);
         Ok((EntryHeader::decode_for(&self.partition, &header)?, access_digest))

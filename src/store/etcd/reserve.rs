@@ -190,7 +190,10 @@ impl Reserve {
                 client.try_members(|| change(reserve.clone(), client.clone())).await
             };
             if let Err(error) = changed.await {
-                tracing::error!(%error, "the space of etcd could not be managed");
+                tracing::error!(
+                    %error,
+                    "failed to reclaim or reserve space in etcd; check its space quota and the etcd user's permissions"
+                );
             }
             reserve.state.is_changing.store(false, Ordering::Relaxed);
         });

@@ -57,7 +57,7 @@ impl ClusterUrl {
                 ("compact", "off") => compacts = false,
                 _ => {
                     return Err(format!(
-                        "unknown parameter at position {number}; there are {}",
+                        "unknown or invalid parameter at position {number}; the supported parameters are {}",
                         PARAMETERS.join(", ")
                     ));
                 }
@@ -100,7 +100,7 @@ impl ClusterUrl {
 
 fn read_password_file(path: &Path) -> Result<PasswordBytes, String> {
     let bytes = read_password(path).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not a text in UTF-8", path.display()))?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not valid UTF-8", path.display()))?;
     Ok(Some(text.trim_end().into()))
 }
 

@@ -46,7 +46,7 @@ impl DatabaseUrl {
         };
         if prefix.starts_with('.') || !prefix.splitn(2, '.').all(is_plain) {
             return Err(invalid_url(
-                "prefix may only contain a-z, 0-9 and _, and a dot after a schema",
+                "prefix may only contain a-z, 0-9 and _, with an optional schema as in SCHEMA.PREFIX",
             ));
         }
 
@@ -62,7 +62,7 @@ impl DatabaseUrl {
         // A URL is parsed for each table, and for each attempt to open the store.
         static WARNED: Once = Once::new();
         if let Some(warning) = settings.warning() {
-            WARNED.call_once(|| tracing::warn!("{warning}. If a store exists, keep its host"));
+            WARNED.call_once(|| tracing::warn!("{warning}. If the store already exists, keep the host that has it"));
         }
 
         let partition = partition.unwrap_or_default();
@@ -136,5 +136,5 @@ fn connect_error(error: &ConnectError) -> DriverError {
 }
 
 fn invalid_url(problem: impl std::fmt::Display) -> DriverError {
-    DriverError::Failed(format!("the URL of the PostgreSQL store is invalid: {problem}"))
+    DriverError::Failed(format!("invalid PostgreSQL store URL: {problem}"))
 }

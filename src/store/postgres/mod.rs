@@ -223,7 +223,7 @@ impl PostgresDriver {
         let schema: &str = row.get(1);
         let user: &str = row.get(2);
         Some(format!(
-            "Ticketlock has to create the table {}. Connect to the database {database} as its owner, and run \
+            "Ticketlock needs to create table {}. Connect to database {database} as its owner and run \
              `GRANT USAGE, CREATE ON SCHEMA {schema} TO {user};`",
             self.table
         ))
@@ -251,7 +251,7 @@ impl PostgresDriver {
             let Some(reported) = reported.upgrade() else { return };
             let earlier = std::mem::replace(&mut *reported.lock(), durability);
             if earlier != durability {
-                tracing::warn!(durability, "the durability of the store has changed");
+                tracing::warn!(durability, "the store's durability changed");
             }
         }
     }
@@ -289,7 +289,7 @@ impl PostgresDriver {
         let may_write: bool = row.map_err(|error| driver_error(&error))?.get(0);
 
         if !may_write {
-            let problem = format!("its user needs the privileges INSERT and UPDATE for the table {table}");
+            let problem = format!("the database user needs INSERT and UPDATE privileges on table {table}");
             return Err(DriverError::Failed(problem));
         }
         Ok(())
@@ -299,7 +299,7 @@ impl PostgresDriver {
     async fn newest_entry(&self) -> Result<Vec<u8>, DriverError> {
         let header = format!("substring(data for {HEADER_BYTES_MAX})");
         let mut rows = self.query(&header, 0, "number desc limit 1", HEADER_TIMEOUT).await?;
-        let empty = || DriverError::Damaged(format!("the table {} is empty", self.table));
+        let empty = || DriverError::Damaged(format!("journal table {} is empty", self.table));
         let entry = rows.pop().ok_or_else(empty)?;
         if self.is_named_by_url {
             self.database.store.learn(&entry);
@@ -338,7 +338,7 @@ impl PostgresDriver {
         );
         let from = i64::try_from(from).unwrap_or(i64::MAX);
         let rows = tokio::time::timeout(timeout, connection.client.query(&query, &[&from])).await;
-        let rows = rows.map_err(|_| unknown("no response in time"))?;
+        let rows = rows.map_err(|_| unknown("the query timed out"))?;
         let rows = rows.map_err(|error| driver_error(&error))?;
 
         // A former primary can keep its connections, and would show old entries forever.
@@ -439,7 +439,7 @@ impl JournalDriver for PostgresDriver {
         match inserted {
             // The database reports a cancelled wait for a replica as a success with a warning.
             Ok(1) if has_warning(&mut connection) => Err(DriverError::Unknown(
-                "the database has confirmed the entry with a warning".to_owned(),
+                "PostgreSQL acknowledged the commit with a warning, so it may not have been replicated".to_owned(),
             )),
             Ok(1) => {
                 self.is_unconfirmed.store(false, Ordering::Relaxed);
@@ -506,7 +506,7 @@ async fn delete_entries(connection: &Connection, table: &str, low: u64, because:
 }
 
 fn timed_out() -> DriverError {
-    DriverError::Unknown("PostgreSQL has not responded in time".to_owned())
+    DriverError::Unknown("PostgreSQL did not respond in time".to_owned())
 }
 
 fn driver_error(error: &tokio_postgres::Error) -> DriverError {

@@ -35,7 +35,7 @@ impl Journals for Tables {
         if let Some(warning) = self.parsed.warning
             && self.names().await?.is_empty()
         {
-            return Err(DriverError::Failed(format!("no store is created, because {warning}")));
+            return Err(DriverError::Failed(format!("cannot create the store: {warning}")));
         }
         self.driver(name)?.create(first_entry).await
     }

@@ -477,7 +477,7 @@ class ExplanationsTest(PageTest):
         shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*.sock"))
         self.start(store=f"file:{copy}")
         self.open_key("web")
-        expect(self.page.locator("#notices")).to_contain_text("grants nothing")
+        expect(self.page.locator("#notices")).to_contain_text("Grants are paused")
         expect(self.page.locator("#view")).to_contain_text("grants are paused")
 
     def test_only_web_addresses_become_links(self) -> None:

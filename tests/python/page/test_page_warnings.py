@@ -106,7 +106,7 @@ class WarningsTest(PageTest):
 
         psql(database, "create user standby; grant select on journal to standby")
         self.start(access, store=database.replace("postgres@", "standby@"))
-        self.expect_warning("cannot_take_over", "This standby could not take over")
+        self.expect_warning("cannot_take_over", "This standby cannot take over")
         self.assertIn("INSERT and UPDATE", self.health())
         expect(self.page.locator("#notices")).to_contain_text("See the server log for the cause")
 

@@ -76,7 +76,7 @@ pub fn load_authorities(setting: &str, path: &Path) -> Result<Reloadable<Vec<u8>
     let check = |[path]: [&Path; 1], text: &Vec<u8>| {
         let is_damaged = |certificate| RootCertStore::empty().add(certificate).is_err();
         match parse_authorities(text).into_iter().position(is_damaged) {
-            Some(index) => Err(format!("{}: certificate {} is damaged", shown_path(path), index + 1)),
+            Some(index) => Err(format!("{}: certificate {} is corrupt", shown_path(path), index + 1)),
             None => Ok(()),
         }
     };

@@ -39,8 +39,8 @@ pub enum LookupError {
 impl std::fmt::Display for LookupError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unfinished { name } => write!(f, "the lookup of {name} has not finished"),
-            Self::Failed { name, cause } => write!(f, "the lookup of {name} has failed: {cause}"),
+            Self::Unfinished { name } => write!(f, "DNS resolution of {name} is still pending"),
+            Self::Failed { name, cause } => write!(f, "DNS resolution of {name} failed: {cause}"),
         }
     }
 }
