@@ -81,7 +81,7 @@ async fn outlast_the_lease() -> Result<(), Box<dyn std::error::Error>> {
     tokio::time::sleep(work).await;
     println!("still held after {work:?}: {}", lock.is_held_by_current_client());
 
-    println!("the server stops, so the lease runs out");
+    println!("stopping the server, so the lease will expire");
     server.stop().await;
     tokio::time::sleep(lease).await;
     lock.close().await;

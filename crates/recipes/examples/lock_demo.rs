@@ -58,7 +58,7 @@ async fn lock_and_work(lock: &DistributedLock, hold: Duration) -> Result<(), Box
     }
     let token = lock
         .fencing_token()
-        .ok_or("the lease ended before the work was started")?;
+        .ok_or("the lease expired before the critical section started")?;
     println!(
         "state {:?}, token {token}, lease of {} ms left",
         lock.state(),

@@ -52,7 +52,7 @@ fn read_config(file: &str) -> Result<LockerConfig, Box<dyn std::error::Error>> {
         Some((_, "toml")) => format::from_toml(&text),
         _ => {
             return Err(format!(
-                "{file}: the name of the configuration file must end with .json, .yaml, .yml or .toml"
+                "{file}: the configuration file name must end with .json, .yaml, .yml or .toml"
             )
             .into());
         }

@@ -38,7 +38,7 @@ async fn run_workflow() -> Result<(), Box<dyn std::error::Error>> {
     let execution = workflows.lock_workflow_execution("42").await?;
     println!("locked {}", execution.lock_key());
     match workflows.lock_workflow_execution("42").await {
-        Err(ProviderError::AlreadyRunning { key, .. }) => println!("refused a second start of {key}"),
+        Err(ProviderError::AlreadyRunning { key, .. }) => println!("rejected a duplicate start of {key}"),
         Err(error) => return Err(error.into()),
         Ok(_) => return Err("the execution was started twice".into()),
     }

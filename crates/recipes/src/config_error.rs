@@ -8,7 +8,7 @@ use crate::store::StoreError;
 pub enum ConfigError {
     /// This program was built without support for the store.
     #[error(
-        "backend {name:?}: this program was built without it. Enable the feature {feature:?} of ticketlock-recipes"
+        "backend {name:?}: not included in this binary; enable the {feature:?} feature of ticketlock-recipes"
     )]
     MissingFeature {
         /// The name of the backend in the configuration.
@@ -17,7 +17,7 @@ pub enum ConfigError {
         feature: &'static str,
     },
     /// No store has this name.
-    #[error("backend {name:?} does not exist; there are {}", known.join(", "))]
+    #[error("unknown backend {name:?}; expected one of {}", known.join(", "))]
     UnknownBackend {
         /// The name of the backend in the configuration.
         name: String,

@@ -38,7 +38,7 @@ impl WrittenBackend {
 macro_rules! with_stores {
     ($file:ident { $($fields:tt)* }) => {
         #[derive(Default, Deserialize)]
-        #[serde(default, deny_unknown_fields, expecting = "a table of settings")]
+        #[serde(default, deny_unknown_fields, expecting = "a map of configuration fields")]
         pub(crate) struct $file {
             $($fields)*
             owner: Option<String>,
@@ -75,7 +75,7 @@ fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: 
     match Option::deserialize(deserializer)? {
         Some(value) => Ok(Some(value)),
         None => Err(serde::de::Error::custom(
-            "the value is missing: add it, or remove the field to use the default",
+            "the value is missing; set it, or remove the field to use the default",
         )),
     }
 }

@@ -85,7 +85,7 @@ mod parsers {
     ) -> Result<T, ConfigError> {
         let failed = |problem| ConfigError::Format { format, problem };
         if text.len() > BYTES_MAX {
-            return Err(failed(format!("larger than the limit of {} MiB", BYTES_MAX >> 20)));
+            return Err(failed(format!("the configuration exceeds the {} MiB size limit", BYTES_MAX >> 20)));
         }
         let mut track = Track::new();
         let parsed = parser(text.trim_start_matches('\u{feff}'), &mut track);
@@ -100,14 +100,14 @@ mod parsers {
                 let Segment::Map { key } = segment else { continue };
                 // In YAML, a password without quotes ends at a comma, and the rest of it becomes a field.
                 if !is_name(key) || text.contains(&format!(",{key}")) {
-                    problem = "unknown field: check the spelling, and put texts in quotes".to_owned();
+                    problem = "unknown field; check the spelling, and quote string values".to_owned();
                     break;
                 }
                 let separator = if field.is_empty() { ": " } else { "." };
                 field.push_str(separator);
                 field.push_str(key);
                 if key.eq_ignore_ascii_case("password") && !problem.starts_with("unknown field") {
-                    problem = "must be a text in quotes, {file: PATH} or {env: NAME}".to_owned();
+                    problem = "expected a quoted string, {file: PATH} or {env: NAME}".to_owned();
                     break;
                 }
             }
@@ -148,14 +148,14 @@ pub(crate) mod duration {
                     .map_err(|_| E::custom(format!("{:?} is not a duration such as \"10s\"", without_secrets(text))));
             }
             let duration = humantime::parse_duration(text).map_err(|_| E::custom(MONTHS))?;
-            tracing::warn!("the duration {text:?} in the configuration: {MONTHS}");
+            tracing::warn!("check duration {text:?} in the configuration: {MONTHS}");
             Ok(duration)
         }
 
         fn visit_u64<E: de::Error>(self, nanoseconds: u64) -> Result<Duration, E> {
             // A small number is probably a mistake: the user forgot the unit.
             if nanoseconds < 1_000_000 {
-                let problem = format!("{nanoseconds} has no unit: write a duration such as \"{nanoseconds}s\"");
+                let problem = format!("{nanoseconds} has no unit; use a duration such as \"{nanoseconds}s\"");
                 return Err(E::custom(problem));
             }
             Ok(Duration::from_nanos(nanoseconds))

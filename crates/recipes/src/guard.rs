@@ -15,7 +15,7 @@ use crate::request::owner_name;
 use crate::store::{Hold, StoreError};
 
 /// The reason for the loss of a lock if no other reason is known.
-const EXPIRED: &str = "its lease ended, or another client released it";
+const EXPIRED: &str = "the lease expired, or the store no longer has this lock";
 
 /// The state of the lock, which the renewal task reports to the guard.
 #[derive(Clone, Debug)]
@@ -206,7 +206,7 @@ impl RenewalTask {
             reason = &mut self.lost => reason,
             () = renew(&self.locks, &self.hold, self.ttl, &self.status) => EXPIRED.to_owned(),
             error = wait_for_lease_end(&self.locks, &self.status) => match error {
-                Some(error) => format!("it was not renewed in time: {error}"),
+                Some(error) => format!("the lease could not be renewed in time: {error}"),
                 None => EXPIRED.to_owned(),
             },
         };
@@ -228,7 +228,7 @@ impl Drop for RenewalTask {
         if self.guard_dropped.has_changed().is_ok() {
             self.status.send_modify(|status| {
                 if status.lost.is_none() {
-                    status.lost = Some("the runtime that renews it has stopped".to_owned());
+                    status.lost = Some("the tokio runtime that renews the lease shut down".to_owned());
                 }
             });
         }

@@ -52,7 +52,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 fn call_listener(key: &str, listener: impl FnOnce()) -> bool {
     let called = std::panic::catch_unwind(AssertUnwindSafe(listener));
     if called.is_err() {
-        tracing::error!(key, "the listener of the lock panicked");
+        tracing::error!(key, "lock listener panicked");
     }
     called.is_ok()
 }
@@ -62,25 +62,25 @@ fn call_listener(key: &str, listener: impl FnOnce()) -> bool {
 #[non_exhaustive]
 pub enum LockError {
     /// Another call of the same lock object is being executed.
-    #[error("lock {key:?}: another call of this lock object is being executed")]
+    #[error("lock {key:?}: another call on this lock object is in progress")]
     Busy {
         /// The key of the lock.
         key: String,
     },
     /// The lock object or its client is closed.
-    #[error("lock {key:?}: closed")]
+    #[error("lock {key:?}: the lock object or its client is closed")]
     Closed {
         /// The key of the lock.
         key: String,
     },
     /// An unlock cancelled the call.
-    #[error("lock {key:?}: cancelled by an unlock")]
+    #[error("lock {key:?}: the call was cancelled by a concurrent unlock")]
     Cancelled {
         /// The key of the lock.
         key: String,
     },
     /// The lock was never acquired, or is not held any more.
-    #[error("lock {key:?}: not held")]
+    #[error("lock {key:?} is not held by this client")]
     NotHeld {
         /// The key of the lock.
         key: String,
@@ -272,7 +272,7 @@ impl LockClient {
         if in_time {
             return Ok(());
         }
-        let problem = format!("not every lock was released within {within:?}");
+        let problem = format!("failed to release all locks within {within:?}");
         Err(self.shared.locks.unavailable(problem))
     }
 }

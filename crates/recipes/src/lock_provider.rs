@@ -33,7 +33,7 @@ pub struct ProviderLockOptions {
 #[non_exhaustive]
 pub enum ProviderError {
     /// Another owner holds the key.
-    #[error("LOCK_BY_OTHER: {key:?} is held by {owner}")]
+    #[error("LOCK_BY_OTHER: lock {key:?} is held by {owner}")]
     LockByOther {
         /// The key of the lock.
         key: String,
@@ -41,13 +41,13 @@ pub enum ProviderError {
         owner: String,
     },
     /// The key is not locked.
-    #[error("NOT_FOUND: {key:?} is not locked")]
+    #[error("NOT_FOUND: lock {key:?} is not held")]
     NotFound {
         /// The key of the lock.
         key: String,
     },
     /// The workflow is already running.
-    #[error("{key:?} is already running, held by {owner}")]
+    #[error("the workflow is already running: lock {key:?} is held by {owner}")]
     AlreadyRunning {
         /// The key of the lock.
         key: String,
@@ -58,7 +58,7 @@ pub enum ProviderError {
     #[error("CLOSED: the lock provider is closed")]
     Closed,
     /// The store is unavailable, or refused the request.
-    #[error("{key:?}: {error}")]
+    #[error("lock {key:?}: {error}")]
     Failed {
         /// The key of the lock.
         key: String,

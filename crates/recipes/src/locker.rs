@@ -116,13 +116,13 @@ impl LockOptions {
 #[non_exhaustive]
 pub enum LockerError {
     /// Another client or an operator cancelled the wait.
-    #[error("lock {key:?}: the wait was cancelled")]
+    #[error("lock {key:?} was not acquired: the request was cancelled")]
     Canceled {
         /// The key of the lock.
         key: String,
     },
     /// Another owner still held the lock at the deadline.
-    #[error("lock {key:?}: not acquired within {deadline:?}")]
+    #[error("lock {key:?} was not acquired: the wait timed out after {deadline:?}")]
     DeadlineExceeded {
         /// The key of the lock.
         key: String,
@@ -130,7 +130,7 @@ pub enum LockerError {
         deadline: Duration,
     },
     /// Another owner holds the key. The unlock has changed nothing.
-    #[error("unlock {key:?}: held by {owner}, with token {fencing_token}")]
+    #[error("cannot unlock {key:?}: held by {owner} with fencing token {fencing_token}")]
     LockByOther {
         /// The key of the lock.
         key: String,
@@ -140,13 +140,13 @@ pub enum LockerError {
         fencing_token: u64,
     },
     /// The key is not locked.
-    #[error("unlock {key:?}: not held")]
+    #[error("cannot unlock {key:?}: the lock is not held")]
     NotHeld {
         /// The key of the lock.
         key: String,
     },
     /// The lock was lost before this unlock. The work of this holder may have overlapped with the work of the next one.
-    #[error("unlock {key:?}: the lock was lost before: {reason}")]
+    #[error("lock {key:?} was lost before it was released: {reason}")]
     Lost {
         /// The key of the lock.
         key: String,
@@ -154,7 +154,7 @@ pub enum LockerError {
         reason: String,
     },
     /// The store is unavailable, or refused the request.
-    #[error("{key:?}: {error}")]
+    #[error("lock {key:?}: {error}")]
     Failed {
         /// The key of the lock.
         key: String,
@@ -319,7 +319,7 @@ impl StoreLocker {
             HeldLock::Renewed(guard) => guard.unlock().await,
             HeldLock::Leased { hold, until } => match self.locks.release(hold, until, || {}).await {
                 Ok(true) => Ok(Released::Released),
-                Ok(false) => Ok(Released::AlreadyLost("its lease ended".to_owned())),
+                Ok(false) => Ok(Released::AlreadyLost("the lease expired, or the store no longer has this lock".to_owned())),
                 Err(error) => Err(error),
             },
         };
@@ -352,7 +352,7 @@ fn check_mode(key: &str, options: &LockOptions) -> Result<(), LockerError> {
     if options.mode == Mode::Exclusive {
         return Ok(());
     }
-    let problem = "shared locks and permits need `guard`, because `unlock` cannot tell them apart".to_owned();
+    let problem = "use `guard` for shared locks and semaphores; `unlock` cannot tell their holders apart".to_owned();
     Err(locker_error(key, StoreError::Invalid { field: "mode", problem }))
 }
 

@@ -59,12 +59,12 @@ impl LockerConfig {
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let word = self.prefix.strip_suffix([':', '/']);
         if word.is_none_or(|word| word.is_empty() || word.contains([':', '/'])) {
-            let problem = format!("{:?} must be one word that ends with ':' or '/'", self.prefix);
+            let problem = format!("expected one word followed by ':' or '/', got {:?}", self.prefix);
             return Err(ConfigError::field("prefix", problem));
         }
         check_ttl(self.default_ttl)?;
         if self.retry_interval < Duration::from_millis(1) {
-            let problem = format!("{:?} is shorter than 1 ms", self.retry_interval);
+            let problem = format!("expected at least 1 ms, got {:?}", self.retry_interval);
             return Err(ConfigError::field("retry_interval", problem));
         }
         Ok(())
@@ -77,6 +77,6 @@ pub(crate) fn check_ttl(ttl: Duration) -> Result<(), ConfigError> {
     }
     Err(ConfigError::field(
         "default_ttl",
-        format!("{ttl:?} is not within 100 ms to 24 h"),
+        format!("{ttl:?} is out of range; expected 100 ms to 24 h"),
     ))
 }

@@ -406,7 +406,7 @@ impl Locks {
         let pending_release = PendingRelease::new(self);
         self.spawn(async move {
             if let Err(error) = locks.release_until(&hold, until).await {
-                tracing::warn!(key = hold.key, %error, "lock not released: it stays held until its lease ends");
+                tracing::warn!(key = hold.key, %error, "release failed; the lock may be held until it expires");
             }
             drop(attachments);
             drop(pending_release);
@@ -446,7 +446,7 @@ impl Locks {
     }
 
     fn runtime_stopped(&self) -> StoreError {
-        self.unavailable("the runtime that calls it has stopped".to_owned())
+        self.unavailable("the tokio runtime that runs store calls shut down".to_owned())
     }
 
     /// Returns the error for a call that has no response, and may have been executed.

@@ -160,7 +160,7 @@ impl AcquireRequest {
         }
         Err(StoreError::Invalid {
             field: "ttl",
-            problem: format!("{ttl:?} is not within 100 ms to 24 h"),
+            problem: format!("{ttl:?} is out of range; expected 100 ms to 24 h"),
         })
     }
 }
@@ -180,7 +180,7 @@ pub(crate) fn check_text(field: &'static str, text: &str) -> Result<(), StoreErr
     let problem = if text.is_empty() {
         "must not be empty".to_owned()
     } else if length > TEXT_MAX {
-        format!("has {length} characters, the limit is {TEXT_MAX}")
+        format!("expected at most {TEXT_MAX} characters, got {length}")
     } else if text.chars().any(char::is_control) {
         format!("{text:?} contains a control character")
     } else if text.ends_with(' ') {

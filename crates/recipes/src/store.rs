@@ -150,7 +150,7 @@ pub enum StoreError {
         outcome_unknown: bool,
     },
     /// The store refused the request, and a retry would fail, too. Examples: a wrong password, missing privileges.
-    #[error("{store} refused the request: {problem}")]
+    #[error("request to {store} failed: {problem}")]
     Refused {
         /// The name of the store.
         store: String,
@@ -166,7 +166,7 @@ pub enum StoreError {
         problem: String,
     },
     /// The store does not have this feature.
-    #[error("{store} does not support {feature}: this needs a Ticketlock server")]
+    #[error("{store} does not support {feature}; use a Ticketlock server as the backend")]
     Unsupported {
         /// The name of the store.
         store: String,
@@ -174,7 +174,7 @@ pub enum StoreError {
         feature: &'static str,
     },
     /// Another client or an operator cancelled the request while it waited in the queue of a server.
-    #[error("the wait was cancelled")]
+    #[error("the request was cancelled")]
     Cancelled,
 }
 

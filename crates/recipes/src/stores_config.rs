@@ -277,7 +277,7 @@ impl Secret {
             Self::Env(name) => match std::env::var(name) {
                 Ok(text) => Ok(Password::fixed(Some(text.into()))),
                 // The text of this error contains the value.
-                Err(std::env::VarError::NotUnicode(_)) => Err(invalid(format!("{name}: the value is not UTF-8"))),
+                Err(std::env::VarError::NotUnicode(_)) => Err(invalid(format!("{name}: not valid UTF-8"))),
                 Err(error) => Err(invalid(format!("{name}: {error}"))),
             },
         }
@@ -287,7 +287,7 @@ impl Secret {
 #[cfg(feature = "database")]
 fn read_first_line(file: &std::path::Path) -> Result<PasswordBytes, String> {
     let bytes = ticketlock_input::read_password(file).map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{}: not a text in UTF-8", file.display()))?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{}: the file is not valid UTF-8", file.display()))?;
     Ok(text.lines().next().map(Vec::from))
 }
 
@@ -329,7 +329,7 @@ fn serialize_address<S: serde::Serializer>(addr: &Option<String>, serializer: S)
 #[cfg(any(feature = "redis", feature = "mysql", feature = "postgres"))]
 pub(crate) fn host_and_port(section: &str, addr: &str, default_port: u16) -> Result<(String, u16), ConfigError> {
     // The value is not printed, because it could contain a password.
-    let problem = "the value is not HOST:PORT; the user, the password and TLS have their own fields";
+    let problem = "expected HOST:PORT; set the user, password and TLS options in their own fields";
     let invalid = || ConfigError::field(format!("{section}.addr"), problem);
     if addr.is_empty() || addr.starts_with(':') || addr.contains(['/', '@', ' ', '=']) {
         return Err(invalid());
@@ -357,7 +357,7 @@ pub(crate) fn check_table_name(section: &str, name: &str) -> Result<(), ConfigEr
         return Ok(());
     }
     let problem = format!(
-        "{name:?} must be TABLE or SCHEMA.TABLE, each 1 to 63 letters, digits and '_', not beginning with a digit"
+        "expected TABLE or SCHEMA.TABLE (each 1 to 63 letters, digits or '_', with no leading digit), got {name:?}"
     );
     Err(ConfigError::field(format!("{section}.table_name"), problem))
 }

@@ -186,10 +186,10 @@ impl AutoRenewalTask {
                     HoldEnd::Panicked => "the listener panicked".to_owned(),
                 },
                 Err(NotAcquired::Failed { error, .. }) => error.to_string(),
-                Err(NotAcquired::Held(_)) => "another owner holds it".to_owned(),
+                Err(NotAcquired::Held(_)) => "the lock is not free".to_owned(),
             };
             let pause = self.schedule.failed();
-            tracing::warn!(key = self.shared.key, error, ?pause, "lock not acquired, trying again");
+            tracing::warn!(key = self.shared.key, error, ?pause, "lock not acquired; retrying");
             tokio::select! {
                 biased;
                 _ = close_request.wait_for(|close| *close) => return,

@@ -32,7 +32,7 @@ impl EmbeddedServers {
     }
 
     pub async fn file(&self, config: &StoresConfig, prefix: &str) -> Result<Arc<dyn LockStore>, ConfigError> {
-        let missing = || ConfigError::field("dir", "must be set for the backend `file`");
+        let missing = || ConfigError::field("dir", "required for the `file` backend");
         let dir = config.dir.as_ref().ok_or_else(missing)?;
         let dir = ticketlock::store::file::resolve(dir).map_err(|problem| ConfigError::field("dir", problem))?;
         let dir = std::path::absolute(dir).map_err(|error| ConfigError::field("dir", error.to_string()))?;
@@ -56,7 +56,7 @@ impl EmbeddedServers {
             let server = started.map_err(|error| ConfigError::Connect {
                 name: name.to_owned(),
                 error: StoreError::Refused {
-                    store: "the server in this process".to_owned(),
+                    store: "the embedded server".to_owned(),
                     problem: error.to_string(),
                 },
             })?;

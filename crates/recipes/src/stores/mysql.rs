@@ -164,7 +164,7 @@ impl MySqlStore {
     ) -> Result<T, StoreError> {
         let name = &self.shared.name;
         let Ok(connected) = timeout(RESPONSE_TIMEOUT, self.shared.pool.connection()).await else {
-            let problem = format!("no connection within {RESPONSE_TIMEOUT:?}");
+            let problem = format!("failed to get a connection within {RESPONSE_TIMEOUT:?}");
             return Err(StoreError::not_executed(name, problem));
         };
         let (pool, mut connection) = connected.map_err(|error| self.error(error, false))?;
@@ -189,7 +189,7 @@ impl MySqlStore {
                 let problem = format!("no response within {RESPONSE_TIMEOUT:?}");
                 Err(StoreError::outcome_unknown(name, problem))
             }
-            Err(_) => Err(StoreError::outcome_unknown(name, "the runtime has stopped")),
+            Err(_) => Err(StoreError::outcome_unknown(name, "the tokio runtime shut down")),
         }
     }
 
@@ -223,7 +223,7 @@ impl MySqlStore {
             Error::Server(error) => error,
             error if error.to_string().contains("certificate not valid for name") => {
                 let advice =
-                    "for a certificate that the server has generated, append ?ssl-mode=VERIFY_CA to mysql.addr";
+                    "if MySQL uses an auto-generated certificate, append ?ssl-mode=VERIFY_CA to mysql.addr";
                 return StoreError::refused(&self.shared.name, format!("{error}; {advice}"));
             }
             Error::Io(IoError::Io(_)) | Error::Driver(DriverError::ConnectionClosed) => {
@@ -238,11 +238,11 @@ impl MySqlStore {
                 let migration = self.shared.table.statement(MIGRATE);
                 let migration = migration.replace("\n  ", " ").replace('\n', " ");
                 let advice = format!(
-                    "the table belongs to an older program. To use it, stop that program, and run: {migration}"
+                    "the legacy table has no token column; stop the application that created it, then run: {migration}"
                 );
                 StoreError::refused(&self.shared.name, advice)
             }
-            3159 => StoreError::refused(&self.shared.name, format!("{problem}; set mysql.tls")),
+            3159 => StoreError::refused(&self.shared.name, format!("{problem}; set mysql.tls to enable TLS")),
             1665 => StoreError::refused(
                 &self.shared.name,
                 format!("{problem}; set binlog_format to ROW or MIXED"),
@@ -286,7 +286,7 @@ impl LockStore for MySqlStore {
             let store = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = store.clean_up().await {
-                    tracing::warn!(%error, "expired locks not deleted");
+                    tracing::warn!(%error, "failed to delete expired lock rows; a later cleanup will retry");
                 }
             });
         }

@@ -191,7 +191,7 @@ pub(super) fn login(config: &SqlConfig) -> Result<(&str, Login), ConfigError> {
             Some(("ssl-mode", "VERIFY_CA")) => checks_name = false,
             _ => {
                 return Err(invalid(
-                    "the only parameters are pool_max=NUMBER and ssl-mode=VERIFY_CA; the field tls enables TLS",
+                    "expected only the parameters pool_max=NUMBER and ssl-mode=VERIFY_CA; to enable TLS, set mysql.tls",
                 ));
             }
         }
@@ -210,7 +210,7 @@ pub(super) fn login(config: &SqlConfig) -> Result<(&str, Login), ConfigError> {
     let credentials = load_credentials("mysql", &config.password, config.tls.as_ref())?;
     if !checks_name && credentials.authorities.is_none() {
         // Everybody can get a certificate of a public authority for some name.
-        let problem = "ssl-mode=VERIFY_CA needs the authority of the server, such as ca.pem in its data directory";
+        let problem = "ssl-mode=VERIFY_CA requires the server's CA certificate, such as ca.pem in its data directory";
         return Err(ConfigError::field("mysql.tls.ca_file", problem));
     }
     let login = Login {

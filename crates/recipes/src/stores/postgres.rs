@@ -192,7 +192,7 @@ impl PostgresStore {
         }
         let number = self.shared.statements.fetch_add(1, Ordering::Relaxed);
         let late = || {
-            let problem = format!("no connection within {RESPONSE_TIMEOUT:?}");
+            let problem = format!("failed to get a connection within {RESPONSE_TIMEOUT:?}");
             StoreError::not_executed(&self.shared.name, problem)
         };
         let connection = self.shared.connections.get(number % CONNECTIONS).ok_or_else(late)?;
@@ -210,7 +210,7 @@ impl PostgresStore {
     /// Opens a connection, and runs the statements `setup` on it.
     async fn open(&self, setup: &str) -> Result<Connection, StoreError> {
         let Some(connector) = &self.shared.connector else {
-            let problem = "the connection of the application has failed";
+            let problem = "the connection supplied by the application is closed";
             return Err(StoreError::not_executed(&self.shared.name, problem));
         };
         let connected = connector.connect(setup, RESPONSE_TIMEOUT).await;
@@ -249,7 +249,7 @@ impl PostgresStore {
     async fn clean_up(&self) {
         let retention_ms = milliseconds(EXPIRED_ROW_RETENTION);
         if let Err(error) = self.query(CLEAN_UP, &[(&retention_ms, Type::INT8)]).await {
-            tracing::warn!(%error, "expired locks not deleted");
+            tracing::warn!(%error, "failed to delete expired lock rows; a later cleanup will retry");
         }
     }
 
@@ -295,7 +295,8 @@ impl PostgresStore {
             return StoreError::refused(
                 &self.shared.name,
                 format!(
-                    "the table belongs to an older program. To use it, run: alter table {} add column token bigint not null default 0",
+                    "the legacy table has no token column; to migrate it, run: \
+                     alter table {} add column token bigint not null default 0",
                     self.shared.table.name
                 ),
             );
@@ -305,7 +306,7 @@ impl PostgresStore {
 }
 
 /// The error text if a statement changed nothing, because another client uses the same row.
-const ROW_CONFLICT: &str = "another client is changing the same lock";
+const ROW_CONFLICT: &str = "the statement timed out or conflicted with another transaction";
 
 /// Combines the address with the other fields. Only a URL is completed from the environment, as in psql.
 fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
@@ -354,7 +355,7 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     if config.tls.is_some() && !connector.requires_tls() {
         return Err(ConfigError::field(
             field,
-            "its sslmode does not require TLS: remove sslmode or the field tls",
+            "sslmode does not require TLS, but postgres.tls is set; remove one of them",
         ));
     }
     if !is_url && !address.contains(',') {

@@ -131,7 +131,7 @@ impl RedisStore {
         if prefix.is_empty() {
             return Err(ConfigError::field(
                 "prefix",
-                "must not be empty, because it is also the key of the token counter",
+                "must not be empty because it is also the Redis key of the fencing token counter",
             ));
         }
         Ok(Self {
@@ -154,7 +154,7 @@ impl RedisStore {
 
     /// Returns the connection that all callers share, and opens it if there is none.
     async fn connection(&self) -> Result<Arc<MultiplexedConnection>, StoreError> {
-        let late = || StoreError::not_executed(&self.name, format!("no connection within {RESPONSE_TIMEOUT:?}"));
+        let late = || StoreError::not_executed(&self.name, format!("failed to get a connection within {RESPONSE_TIMEOUT:?}"));
         let mut link = self.link().await.ok_or_else(late)?;
         if link.connection.is_none()
             && let Some(nodes) = &mut link.nodes
@@ -243,7 +243,7 @@ impl RedisStore {
             Some("READONLY" | "MOVED") if self.reconnects => StoreError::not_executed(&self.name, problem),
             Some("CROSSSLOT") => StoreError::refused(
                 &self.name,
-                format!("{problem}; in a cluster, use a prefix such as {{dlock}}:"),
+                format!("{problem}; with Redis Cluster, use a prefix such as {{dlock}}:"),
             ),
             Some("READONLY" | "MOVED" | "NOPERM" | "WRONGPASS" | "NOAUTH" | "WRONGTYPE" | "ERR") => {
                 StoreError::refused(&self.name, problem)
@@ -319,7 +319,7 @@ impl LockStore for RedisStore {
         };
         let token = token
             .parse()
-            .map_err(|_| StoreError::refused(&self.name, format!("the value of {key:?} is not a lock")))?;
+            .map_err(|_| StoreError::refused(&self.name, format!("the Redis value for key {key:?} is not a valid lock")))?;
         Ok(Some(Holder {
             owner: owner.to_owned(),
             token,

@@ -106,7 +106,7 @@ impl RedisNodes {
         if !["", "eviction=refuse"].contains(&parameter) {
             return Err(ConfigError::field(
                 "redis.addr",
-                "the only parameter is eviction=refuse",
+                "the only supported parameter is eviction=refuse",
             ));
         }
         let mut settings = RedisConnectionInfo::default().set_db(i64::from(config.db));
@@ -168,7 +168,7 @@ impl RedisNodes {
                 (node, login.connect(open).await)
             });
         }
-        let mut failure = std::io::Error::other("the runtime has stopped").into();
+        let mut failure = std::io::Error::other("the tokio runtime shut down").into();
         while let Some(Ok((node, connected))) = attempts.join_next().await {
             match connected {
                 Ok(connection) => {
@@ -218,7 +218,7 @@ impl RedisNodes {
     fn eviction(&self) -> Option<String> {
         let policy = self.policy.as_ref().filter(|policy| *policy != "noeviction")?;
         Some(format!(
-            "with maxmemory-policy {policy}, a full server deletes locks that are held; set it to noeviction"
+            "maxmemory-policy {policy} can evict held locks when Redis runs out of memory; set it to noeviction"
         ))
     }
 
@@ -228,7 +228,7 @@ impl RedisNodes {
             return None;
         }
         match self.policy {
-            None => Some("eviction=refuse cannot read the maxmemory-policy; allow the command INFO".to_owned()),
+            None => Some("eviction=refuse cannot read maxmemory-policy; allow the Redis user to run INFO".to_owned()),
             Some(_) => self.eviction(),
         }
     }

@@ -260,7 +260,7 @@ impl LockStore for ServerStore {
             RenewResult::Renewed { ttl, .. } => Ok(Some(sent + ttl)),
             RenewResult::InvalidTtl => Err(StoreError::Invalid {
                 field: "ttl",
-                problem: format!("{ttl:?} is out of the server's range, 100 ms to 24 h by default"),
+                problem: format!("{ttl:?} is out of range; by default, the server allows 100 ms to 24 h"),
             }),
             _ => Ok(None),
         }

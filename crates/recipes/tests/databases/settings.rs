@@ -64,7 +64,7 @@ pub async fn eviction_is_reported(kind: DatabaseKind) {
         .expect("free");
     server.redis_cli("config set maxmemory 1");
     let lost = tokio::time::timeout(guard.valid_for(), guard.lost()).await;
-    assert!(!lost.expect("before the lease ends").contains("not renewed in time"));
+    assert!(!lost.expect("before the lease ends").contains("renewed in time"));
 
     config.stores.redis.addr += "?eviction=refuse";
     check_refused(&config, "set it to noeviction").await;
@@ -125,7 +125,7 @@ pub async fn a_migration_keeps_the_locks(kind: DatabaseKind) {
         expires_at timestamp not null, created_at timestamp null, updated_at timestamp null) character set latin1;
         insert into distributed_locks (lock_key, owner, expires_at) values ('dlock:k', 'old', now() + interval 1 hour)";
     root.query_drop(old).await.expect("created");
-    let error = check_refused(&config(&server), "older program").await;
+    let error = check_refused(&config(&server), "legacy table").await;
     let (_, migration) = error.split_once("run: ").expect("statements");
     root.query_drop(migration).await.expect("converted");
     let (locker, _) = connect(&config(&server)).await;
@@ -157,7 +157,7 @@ pub async fn connections_are_limited(kind: DatabaseKind) {
     root.query_drop("alter user root@localhost account lock")
         .await
         .expect("locked");
-    check_refused(&config(&server), "refused the request").await;
+    check_refused(&config(&server), "request to mysql at").await;
 }
 
 /// `VERIFY_CA` accepts a certificate without names, like the one that MySQL generates, but not that of another authority.
@@ -179,7 +179,7 @@ pub async fn a_certificate_without_names_can_be_used(kind: DatabaseKind) {
     fs::write(certificate, Certified::self_signed(&[]).certificate).expect("written");
     check_refused(&config, "invalid peer certificate").await;
     fs::write(certificate, "-----BEGIN PRIVATE KEY----- secret").expect("written");
-    check_refused(&config, "contains no certificate").await;
+    check_refused(&config, "contains no usable certificate").await;
 }
 
 /// A user who only has the prefix can lock, although the first member is silent.

@@ -207,7 +207,7 @@ async fn errors_name_the_invalid_field() {
         ("{backend: etcd, etcd: {endpoints: []}}", "etcd.endpoints: "),
         (
             "backend: oracle",
-            "backend \"oracle\" does not exist; there are remote, memory",
+            "unknown backend \"oracle\"; expected one of remote, memory",
         ),
     ] {
         let error = refused(text).await;
