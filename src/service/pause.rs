@@ -65,8 +65,8 @@ impl Service {
                     if !duration.is_zero() {
                         tracing::warn!(
                             ?duration,
-                            "grants are paused until the locks that the database lost have expired, so that no key gets two \
-                             holders; to resume sooner, stop their holders and run `ticketlock end-pause`"
+                            "grants are paused so that the locks that the database lost can expire before their keys are \
+                             granted again; to resume sooner, stop their holders and run `ticketlock end-pause`"
                         );
                     }
                     self.end_doubt_after_pause().await;

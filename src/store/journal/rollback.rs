@@ -106,7 +106,7 @@ impl Rollbacks {
                 self.pause_entry = None;
             }
             Some(_) => {
-                tracing::warn!("another server took over; no committed changes were lost");
+                tracing::warn!("another server took over; no data loss was detected");
                 self.confirmed = None;
             }
             // The next check tries again.
@@ -135,7 +135,7 @@ impl Rollbacks {
             }
             None if before.id.number < self.reached => {
                 report_loss(&self.inbox, self.reached);
-                tracing::warn!("cannot list the holders of lost locks, because this server was a standby; locks with leases longer \
+                tracing::warn!("cannot list the holders of lost locks because this server was a standby; locks with leases longer \
                      than the grant pause can get a second holder");
                 Some(now.after(STANDBY_PAUSE))
             }

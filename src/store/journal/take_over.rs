@@ -83,13 +83,13 @@ impl<D: JournalDriver> JournalWriter<D> {
         } else if self.resumable.is_some() {
             "the database recovered, and no other server took over"
         } else if newest.address.is_empty() {
-            "no server has used this store yet"
+            "the store is new, or was restored from a backup"
         } else if newest.is_shutdown {
-            "the previous server shut down"
+            "no server was active after a clean shutdown, a restore or an offline prefix move"
         } else if newest.address == self.address {
             "restart after an unclean shutdown or a store failure"
         } else {
-            "failover: the previous server stopped committing, so it crashed, hung or lost the database"
+            "failover: the previous server stopped committing, so it crashed, hung or could not write to the database"
         }
     }
 

@@ -204,7 +204,8 @@ impl<D: JournalDriver> JournalWriter<D> {
                     tracing::warn!(
                         reason,
                         active_for = ?self.clock.now().since(self.active_since),
-                        "stepped down to standby; holders keep their locks if a server is active before their leases expire"
+                        "stepped down to standby; holders keep their locks if a server becomes active before their \
+                         leases expire and the database has not lost data"
                     );
                     self.last_progress = Some((self.confirmed, self.confirmed_at));
                     self.has_given_up = has_given_up;
