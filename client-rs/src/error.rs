@@ -72,11 +72,7 @@ fn join_failures(failures: &[ConnectFailure]) -> String {
     for failure in failures {
         // A refusal comes with long advice, which is the same for all addresses of a server.
         let is_repeated = !failure.is_retryable && previous == Some(&failure.message);
-        let message = if is_repeated {
-            "same error"
-        } else {
-            &failure.message
-        };
+        let message = if is_repeated { "same error" } else { &failure.message };
         texts.push(format!("{}: {message}", failure.endpoint));
         previous = Some(&failure.message);
     }
@@ -295,7 +291,11 @@ impl Error {
 
     /// The server ended a stream that should have stayed open.
     pub(crate) fn stream_ended() -> Self {
-        Self::from_client(FailureKind::Unavailable, "", "the stream ended without a result".to_owned())
+        Self::from_client(
+            FailureKind::Unavailable,
+            "",
+            "the stream ended without a result".to_owned(),
+        )
     }
 
     /// The server did not respond in time. The client has given up the request, so its id must not be used again.

@@ -126,8 +126,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {
-            let problem =
-                format!("this rule's identity or prefix contains {name}; retype it unless that is intended");
+            let problem = format!("this rule's identity or prefix contains {name}; retype it unless that is intended");
             warn(rule, &problem);
         } else if identity.trim() != identity || prefix.trim() != prefix {
             warn(

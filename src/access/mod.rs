@@ -489,7 +489,10 @@ impl Caller {
         };
         let owner = format!("{}/{stated}", caller.identity);
         if owner.len() > bytes_max {
-            let problem = format!("{} bytes including the identity prefix; the limit is {bytes_max}", owner.len());
+            let problem = format!(
+                "{} bytes including the identity prefix; the limit is {bytes_max}",
+                owner.len()
+            );
             return Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem).with("limit", bytes_max));
         }
         Ok(owner.into())

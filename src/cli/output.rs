@@ -231,9 +231,7 @@ pub fn describe_obstacle(availability: Availability) -> Option<&'static str> {
         Availability::Frozen => Some("frozen"),
         Availability::TooFewMembers => Some("the pool has too few members in service"),
         Availability::Moving => Some("the key is being moved to another partition"),
-        Availability::Paused => {
-            Some("grants are paused until any locks that the server may have lost have expired")
-        }
+        Availability::Paused => Some("grants are paused until any locks that the server may have lost have expired"),
         _ => None,
     }
 }

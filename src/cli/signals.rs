@@ -169,7 +169,9 @@ fn exit_later(delay: Duration) -> ! {
     // Nothing is sent on this channel, so the wait always lasts until its timeout.
     let (_sender, never) = std::sync::mpsc::channel::<()>();
     let _ = never.recv_timeout(delay);
-    tracing::error!("graceful shutdown timed out; exiting immediately (a persistent store keeps all acknowledged changes)");
+    tracing::error!(
+        "graceful shutdown timed out; exiting immediately (a persistent store keeps all acknowledged changes)"
+    );
     std::process::exit(1);
 }
 

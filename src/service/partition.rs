@@ -230,11 +230,7 @@ impl Service {
             partition.replace(&read, next).await?;
         }
         for (prefix, target) in moved {
-            tracing::info!(
-                prefix,
-                partition = target,
-                "prefix moved to another partition"
-            );
+            tracing::info!(prefix, partition = target, "prefix moved to another partition");
         }
         Ok(())
     }

@@ -122,9 +122,9 @@ impl ApiError {
     pub(crate) fn wrong_partition(key: &str, prefix: &str, partition: &str, addresses: &[String]) -> Self {
         let endpoints = addresses.join(",");
         let message = match endpoints.as_str() {
-            "" => format!(
-                "{key:?} belongs to partition {partition}, but no server has partition={partition} in --store"
-            ),
+            "" => {
+                format!("{key:?} belongs to partition {partition}, but no server has partition={partition} in --store")
+            }
             _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
         };
         Self::new(Reason::WrongPartition, message)
@@ -136,7 +136,10 @@ impl ApiError {
     /// Creates the error that ends a session whose client has lost a permission. Clients resume their locks after it,
     /// and so learn which of them are still allowed.
     pub(crate) fn rules_changed(denied: &Failure) -> Self {
-        let message = format!("the session was closed because the access rules changed: {}", denied.message);
+        let message = format!(
+            "the session was closed because the access rules changed: {}",
+            denied.message
+        );
         Self::new(Reason::RulesChanged, message)
     }
 

@@ -133,7 +133,10 @@ impl Observer for Telemetry {
 
     fn panicked(&self, shard: u32, message: &str) {
         self.panics.increment(1);
-        error!(shard, message, "internal error; reloading the shard from the store. Please report this bug");
+        error!(
+            shard,
+            message, "internal error; reloading the shard from the store. Please report this bug"
+        );
     }
 
     fn opened(&self, shard: u32, epoch: u64, took: Duration) {

@@ -39,7 +39,10 @@ fn options_from_the_environment_are_not_shown_as_required() {
     for (line, usage) in [
         ("show", "Usage: ticketlock show [OPTIONS] <KEY>\n"),
         ("lock k", "Usage: ticketlock lock [OPTIONS] <KEY>"),
-        ("lock k --verbose --quiet true", "Usage: ticketlock lock [OPTIONS] <KEY>"),
+        (
+            "lock k --verbose --quiet true",
+            "Usage: ticketlock lock [OPTIONS] <KEY>",
+        ),
         ("renew k", "Usage: ticketlock renew [OPTIONS] --token <TOKEN> <KEY>\n"),
         ("pool show", "Usage: ticketlock pool show "),
     ] {

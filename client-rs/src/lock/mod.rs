@@ -49,8 +49,7 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
         inner.check_server_knows("min_hold")?;
     }
     if options.depends_on_runs() && options.mode != Mode::Exclusive {
-        let problem =
-            "once or sequence: requires an exclusive lock; remove shared or permits";
+        let problem = "once or sequence: requires an exclusive lock; remove shared or permits";
         return Err(Error::Argument(problem.to_owned()));
     }
     options.check_size(&inner.owner)

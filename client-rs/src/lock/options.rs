@@ -157,7 +157,8 @@ impl LockOptions {
         let once = self.once.as_ref().map_or(0, String::len);
         let bytes = self.key.len() + owner.len() + metadata + once;
         if bytes > TEXT_BYTES_MAX {
-            let problem = format!("key, owner and metadata: expected at most {TEXT_BYTES_MAX} bytes in total, got {bytes}");
+            let problem =
+                format!("key, owner and metadata: expected at most {TEXT_BYTES_MAX} bytes in total, got {bytes}");
             return Err(Error::Argument(problem));
         }
         Ok(())

@@ -140,5 +140,9 @@ fn require_grpc(response: Response<Body>) -> Response<Body> {
     if response.status().is_success() && is_grpc {
         return response;
     }
-    Status::unavailable(format!("received HTTP status {} instead of a gRPC response", response.status())).into_http()
+    Status::unavailable(format!(
+        "received HTTP status {} instead of a gRPC response",
+        response.status()
+    ))
+    .into_http()
 }

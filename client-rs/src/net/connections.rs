@@ -175,7 +175,10 @@ impl ConnectionsState {
             && known.id != info.store_id
             && known.url != url
         {
-            let message = format!("ignoring this server because it uses a different store than {}", known.url);
+            let message = format!(
+                "ignoring this server because it uses a different store than {}",
+                known.url
+            );
             tracing::warn!(endpoint = url, "{message}");
             return Err(message);
         }

@@ -231,7 +231,11 @@ impl Encryption {
     /// Replaces the usual errors of a handshake by messages that tell the user what to change.
     fn add_advice(&self, error: io::Error) -> io::Error {
         let problem = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(rustls::Error::InvalidMessage(_)) => return io::Error::other("invalid TLS response; if the server does not use TLS, use an http:// endpoint"),
+            Some(rustls::Error::InvalidMessage(_)) => {
+                return io::Error::other(
+                    "invalid TLS response; if the server does not use TLS, use an http:// endpoint",
+                );
+            }
             Some(rustls::Error::InvalidCertificate(problem)) => problem,
             _ => return error,
         };

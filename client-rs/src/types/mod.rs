@@ -170,7 +170,9 @@ impl fmt::Display for LostReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Expired => f.write_str("the lease expired"),
-            Self::Disconnected => f.write_str("the server no longer has this lock, for example after a disconnect or data loss in its store"),
+            Self::Disconnected => f.write_str(
+                "the server no longer has this lock, for example after a disconnect or data loss in its store",
+            ),
             Self::Revoked { by, message } if by.is_empty() => write!(f, "revoked by an operator: {message}"),
             Self::Revoked { by, message } => write!(f, "revoked by {by}: {message}"),
             Self::MaxHold => f.write_str("its maximum hold time was reached"),

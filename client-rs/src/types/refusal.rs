@@ -111,9 +111,17 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Holder(holder) if holder.owner.is_empty() => f.write_str("held by another client"),
-            Self::Holder(holder) => write!(f, "held by {} with fencing token {}", holder.owner, holder.fencing_token),
+            Self::Holder(holder) => write!(
+                f,
+                "held by {} with fencing token {}",
+                holder.owner, holder.fencing_token
+            ),
             Self::Waiter(waiter) if waiter.owner.is_empty() => f.write_str("another client is ahead in the queue"),
-            Self::Waiter(waiter) => write!(f, "{} is ahead in the queue with ticket {}", waiter.owner, waiter.ticket),
+            Self::Waiter(waiter) => write!(
+                f,
+                "{} is ahead in the queue with ticket {}",
+                waiter.owner, waiter.ticket
+            ),
             Self::LockDelay(left) => {
                 write!(
                     f,

@@ -77,11 +77,7 @@ impl Directory {
             let partial = self.partial.display();
             let blobs = self.blobs.display();
             let problem = format!("an error moving a file from {partial} to {blobs}: {error}");
-            Error::argument(
-                "directory",
-                problem,
-                "writable subdirectories on the same file system",
-            )
+            Error::argument("directory", problem, "writable subdirectories on the same file system")
         })
     }
 

@@ -39,8 +39,10 @@ pub enum Error {
         source: Box<ticketlock_client::Error>,
     },
     /// The call took longer than `request_timeout`. If the request was in the queue, it is cancelled.
-    #[error("failed to acquire lock {key:?}: timed out after {limit:?} (request_timeout); run `ticketlock why` to \
-         see what is blocking it")]
+    #[error(
+        "failed to acquire lock {key:?}: timed out after {limit:?} (request_timeout); run `ticketlock why` to \
+         see what is blocking it"
+    )]
     TimedOut {
         /// The key of the lock.
         key: String,

@@ -226,7 +226,10 @@ impl Node {
     pub fn on_behalf_of(&self, user: &str) -> Result<Self, Error> {
         let reference_id = format!("{}#{user}", self.node_id());
         if user.is_empty() || reference_id.len() > NODE_ID_BYTES_MAX {
-            let limit = format!("1 to {} bytes", NODE_ID_BYTES_MAX.saturating_sub(self.node_id().len() + 1));
+            let limit = format!(
+                "1 to {} bytes",
+                NODE_ID_BYTES_MAX.saturating_sub(self.node_id().len() + 1)
+            );
             return Err(Error::argument("user", format!("{} bytes", user.len()), limit));
         }
         Ok(Self {

@@ -313,7 +313,9 @@ impl Client {
         // Read the end of the stream. Otherwise, it would be reset, and the number of resets per connection is limited.
         let _ = with_timeout(self.shared.cluster.response_timeout, responses.message()).await;
         let Some(lease) = lease else {
-            return Err(Error::Unknown("the lease keep-alive stream ended without a response".to_owned()));
+            return Err(Error::Unknown(
+                "the lease keep-alive stream ended without a response".to_owned(),
+            ));
         };
         Ok((lease.ttl > 0).then_some(lease.ttl))
     }

@@ -34,8 +34,10 @@ pub enum Error {
     },
     /// The resource has content, but no record of fencing tokens. If the content was never guarded, adopt it. If the
     /// record was lost, restore it together with its content; never create a new one.
-    #[error("{resource}: the content has no fencing token record; restore the content together with its record, or \
-         adopt the content if it was never guarded")]
+    #[error(
+        "{resource}: the content has no fencing token record; restore the content together with its record, or \
+         adopt the content if it was never guarded"
+    )]
     NoRecord {
         /// The path or name of the resource.
         resource: String,
@@ -91,7 +93,9 @@ pub enum Error {
     },
     /// Too many conditional writes in a row failed because other clients changed the object.
     #[cfg(feature = "object-store")]
-    #[error("{path}: {attempts} consecutive conditional writes failed because of concurrent changes; nothing was written")]
+    #[error(
+        "{path}: {attempts} consecutive conditional writes failed because of concurrent changes; nothing was written"
+    )]
     Contended {
         /// The path of the object.
         path: String,

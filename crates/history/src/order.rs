@@ -116,7 +116,9 @@ fn check_capacity(key: &KeyHistory) -> Vec<Violation> {
         }
         taken += permits;
         if taken > min_capacity {
-            let text = format!("after token {token} was granted, {taken} permits were held, but the capacity is {min_capacity}");
+            let text = format!(
+                "after token {token} was granted, {taken} permits were held, but the capacity is {min_capacity}"
+            );
             found.push(key.violation(Property::MutualExclusion, at, text));
         }
     }

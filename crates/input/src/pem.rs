@@ -42,7 +42,10 @@ pub fn identity(
                 "the chain is in the wrong order: certificate {} matches the private key, so it must come first",
                 index + 1
             ),
-            None => format!("the certificate does not match the private key in {}", shown_path(key_file)),
+            None => format!(
+                "the certificate does not match the private key in {}",
+                shown_path(key_file)
+            ),
         },
         Err(Error::InvalidCertificate(_)) => "the first certificate is corrupt or is not X.509 version 3".to_owned(),
         Err(_) => {

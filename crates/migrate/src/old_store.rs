@@ -67,7 +67,10 @@ impl OldStore {
         let number = |name| anyhow::Ok(meta.get(name)?.with_context(|| format!("`{name}` is missing"))?.value());
         ensure!(number("format")? == 1, "unknown store format");
         let shards = ShardCount::new(number("shards")?.try_into()?).context("invalid shard count")?;
-        let store_id = tables.open_table(IDENTITY)?.get(0)?.context("the store ID is missing")?;
+        let store_id = tables
+            .open_table(IDENTITY)?
+            .get(0)?
+            .context("the store ID is missing")?;
         let store_id = store_id.value().try_into()?;
         let mut changes = Vec::new();
         let mut base = u64::MAX;

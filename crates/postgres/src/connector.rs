@@ -227,7 +227,9 @@ impl Connector {
             let rows = connection.client.query_typed(&store.request, &[]).await;
             let mut entries = rows.iter().flatten().filter_map(|row| row.try_get(0).ok());
             if !entries.any(|entry| store.owns(entry)) {
-                return Err(ConnectError::unavailable("could not find the expected store in the database"));
+                return Err(ConnectError::unavailable(
+                    "could not find the expected store in the database",
+                ));
             }
             connection.remembered = Some(RememberedAddress::new(lookup.clone(), address));
             Ok(connection)

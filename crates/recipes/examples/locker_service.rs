@@ -51,10 +51,9 @@ fn read_config(file: &str) -> Result<LockerConfig, Box<dyn std::error::Error>> {
         Some((_, "yaml" | "yml")) => format::from_yaml(&text),
         Some((_, "toml")) => format::from_toml(&text),
         _ => {
-            return Err(format!(
-                "{file}: the configuration file name must end with .json, .yaml, .yml or .toml"
-            )
-            .into());
+            return Err(
+                format!("{file}: the configuration file name must end with .json, .yaml, .yml or .toml").into(),
+            );
         }
     };
     config.map_err(|error| format!("{file}: {error}").into())

@@ -7,9 +7,7 @@ use crate::store::StoreError;
 #[non_exhaustive]
 pub enum ConfigError {
     /// This program was built without support for the store.
-    #[error(
-        "backend {name:?}: not included in this binary; enable the {feature:?} feature of ticketlock-recipes"
-    )]
+    #[error("backend {name:?}: not included in this binary; enable the {feature:?} feature of ticketlock-recipes")]
     MissingFeature {
         /// The name of the backend in the configuration.
         name: String,

@@ -85,7 +85,10 @@ mod parsers {
     ) -> Result<T, ConfigError> {
         let failed = |problem| ConfigError::Format { format, problem };
         if text.len() > BYTES_MAX {
-            return Err(failed(format!("the configuration exceeds the {} MiB size limit", BYTES_MAX >> 20)));
+            return Err(failed(format!(
+                "the configuration exceeds the {} MiB size limit",
+                BYTES_MAX >> 20
+            )));
         }
         let mut track = Track::new();
         let parsed = parser(text.trim_start_matches('\u{feff}'), &mut track);

@@ -319,7 +319,9 @@ impl StoreLocker {
             HeldLock::Renewed(guard) => guard.unlock().await,
             HeldLock::Leased { hold, until } => match self.locks.release(hold, until, || {}).await {
                 Ok(true) => Ok(Released::Released),
-                Ok(false) => Ok(Released::AlreadyLost("the lease expired, or the store no longer has this lock".to_owned())),
+                Ok(false) => Ok(Released::AlreadyLost(
+                    "the lease expired, or the store no longer has this lock".to_owned(),
+                )),
                 Err(error) => Err(error),
             },
         };

@@ -37,7 +37,11 @@ impl Verdict {
     }
 
     fn unknown() -> Self {
-        Self::failure("UNKNOWN", "unknown response from the server, which is newer than this CLI; upgrade the CLI", 1)
+        Self::failure(
+            "UNKNOWN",
+            "unknown response from the server, which is newer than this CLI; upgrade the CLI",
+            1,
+        )
     }
 
     /// Names the right subcommand if this one has found no lock, and the key was taken by hand.
@@ -61,11 +65,17 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
             ttl_ms = u64::try_from(ttl.as_millis())?;
             Verdict::success("RENEWED", &format!("renewed for {}", short_duration(ttl)))
         }
-        RenewResult::NotHeld => Verdict::failure("NOT_HELD", "the lock is not held with this fencing token", exit::LOST),
+        RenewResult::NotHeld => {
+            Verdict::failure("NOT_HELD", "the lock is not held with this fencing token", exit::LOST)
+        }
         RenewResult::InvalidTtl => {
             let limits = client.server_info().await?.limits;
             let limit = |name| short_duration(Duration::from_millis(limits.get(name).copied().unwrap_or_default()));
-            let message = format!("--ttl must be between {} and {}", limit("ttl_min_ms"), limit("ttl_max_ms"));
+            let message = format!(
+                "--ttl must be between {} and {}",
+                limit("ttl_min_ms"),
+                limit("ttl_max_ms")
+            );
             Verdict::failure("INVALID_TTL", &message, exit::USAGE)
         }
         _ => Verdict::unknown(),
@@ -117,10 +127,16 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
         UnlockResult::AlreadyReleased { ended_by: None } => {
             Verdict::failure("ALREADY_RELEASED", "the lock was no longer held", exit::LOST)
         }
-        UnlockResult::NotFound => Verdict::failure("NOT_FOUND", "the server has no record of this fencing token", exit::LOST),
-        UnlockResult::LockByOther => {
-            Verdict::failure("LOCK_BY_OTHER", "this fencing token belongs to another owner", exit::LOST)
-        }
+        UnlockResult::NotFound => Verdict::failure(
+            "NOT_FOUND",
+            "the server has no record of this fencing token",
+            exit::LOST,
+        ),
+        UnlockResult::LockByOther => Verdict::failure(
+            "LOCK_BY_OTHER",
+            "this fencing token belongs to another owner",
+            exit::LOST,
+        ),
         UnlockResult::Cancelled => Verdict::success("CANCELLED", "cancelled the queued request"),
         _ => Verdict::unknown(),
     };
@@ -195,10 +211,16 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     }
 
     let (message, code) = if asked.is_empty() {
-        ("the lock is not held; nothing was changed".to_owned(), exit::NOT_ACQUIRED)
+        (
+            "the lock is not held; nothing was changed".to_owned(),
+            exit::NOT_ACQUIRED,
+        )
     } else {
         let within = short_duration(args.within);
-        (format!("asked {} to release the lock within {within}", asked.join(", ")), 0)
+        (
+            format!("asked {} to release the lock within {within}", asked.join(", ")),
+            0,
+        )
     };
     let object = json!({ "key": args.key, "asked": asked });
     print_result(args.output, &args.key, &message, &object, code)

@@ -22,7 +22,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 pub async fn run(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let endpoints = &args.connection.server.endpoint;
     if endpoints.len() != 1 {
-        let problem = "--endpoint lists multiple servers, but `ticketlock drain` stops only one; specify a single endpoint";
+        let problem =
+            "--endpoint lists multiple servers, but `ticketlock drain` stops only one; specify a single endpoint";
         return Err(Error::Argument(problem.to_owned()).into());
     }
 

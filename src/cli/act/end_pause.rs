@@ -48,7 +48,8 @@ pub async fn run(args: EndPauseArgs) -> anyhow::Result<ExitCode> {
         Some(left) => (format!("resumed grants {} early", short_duration(left)), 0),
         None => (
             "nothing was changed because grants are not paused on this server. To lift a freeze, use `ticketlock \
-             thaw`".to_owned(),
+             thaw`"
+                .to_owned(),
             exit::NOT_ACQUIRED,
         ),
     };

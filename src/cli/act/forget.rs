@@ -72,7 +72,10 @@ pub async fn run(args: ForgetArgs) -> anyhow::Result<ExitCode> {
 fn describe_change(args: &ForgetArgs, run: &JobSummary) -> String {
     let effect = match &args.once {
         Some(id) => format!("job ID {id} can run again"),
-        None => format!("jobs with sequence number {} or higher can now run", args.lower_to.unwrap_or_default()),
+        None => format!(
+            "jobs with sequence number {} or higher can now run",
+            args.lower_to.unwrap_or_default()
+        ),
     };
     format!("{effect}. Corrected run: {}", describe_job(run))
 }
@@ -80,12 +83,17 @@ fn describe_change(args: &ForgetArgs, run: &JobSummary) -> String {
 /// Says why nothing was changed, and what the key remembers instead.
 fn describe_mismatch(args: &ForgetArgs, record: &JobRecord) -> String {
     let cause = match (&args.once, &record.highest) {
-        (Some(_), _) if record.ids_total == 0 => "this key has no recorded success for any job ID; check the key's spelling".to_owned(),
+        (Some(_), _) if record.ids_total == 0 => {
+            "this key has no recorded success for any job ID; check the key's spelling".to_owned()
+        }
         (Some(id), _) => format!(
             "this key has no recorded success for job ID {id:?}, so that job can already run; `ticketlock history` \
              shows the most recent IDs"
         ),
-        (None, Some(highest)) => format!("no successful run has a higher sequence number. Highest success: {}", describe_job(highest)),
+        (None, Some(highest)) => format!(
+            "no successful run has a higher sequence number. Highest success: {}",
+            describe_job(highest)
+        ),
         (None, None) => "this key has no recorded success with a sequence number; check the key's spelling".to_owned(),
     };
     format!("nothing was changed because {cause}")

@@ -51,8 +51,10 @@ impl ScopeArgs {
 
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     match text {
-        "" => Err("the prefix is empty; if it comes from a variable, check that the variable is set. To match all keys, use \
-             --all"),
+        "" => Err(
+            "the prefix is empty; if it comes from a variable, check that the variable is set. To match all keys, use \
+             --all",
+        ),
         text => Ok(text.to_owned()),
     }
 }
@@ -253,7 +255,10 @@ fn report_queues(thawed: &Thawed) {
             "now"
         };
         let key = shown_key(&queue.info.key);
-        print_message(&format!("{key}: these requests will proceed {when}:{}", followers::lines(queue, None)));
+        print_message(&format!(
+            "{key}: these requests will proceed {when}:{}",
+            followers::lines(queue, None)
+        ));
     }
 }
 

@@ -154,9 +154,14 @@ async fn reserve(manual: &ManualArgs, permits: u32, duration: Duration) -> anyho
     let code = print_result(manual.output, key, &describe_hold(&state, &hold), &object, 0)?;
     if manual.output == Format::Table {
         if !hold.is_held {
-            print_message("once the request is granted, `ticketlock pool show` lists the members reserved with this ticket");
+            print_message(
+                "once the request is granted, `ticketlock pool show` lists the members reserved with this ticket",
+            );
         }
-        print_message(&format!("to release the reservation early: {}", commands::release(key, ticket)));
+        print_message(&format!(
+            "to release the reservation early: {}",
+            commands::release(key, ticket)
+        ));
     }
     Ok(code)
 }
@@ -203,7 +208,13 @@ pub async fn extend(ExtendArgs { duration, target }: ExtendArgs) -> anyhow::Resu
     let object = json!({ "key": key, "until": until });
     let object = with_field(object, "foreign", foreign.map(|foreign| foreign.to_json()));
     match until {
-        Some(until) => print_result(*output, key, &format!("the manual hold now expires at {until}"), &object, 0),
+        Some(until) => print_result(
+            *output,
+            key,
+            &format!("the manual hold now expires at {until}"),
+            &object,
+            0,
+        ),
         None => {
             let message = not_found("extend", before.as_ref(), target.ticket);
             print_result(*output, key, &message, &object, exit::NOT_ACQUIRED)
@@ -323,7 +334,10 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
             "no manual hold has ticket {ticket}. Select one of these: {}",
             holds.join(", ")
         ),
-        (Some(holds), None) => format!("the key has multiple manual holds. Select one of these: {}", holds.join(", ")),
+        (Some(holds), None) => format!(
+            "the key has multiple manual holds. Select one of these: {}",
+            holds.join(", ")
+        ),
     };
     format!("nothing was changed because {cause}")
 }

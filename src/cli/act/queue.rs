@@ -119,7 +119,9 @@ impl WaiterArgs {
 
         match matches.as_slice() {
             [only] => Ok(Selection::Ticket(only.ticket)),
-            [] if info.waiters.is_empty() => Ok(Selection::Missing("the queue is empty; nothing was changed".to_owned())),
+            [] if info.waiters.is_empty() => {
+                Ok(Selection::Missing("the queue is empty; nothing was changed".to_owned()))
+            }
             [] => Ok(Selection::Missing(format!(
                 "no waiter has the owner {name:?}; nothing was changed. Current waiters: {}",
                 name_waiters(&info.waiters, info.waiters_total)

@@ -46,7 +46,8 @@ const NOTE_CHARACTERS_MAX: usize = 4_096;
 /// Runs the subcommand. `has_default_endpoint` is true if no option, variable or file names a server.
 pub async fn run(args: Box<LockArgs>, has_default_endpoint: bool) -> anyhow::Result<ExitCode> {
     if args.detach && args.on_disconnect != Some(OnDisconnect::Lease) {
-        let problem = "--on-disconnect: --detach supports only `lease` because no connection stays open; remove the option";
+        let problem =
+            "--on-disconnect: --detach supports only `lease` because no connection stays open; remove the option";
         return Err(Error::Argument(problem.to_owned()).into());
     }
     refusal::write_skip_file(&args, "")?;
@@ -243,8 +244,7 @@ async fn run_command(
 /// Returns the exit code of this program. Prints the reason if a job can run again although it has exited with 0.
 fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     if ending.is_unfinished_job(args) {
-        let problem =
-            "the child process exited with 0 after a termination signal, which does not count as a success; the job \
+        let problem = "the child process exited with 0 after a termination signal, which does not count as a success; the job \
              can run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
@@ -254,8 +254,7 @@ fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     }
 
     if ending.code == 0 && args.depends_on_runs() {
-        let problem =
-            "the child process exited with 0, but no server acknowledged its success; the job may run again";
+        let problem = "the child process exited with 0, but no server acknowledged its success; the job may run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
     }

@@ -29,7 +29,8 @@ const REFRESH_EVERY: Duration = Duration::from_secs(5);
 const REDRAW_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the names of the holders before a message is printed without them.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-const WAITS_FOR_ITSELF: &str = "; possible deadlock: this command is already running under the same lock and may be waiting for itself";
+const WAITS_FOR_ITSELF: &str =
+    "; possible deadlock: this command is already running under the same lock and may be waiting for itself";
 
 #[derive(Clone, Debug, PartialEq)]
 enum Progress {

@@ -68,7 +68,10 @@ pub fn describe_record(key: &str, record: &JobRecord, history: &[PastEvent]) -> 
             .as_ref()
             .is_some_and(|skip| is_skipped_by(skip, highest))
         {
-            line += &format!(". If that number is wrong, lower it: {}", commands::forget_lower_to(key, "NUMBER"));
+            line += &format!(
+                ". If that number is wrong, lower it: {}",
+                commands::forget_lower_to(key, "NUMBER")
+            );
         }
         lines.push(line);
     }

@@ -134,8 +134,10 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
         );
     }
     if is_table && lacks_skips {
-        print_message("older skipped or missed jobs may be missing because the server retains only the most recent ones for \
-             each key");
+        print_message(
+            "older skipped or missed jobs may be missing because the server retains only the most recent ones for \
+             each key",
+        );
     }
     if is_table && lacks_others && !is_about_jobs(client, history, args).await {
         print_message(

@@ -75,7 +75,9 @@ fn describe_cycle(explanation: &Explanation) -> String {
              applications for a deadlock"
         );
     }
-    format!("deadlock: the holders of {keys} are waiting for each other, so none of them can continue. Stop one of them")
+    format!(
+        "deadlock: the holders of {keys} are waiting for each other, so none of them can continue. Stop one of them"
+    )
 }
 
 /// Returns the line for one key: who waits for it, its state, and its queue.
@@ -101,7 +103,9 @@ fn describe(step: &WaitStep) -> String {
         && let Mode::Permits { permits, .. } = next.mode
     {
         let members = counted(permits.into(), "member");
-        text += &format!("; the first waiter needs {members}, and `ticketlock pool show` lists those in use or out of service");
+        text += &format!(
+            "; the first waiter needs {members}, and `ticketlock pool show` lists those in use or out of service"
+        );
     }
 
     if step.is_guessed {

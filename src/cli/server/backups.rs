@@ -108,7 +108,9 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             restore_in(&etcd::database(url)?, &mut backup).await?;
             "etcd://…".to_owned()
         }
-        StoreUrl::Memory => anyhow::bail!("cannot restore a backup into the memory store; use a directory or a database"),
+        StoreUrl::Memory => {
+            anyhow::bail!("cannot restore a backup into the memory store; use a directory or a database")
+        }
     };
 
     if has_image_store() && parse_store(IMAGE_STORE).as_ref() != Ok(&args.store) {
@@ -139,7 +141,9 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
                 "restored the backup; start the server with your usual configuration and the store {store}"
             ))?;
             match owner {
-                Some(0) => print_line("the store is owned by root; if the server runs as another user, change the owner with `chown -R`")?,
+                Some(0) => print_line(
+                    "the store is owned by root; if the server runs as another user, change the owner with `chown -R`",
+                )?,
                 Some(user) => print_line(&format!(
                     "the store is owned by UID {user}; run the server as that user"
                 ))?,
@@ -201,7 +205,9 @@ pub async fn inspect(args: InspectArgs) -> anyhow::Result<ExitCode> {
         StoreUrl::File(dir) => file::inspect(dir).await?,
         StoreUrl::Postgres(url) => postgres::inspect(url).await?,
         StoreUrl::Etcd(url) => etcd::inspect(url).await?,
-        StoreUrl::Memory => anyhow::bail!("cannot inspect the memory store; use `ticketlock ls` to list a running server's locks"),
+        StoreUrl::Memory => {
+            anyhow::bail!("cannot inspect the memory store; use `ticketlock ls` to list a running server's locks")
+        }
     };
 
     let mut holders = Vec::new();

@@ -112,7 +112,8 @@ async fn read(partition: &Partition) -> anyhow::Result<Assignment> {
     match partition.read().await {
         Ok(latest) => Ok(latest.assignment.clone()),
         Err(error @ DriverError::Unknown(_)) => Err(error.into()),
-        Err(error) => Err(error).context("no partitions found; to create one, start a server with partition=NAME in its --store URL"),
+        Err(error) => Err(error)
+            .context("no partitions found; to create one, start a server with partition=NAME in its --store URL"),
     }
 }
 
@@ -217,7 +218,9 @@ async fn move_in(database: &Database<impl Journals>, args: &MoveArgs) -> anyhow:
 
     if completed.is_err() {
         let keys = blockers(database, &partition, prefix).await.unwrap_or_default();
-        print_message(&format!("timed out waiting for the move, which is still in progress{keys}"));
+        print_message(&format!(
+            "timed out waiting for the move, which is still in progress{keys}"
+        ));
         return Ok(ExitCode::from(exit::NOT_ACQUIRED));
     }
     let is_moved = known_owner().is_some_and(|owner| owner.partition == *target);
@@ -347,10 +350,14 @@ fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> S
                  in its --store URL; start that partition's servers with this parameter first"
             )
         }
-        MoveRefusal::InsideOfMove => format!("these keys are already being moved as part of prefix {shorter:?}; wait for that move to complete"),
+        MoveRefusal::InsideOfMove => {
+            format!("these keys are already being moved as part of prefix {shorter:?}; wait for that move to complete")
+        }
         _ => {
-            format!("the limit of {PREFIXES_MAX} assigned prefixes has been reached; to free one, move it back to the \
-                 partition of its parent prefix")
+            format!(
+                "the limit of {PREFIXES_MAX} assigned prefixes has been reached; to free one, move it back to the \
+                 partition of its parent prefix"
+            )
         }
     }
 }

@@ -314,7 +314,9 @@ fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) 
     let mut times = BTreeMap::new();
     for (key, time) in jobs {
         if times.insert(key, time).is_some_and(|earlier| earlier != time) {
-            problems.push(format!("--overdue-after: {key:?} is listed with two different durations; remove one"));
+            problems.push(format!(
+                "--overdue-after: {key:?} is listed with two different durations; remove one"
+            ));
         }
     }
 }

@@ -46,7 +46,8 @@ pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<(
     // A store refuses the directory of another user.
     fchown(&directory, Some(0), None).with_context(name)?;
     let created = create();
-    give_to(owner, &directory).with_context(|| format!("cannot change the owner of {} to UID {}", name(), owner.user))?;
+    give_to(owner, &directory)
+        .with_context(|| format!("cannot change the owner of {} to UID {}", name(), owner.user))?;
     created?;
     Ok(Some(owner.user))
 }

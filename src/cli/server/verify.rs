@@ -200,7 +200,9 @@ async fn act_as_operator(
     }
 
     if let Err(error) = Controls::remove_pools(&client, prefix).await {
-        print_progress(&format!("failed to remove the test pools under {prefix}control/: {error}"));
+        print_progress(&format!(
+            "failed to remove the test pools under {prefix}control/: {error}"
+        ));
     }
     Ok(total)
 }
@@ -254,7 +256,10 @@ async fn hold_locks(
         {
             // A repeated unlock must not reach a partition that has never seen its token.
             let _no_requests = requests_lock.write().await;
-            print_progress(&format!("the keys moved to another partition; continuing at {}", endpoints.join(",")));
+            print_progress(&format!(
+                "the keys moved to another partition; continuing at {}",
+                endpoints.join(",")
+            ));
             for client in &clients {
                 client.client().set_endpoints(&endpoints)?;
             }

@@ -99,7 +99,9 @@ pub fn find_misspelt(settings: &[Arg]) -> Vec<String> {
             && let Some(intended) = intended_variable(name, &known)
             && std::env::var_os(intended).is_none()
         {
-            warnings.push(format!("ignoring unknown environment variable {name:?}. Did you mean {intended}?"));
+            warnings.push(format!(
+                "ignoring unknown environment variable {name:?}. Did you mean {intended}?"
+            ));
         }
     }
     warnings

@@ -34,8 +34,10 @@ pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::R
     }
 
     let Some(path) = &server.tls_cert else {
-        bail!("the server has no TLS certificate (tls-cert is not set); run `ticketlock init NAME`, or pass the URL of \
-             a TLS proxy with --address");
+        bail!(
+            "the server has no TLS certificate (tls-cert is not set); run `ticketlock init NAME`, or pass the URL of \
+             a TLS proxy with --address"
+        );
     };
     let chain = pem::certificates(path)?;
     if let Some(problem) = pem::find_expired(path, &chain) {

@@ -22,7 +22,8 @@ use crate::cli::args::setup::InitArgs;
 use crate::cli::output::{print_line, print_message, shell_word};
 use crate::cli::settings::{IMAGE_STORE, has_image_store, is_database};
 
-const EMPTY_ACCESS: &str = "# Access tokens and access rules. `ticketlock invite` adds entries and preserves your comments.\n";
+const EMPTY_ACCESS: &str =
+    "# Access tokens and access rules. `ticketlock invite` adds entries and preserves your comments.\n";
 const MADE_BY_HAND: &str = "To use your own certificate, skip `init` and run `ticketlock invite`";
 
 /// The content of the files that have to be written, by their names.
@@ -105,7 +106,9 @@ fn service_group() -> anyhow::Result<u32> {
         "setting up the system service requires root; use sudo, or choose your own directory with --dir"
     );
     let group = Account::find("ticketlock").map(|account| account.group);
-    group.context("the ticketlock system user does not exist; install the server package, or choose a directory with --dir")
+    group.context(
+        "the ticketlock system user does not exist; install the server package, or choose a directory with --dir",
+    )
 }
 
 /// The package asks this each day, also on a server that has changed to a certificate from elsewhere.
@@ -232,7 +235,12 @@ fn read_or_create_key(layout: &Layout, name: &'static str, new_files: &mut NewFi
     if let Some(text) = files::read(&path)? {
         // The parser's error can quote the key.
         let key = KeyPair::from_pem(&text).ok();
-        return key.with_context(|| format!("{} is not a private key that `init` can use; restore the original file, or move this one elsewhere", path.display()));
+        return key.with_context(|| {
+            format!(
+                "{} is not a private key that `init` can use; restore the original file, or move this one elsewhere",
+                path.display()
+            )
+        });
     }
     let key = KeyPair::generate()?;
     new_files.insert(name, key.serialize_pem());

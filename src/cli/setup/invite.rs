@@ -98,10 +98,14 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
         invitation.rights.join("\n  ")
     ));
     if destination.authorities.is_empty() {
-        print_message("the client will use its system trust store; to include a private CA in the invitation, use --ca");
+        print_message(
+            "the client will use its system trust store; to include a private CA in the invitation, use --ca",
+        );
     }
     print_message("a running server accepts the invitation within 5 s");
-    print_message("keep the invitation secret; on the client, paste it into `ticketlock join` or set it as TICKETLOCK_INVITATION");
+    print_message(
+        "keep the invitation secret; on the client, paste it into `ticketlock join` or set it as TICKETLOCK_INVITATION",
+    );
 
     protect_output();
     // Unlike for other commands, a closed output is a failure.
@@ -160,7 +164,10 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
 
     invitation.rights = access.rights(identity);
     if invitation.rights.is_empty() {
-        return Err("this identity has no permissions yet; pass --prefix (for example, --prefix jobs/) or --operator".to_owned());
+        return Err(
+            "this identity has no permissions yet; pass --prefix (for example, --prefix jobs/) or --operator"
+                .to_owned(),
+        );
     }
     Invitation::parse(&invitation.to_line()).map_err(|error| error.to_string())?;
     Ok(notes)
@@ -188,8 +195,12 @@ fn remove_unused_rules(access: &mut AccessText, identity: &str, args: &InviteArg
     let after = access.rights_beyond(identity, &prefixes, args.operator).own;
 
     let removed = before.iter().filter(|right| !after.contains(right));
-    let note = |right| format!("{identity:?} had no valid access token, so the permissions you specified replace \
-             its previous rule for {right}");
+    let note = |right| {
+        format!(
+            "{identity:?} had no valid access token, so the permissions you specified replace \
+             its previous rule for {right}"
+        )
+    };
     Ok(removed.map(note).collect())
 }
 

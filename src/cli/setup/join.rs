@@ -91,7 +91,9 @@ fn find_account(args: &JoinArgs) -> anyhow::Result<Option<Account>> {
     let Some(name) = &args.user else { return Ok(None) };
     let Some(account) = Account::find(name) else {
         let name = without_secrets(name);
-        let problem = format!("--user: account {name:?} does not exist on this host; check the name, or create the account first");
+        let problem = format!(
+            "--user: account {name:?} does not exist on this host; check the name, or create the account first"
+        );
         return Err(Error::Argument(problem).into());
     };
     if account.user == geteuid().as_raw() {
@@ -149,7 +151,9 @@ fn warn_about_variables(invitation: &Invitation) {
     for setting in ["endpoint", "ca", "token", "token-file", "config", "invitation"] {
         let variable = variable_of(setting);
         if std::env::var_os(&variable).is_some_and(|value| value != endpoints.as_str()) {
-            print_message(&format!("warning: environment variable {variable} is set and overrides the saved configuration"));
+            print_message(&format!(
+                "warning: environment variable {variable} is set and overrides the saved configuration"
+            ));
         }
     }
 }
@@ -224,7 +228,9 @@ fn find_other_server(invitation: &Invitation, settings: &SettingsFile) -> Option
     let path = settings.path.display();
     let endpoint = without_secrets(&settings.get("endpoint")?);
     if !settings.names_any(&invitation.endpoints) {
-        return Some(format!("{path} is already configured for a different server ({endpoint})"));
+        return Some(format!(
+            "{path} is already configured for a different server ({endpoint})"
+        ));
     }
 
     let trusted = pem::certificates(Path::new(&settings.get("ca")?)).ok()?;

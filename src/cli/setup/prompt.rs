@@ -37,10 +37,7 @@ fn read_hidden(input: &mut impl BufRead, mut modes: Termios) -> io::Result<Vec<u
     modes.special_codes[SpecialCodeIndex::VMIN] = 1;
     modes.special_codes[SpecialCodeIndex::VTIME] = 0;
     tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
-    write!(
-        io::stderr(),
-        "Paste the invitation and press Enter (input is hidden): "
-    )?;
+    write!(io::stderr(), "Paste the invitation and press Enter (input is hidden): ")?;
 
     let mut bytes = Vec::new();
     for byte in input.by_ref().bytes() {

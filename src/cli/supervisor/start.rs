@@ -65,9 +65,7 @@ fn report_start_error(program: &str, error: &io::Error) -> u8 {
     match program.split_once(['=', ' ']) {
         // This looks like a line for a shell. Only its start is printed, because a variable or an argument can be a
         // secret.
-        Some((start, _)) => print_message(&format!(
-            "cannot run {start}…: {error}; to run a shell command, use -c"
-        )),
+        Some((start, _)) => print_message(&format!("cannot run {start}…: {error}; to run a shell command, use -c")),
         None => print_message(&format!("cannot run {program}: {error}")),
     }
     exit::NOT_FOUND

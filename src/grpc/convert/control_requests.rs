@@ -22,12 +22,10 @@ pub(in crate::grpc) fn scope(value: Option<&str>, is_exact: bool, limits: &Limit
     match value {
         None => refuse("missing; specify a key prefix, or an empty string for all keys"),
         Some("") if is_exact => refuse("must not be empty when is_exact is set"),
-        Some(value) if value.ends_with('*') && !is_exact => {
-            refuse(
-                "wildcards are not supported; omit the *, since a prefix such as \"deploy/\" matches all keys that \
-                 start with it"
-            )
-        }
+        Some(value) if value.ends_with('*') && !is_exact => refuse(
+            "wildcards are not supported; omit the *, since a prefix such as \"deploy/\" matches all keys that \
+                 start with it",
+        ),
         Some(value) => Ok(Scope::new(prefix(value, limits)?, is_exact)),
     }
 }

@@ -234,13 +234,7 @@ pub fn result_limit(field: &'static str, value: u32, default: usize, limits: &Li
 
 /// Returns the key after which a page begins, or `None` for the first page.
 pub fn page_token(value: &str, limits: &Limits) -> Result<Option<String>, Failure> {
-    let refuse = || {
-        Failure::field(
-            ErrorReason::InvalidPage,
-            "page_token",
-            "not a valid page token",
-        )
-    };
+    let refuse = || Failure::field(ErrorReason::InvalidPage, "page_token", "not a valid page token");
 
     if value.is_empty() {
         return Ok(None);

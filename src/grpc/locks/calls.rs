@@ -140,10 +140,9 @@ pub(in crate::grpc) fn check_options(service: &Service, options: &RequestOptions
         return Ok(());
     }
     let store = service.store().name();
-    let text =
-        format!(
-            "the {store} store cannot persist this kind of lock across a restart; use a server with a different store"
-        );
+    let text = format!(
+        "the {store} store cannot persist this kind of lock across a restart; use a server with a different store"
+    );
     Err(Failure::new(ErrorReason::Unimplemented, text))
 }
 

@@ -69,7 +69,10 @@ impl RequestReader {
         }
         let count = message.calls.len();
         if count > calls_max {
-            return invalid("calls", format!("expected at most {calls_max} calls per message, got {count}"));
+            return invalid(
+                "calls",
+                format!("expected at most {calls_max} calls per message, got {count}"),
+            );
         }
 
         self.last_received = message.number;

@@ -56,7 +56,11 @@ impl AdminSocket {
             }
             let mut next = wanted.as_os_str().to_owned();
             next.push(format!(".{number}"));
-            tracing::warn!(?path, ?next, "admin socket is in use by another server; trying the next path");
+            tracing::warn!(
+                ?path,
+                ?next,
+                "admin socket is in use by another server; trying the next path"
+            );
             path = next.into();
         }
         Self::bind(&path)

@@ -230,7 +230,10 @@ impl Stream for BackupParts {
     fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut copy = self.copy.lock();
         let Some(copy) = copy.as_mut() else {
-            let text = format!("the backup timed out because the client read no data for {} s", BACKUP_READ_TIMEOUT.as_secs());
+            let text = format!(
+                "the backup timed out because the client read no data for {} s",
+                BACKUP_READ_TIMEOUT.as_secs()
+            );
             return Poll::Ready(Some(Err(Failure::new(ErrorReason::DeadlineExceeded, text).into())));
         };
         let part = copy.bytes.chunks(PART_BYTES_MAX).nth(copy.sent).map(<[u8]>::to_vec);

@@ -90,9 +90,8 @@ impl AuditLog {
             fields.insert("identity".to_owned(), identity.into());
         }
         self.write(record).map_err(|error| {
-            let text = format!(
-                "the operation was not performed because the server cannot write to the audit log: {error}"
-            );
+            let text =
+                format!("the operation was not performed because the server cannot write to the audit log: {error}");
             Failure::new(ErrorReason::StoreUnavailable, text)
         })?;
         Ok(AuditedOperation { log: self, number })

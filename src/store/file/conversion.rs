@@ -66,7 +66,10 @@ impl Conversion {
         } else if has_journal && has_content(&converted) {
             converted
         } else {
-            return Err(io_error(dir, io::Error::other("it does not contain a version 0.1 store")));
+            return Err(io_error(
+                dir,
+                io::Error::other("it does not contain a version 0.1 store"),
+            ));
         };
         Ok(Self {
             old_database,

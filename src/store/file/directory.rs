@@ -219,8 +219,10 @@ fn check_owner(path: &Path) -> io::Result<()> {
     if owner == user || owner == 0 {
         return Ok(());
     }
-    let problem = format!("it is owned by UID {owner}, who could tamper with the locks, but this process runs as UID \
-         {user}; run as the owner, or change the directory's owner");
+    let problem = format!(
+        "it is owned by UID {owner}, who could tamper with the locks, but this process runs as UID \
+         {user}; run as the owner, or change the directory's owner"
+    );
     Err(io::Error::new(io::ErrorKind::PermissionDenied, problem))
 }
 

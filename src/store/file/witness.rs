@@ -39,7 +39,8 @@ impl Witness {
                 "{FOLDER} is not an in-memory file system; mount a tmpfs there"
             )));
         }
-        let boot_id = read_boot_id().map_err(|error| io::Error::other(format!("failed to read {BOOT_ID_FILE}: {error}")))?;
+        let boot_id =
+            read_boot_id().map_err(|error| io::Error::other(format!("failed to read {BOOT_ID_FILE}: {error}")))?;
 
         let identity = std::fs::metadata(database)?;
         let user = rustix::process::geteuid().as_raw();

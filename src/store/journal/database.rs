@@ -341,7 +341,8 @@ impl<J: Journals> Database<J> {
         let pause_left = journal.records.pause_left(&journal.newest).unwrap_or_default();
         if !pause_left.is_zero() {
             return Err(refusal(
-                "the database has lost entries, and grants are still paused in the partition that owns the prefix".to_owned(),
+                "the database has lost entries, and grants are still paused in the partition that owns the prefix"
+                    .to_owned(),
             ));
         }
         if !keys_of(prefix, &read.assignment, &journal.records).is_empty() {

@@ -126,7 +126,9 @@ async fn append_concurrently(
     match appended {
         (Ok(()), Err(DriverError::Taken)) => Ok((first_id, first_entry)),
         (Err(DriverError::Taken), Ok(())) => Ok((second_id, second_entry)),
-        other => Err(format!("expected exactly one of two concurrent appends to be rejected, got {other:?}")),
+        other => Err(format!(
+            "expected exactly one of two concurrent appends to be rejected, got {other:?}"
+        )),
     }
 }
 

@@ -168,7 +168,9 @@ impl UnsyncedMark {
         let mark = Self::decode_length_delimited(bytes).map_err(Unreadable::new)?;
         if mark.format != MARK_FORMAT {
             let found = mark.format;
-            let problem = format!("a newer version did not shut down cleanly and left a recovery marker in unsupported format {found}");
+            let problem = format!(
+                "a newer version did not shut down cleanly and left a recovery marker in unsupported format {found}"
+            );
             return Err(Unreadable::newer(problem));
         }
         Ok(Duration::from_millis(mark.lease_max))
@@ -309,8 +311,9 @@ impl EntryHeader {
             return Err(Unreadable::newer(problem));
         }
 
-        let id =
-            |bytes: Vec<u8>| <[u8; 16]>::try_from(bytes).map_err(|_| Unreadable::new("an ID in a journal entry is not 16 bytes long"));
+        let id = |bytes: Vec<u8>| {
+            <[u8; 16]>::try_from(bytes).map_err(|_| Unreadable::new("an ID in a journal entry is not 16 bytes long"))
+        };
         let shards = ShardCount::new(header.shards);
         let decoded = Self {
             id: EntryId {

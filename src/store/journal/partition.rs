@@ -192,7 +192,8 @@ impl Partition {
     pub(super) async fn check_unused(&self) -> Result<(), DriverError> {
         match self.read().await {
             Ok(read) if read.assignment.addresses.contains_key(DEFAULT_PARTITION) => Err(DriverError::Failed(
-                "the database is partitioned; add partition=default to the store URL, or use a different prefix=".to_owned(),
+                "the database is partitioned; add partition=default to the store URL, or use a different prefix="
+                    .to_owned(),
             )),
             // A read fails if there is no assignment, but also if the database is slow.
             Err(error) if self.others()?.exists(ASSIGNMENT_MARK).await? => Err(error),

@@ -135,8 +135,10 @@ impl Rollbacks {
             }
             None if before.id.number < self.reached => {
                 report_loss(&self.inbox, self.reached);
-                tracing::warn!("cannot list the holders of lost locks because this server was a standby; locks with leases longer \
-                     than the grant pause can get a second holder");
+                tracing::warn!(
+                    "cannot list the holders of lost locks because this server was a standby; locks with leases longer \
+                     than the grant pause can get a second holder"
+                );
                 Some(now.after(STANDBY_PAUSE))
             }
             _ => None,

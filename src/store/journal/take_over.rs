@@ -53,7 +53,14 @@ impl<D: JournalDriver> JournalWriter<D> {
                     let partition = self.partition.as_ref().map(|partition| partition.name());
                     let since = self.last_progress.take().map_or(started, |(_, since)| since);
                     let outage = self.clock.now().since(since);
-                    tracing::info!(cause, ?outage, ?took, previous = newest.address, partition, "became the active server");
+                    tracing::info!(
+                        cause,
+                        ?outage,
+                        ?took,
+                        previous = newest.address,
+                        partition,
+                        "became the active server"
+                    );
 
                     self.active_since = self.clock.now();
                     self.inbox.set_full_reason(None);
@@ -140,7 +147,10 @@ impl<D: JournalDriver> JournalWriter<D> {
                         self.inbox.set_full_reason(None);
                         self.driver.maintenance().clear();
                         let is_other = newest.id.writer != self.newest.id.writer || !has_been_active;
-                        if is_other && !newest.is_shutdown && logged_writer.replace(newest.id.writer) != Some(newest.id.writer) {
+                        if is_other
+                            && !newest.is_shutdown
+                            && logged_writer.replace(newest.id.writer) != Some(newest.id.writer)
+                        {
                             tracing::info!(active = %without_secrets(&newest.address), "running as a standby");
                         }
                     }

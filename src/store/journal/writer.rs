@@ -219,8 +219,9 @@ impl<D: JournalDriver> JournalWriter<D> {
         };
 
         if let Stop::Failed(reason) = stop {
-            self.inbox
-                .fail(format!("the store failed: {reason}; the server cannot commit any more changes and must be restarted"));
+            self.inbox.fail(format!(
+                "the store failed: {reason}; the server cannot commit any more changes and must be restarted"
+            ));
         }
 
         // Order: releases the driver first, so that the store can be opened again as soon as it is closed.
@@ -630,7 +631,8 @@ impl<D: JournalDriver> JournalWriter<D> {
                 // Only a look at the journal tells a take-over from a rollback.
                 Err(DriverError::Taken) if self.driver.is_shared() => {
                     return Err(Stop::Inactive {
-                        reason: "another server took over, or the database lost this server's latest commits".to_owned(),
+                        reason: "another server took over, or the database lost this server's latest commits"
+                            .to_owned(),
                         has_given_up: false,
                     });
                 }

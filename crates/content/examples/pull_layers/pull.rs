@@ -52,7 +52,10 @@ pub async fn run(arguments: &[String]) -> Result<(), PullError> {
     let layout = Path::new(layout);
     let node = Node::builder(ClientConfig::new(server_url, node_id), directory).open()?;
     if node.is_id_shared() {
-        writeln!(std::io::stderr(), "warning: another process is using the node ID {node_id}")?;
+        writeln!(
+            std::io::stderr(),
+            "warning: another process is using the node ID {node_id}"
+        )?;
     }
     if is_stepwise {
         wait_for_line("ready").await?;

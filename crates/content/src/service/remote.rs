@@ -107,7 +107,11 @@ impl RemoteStorage {
         self.runtime.spawn(async move {
             // The timeout of the endpoint only applies until the headers of the response arrive.
             let bounded = tokio::time::timeout(CONNECT_TIMEOUT + CALL_TIMEOUT, response).await;
-            let timed_out = |_| Err(Status::deadline_exceeded("the reference count service did not respond in time"));
+            let timed_out = |_| {
+                Err(Status::deadline_exceeded(
+                    "the reference count service did not respond in time",
+                ))
+            };
             // The caller waits for this below, so the receiver still exists.
             let _ = response_sender.send(bounded.unwrap_or_else(timed_out));
         });

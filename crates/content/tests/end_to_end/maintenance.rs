@@ -27,7 +27,10 @@ async fn images_on_one_node_have_separate_references() {
     assert_eq!(content(&node, "r"), None);
     for user in ["", &"x".repeat(250)] {
         let error = node.on_behalf_of(user).expect_err("an invalid length").to_string();
-        assert_eq!(error, format!("user: expected 1 to 249 bytes, got {} bytes", user.len()));
+        assert_eq!(
+            error,
+            format!("user: expected 1 to 249 bytes, got {} bytes", user.len())
+        );
     }
 }
 

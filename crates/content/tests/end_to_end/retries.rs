@@ -145,7 +145,10 @@ fn invalid_configurations_are_rejected() {
     let config = ClientConfig::new("http://127.0.0.1:1", "x".repeat(257));
     assert_eq!(message(config), "node_id: expected 1 to 256 bytes, got 257 bytes");
     let config = ClientConfig::new("http://127.0.0.1:1", "a\nb");
-    assert_eq!(message(config), "node_id: expected printable text, got a control character");
+    assert_eq!(
+        message(config),
+        "node_id: expected printable text, got a control character"
+    );
     let config = ClientConfig {
         request_timeout: Duration::ZERO,
         ..valid()

@@ -245,7 +245,10 @@ async fn invalid_requests_are_rejected() {
     }
     let many: Vec<String> = (0..=REFERENCES_MAX).map(|it| it.to_string()).collect();
     let invalid_lists = [
-        (vec!["a".to_owned(), String::new()], "[1]: expected 1 to 256 bytes, got 0"),
+        (
+            vec!["a".to_owned(), String::new()],
+            "[1]: expected 1 to 256 bytes, got 0",
+        ),
         (
             vec!["x".repeat(NODE_ID_BYTES_MAX + 1)],
             "[0]: expected 1 to 256 bytes, got 257",

@@ -116,7 +116,10 @@ async fn wrong_content_is_rejected() {
     let (first, rest) = bytes.split_at(bytes.len() - 1);
     writer.write(first).expect("written");
     let error = writer.commit().await.expect_err("too short");
-    assert_eq!(error.to_string(), format!("size mismatch: expected {size} bytes, got {}", size - 1));
+    assert_eq!(
+        error.to_string(),
+        format!("size mismatch: expected {size} bytes, got {}", size - 1)
+    );
     assert!(matches!(writer.write(b"xy"), Err(Error::Size { actual, .. }) if actual == size + 1));
     assert!(nodes(&node, &id).await.is_empty() && content(&node, &id).is_none());
     write(&mut writer, rest).await;

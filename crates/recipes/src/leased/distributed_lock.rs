@@ -327,7 +327,12 @@ impl DistributedLockInner {
     async fn wait_until_resolved(&self) -> Result<(), LockError> {
         let is_resolved = || self.machine().state(self.locks.now()) != LockState::Unknown;
         let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, self.wait_until(is_resolved)).await;
-        resolved.map_err(|_| self.store_error(self.locks.unavailable("the release is unacknowledged, so the lock may still be held".to_owned())))
+        resolved.map_err(|_| {
+            self.store_error(
+                self.locks
+                    .unavailable("the release is unacknowledged, so the lock may still be held".to_owned()),
+            )
+        })
     }
 
     /// Waits until an unlock cancels the operation, or the lock object is closed.

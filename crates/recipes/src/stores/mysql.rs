@@ -222,8 +222,7 @@ impl MySqlStore {
         let error = match error {
             Error::Server(error) => error,
             error if error.to_string().contains("certificate not valid for name") => {
-                let advice =
-                    "if MySQL uses an auto-generated certificate, append ?ssl-mode=VERIFY_CA to mysql.addr";
+                let advice = "if MySQL uses an auto-generated certificate, append ?ssl-mode=VERIFY_CA to mysql.addr";
                 return StoreError::refused(&self.shared.name, format!("{error}; {advice}"));
             }
             Error::Io(IoError::Io(_)) | Error::Driver(DriverError::ConnectionClosed) => {

@@ -154,7 +154,12 @@ impl RedisStore {
 
     /// Returns the connection that all callers share, and opens it if there is none.
     async fn connection(&self) -> Result<Arc<MultiplexedConnection>, StoreError> {
-        let late = || StoreError::not_executed(&self.name, format!("failed to get a connection within {RESPONSE_TIMEOUT:?}"));
+        let late = || {
+            StoreError::not_executed(
+                &self.name,
+                format!("failed to get a connection within {RESPONSE_TIMEOUT:?}"),
+            )
+        };
         let mut link = self.link().await.ok_or_else(late)?;
         if link.connection.is_none()
             && let Some(nodes) = &mut link.nodes
@@ -317,9 +322,12 @@ impl LockStore for RedisStore {
         let Some((token, owner)) = value.as_deref().and_then(|value| value.split_once(' ')) else {
             return Ok(None);
         };
-        let token = token
-            .parse()
-            .map_err(|_| StoreError::refused(&self.name, format!("the Redis value for key {key:?} is not a valid lock")))?;
+        let token = token.parse().map_err(|_| {
+            StoreError::refused(
+                &self.name,
+                format!("the Redis value for key {key:?} is not a valid lock"),
+            )
+        })?;
         Ok(Some(Holder {
             owner: owner.to_owned(),
             token,

@@ -48,13 +48,22 @@ pub(super) fn mode(value: i32, permits: u32, capacity: u32, limits: &Limits) -> 
 
     if let Mode::Permits { .. } = mode {
         if capacity > limits.permits_max {
-            return refuse("capacity", format!("expected 1 to {}, got {capacity}", limits.permits_max));
+            return refuse(
+                "capacity",
+                format!("expected 1 to {}, got {capacity}", limits.permits_max),
+            );
         }
         if capacity == 0 {
-            return refuse("permits", format!("expected 1 to {}, got {permits}", limits.permits_max));
+            return refuse(
+                "permits",
+                format!("expected 1 to {}, got {permits}", limits.permits_max),
+            );
         }
         if permits == 0 || permits > capacity {
-            return refuse("permits", format!("expected 1 to {capacity} (the capacity), got {permits}"));
+            return refuse(
+                "permits",
+                format!("expected 1 to {capacity} (the capacity), got {permits}"),
+            );
         }
     } else if permits != 0 {
         return refuse(
@@ -221,7 +230,10 @@ pub(super) fn metadata(map: &mut HashMap<String, String>, limits: &Limits) -> Re
     }
     let bytes: usize = map.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > limits.metadata_bytes_max {
-        let problem = format!("expected at most {} bytes in total, got {bytes}", limits.metadata_bytes_max);
+        let problem = format!(
+            "expected at most {} bytes in total, got {bytes}",
+            limits.metadata_bytes_max
+        );
         let failure = Failure::field(ErrorReason::InvalidMetadata, "metadata", problem);
         return Err(failure.with("limit", limits.metadata_bytes_max));
     }

@@ -69,9 +69,11 @@ fn names() {
     check_refused(ErrorReason::InvalidOwner, "owner: missing", |request| {
         request.owner.clear()
     });
-    check_refused(ErrorReason::InvalidOwner, "owner: expected 1 to 256 bytes, got 257", |request| {
-        request.owner = "o".repeat(257)
-    });
+    check_refused(
+        ErrorReason::InvalidOwner,
+        "owner: expected 1 to 256 bytes, got 257",
+        |request| request.owner = "o".repeat(257),
+    );
 
     let longest = v1::LockRequest {
         key: "\u{e9}".repeat(256),
@@ -134,16 +136,26 @@ fn durations() {
 /// Goal: unknown values of all enums are rejected.
 #[test]
 fn enums() {
-    check_refused(ErrorReason::InvalidMode, "mode: unknown enum value 9", |request| request.mode = 9);
-    check_refused(ErrorReason::InvalidOnDisconnect, "on_disconnect: unknown enum value -1", |request| {
-        request.on_disconnect = -1
+    check_refused(ErrorReason::InvalidMode, "mode: unknown enum value 9", |request| {
+        request.mode = 9
     });
-    check_refused(ErrorReason::InvalidSameOwner, "same_owner: unknown enum value 4", |request| {
-        request.same_owner = 4
-    });
-    check_refused(ErrorReason::InvalidAttach, "attach.mode: unknown enum value 3", |request| {
-        request.attach = Some(v1::Attach { number: 0, mode: 3 });
-    });
+    check_refused(
+        ErrorReason::InvalidOnDisconnect,
+        "on_disconnect: unknown enum value -1",
+        |request| request.on_disconnect = -1,
+    );
+    check_refused(
+        ErrorReason::InvalidSameOwner,
+        "same_owner: unknown enum value 4",
+        |request| request.same_owner = 4,
+    );
+    check_refused(
+        ErrorReason::InvalidAttach,
+        "attach.mode: unknown enum value 3",
+        |request| {
+            request.attach = Some(v1::Attach { number: 0, mode: 3 });
+        },
+    );
 }
 
 /// Goal: permits and capacity are only accepted for PERMITS, and the permits never exceed the capacity.
@@ -160,7 +172,9 @@ fn permits() {
             },
         );
     }
-    check_refused(ErrorReason::InvalidPermits, "permits: expected 0 unless", |request| request.permits = 1);
+    check_refused(ErrorReason::InvalidPermits, "permits: expected 0 unless", |request| {
+        request.permits = 1
+    });
     check_refused(ErrorReason::InvalidPermits, "capacity: expected 0 unless", |request| {
         request.capacity = 1
     });
@@ -176,15 +190,23 @@ fn permits() {
 /// Goal: request ids have the right length, and the size of the metadata is limited.
 #[test]
 fn ids_and_metadata() {
-    check_refused(ErrorReason::InvalidRequestId, "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 15", |request| {
-        request.request_id = vec![0; 15]
-    });
-    check_refused(ErrorReason::InvalidRequestId, "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 17", |request| {
-        request.request_id = vec![0; 17]
-    });
-    check_refused(ErrorReason::InvalidMetadata, "metadata: expected at most 1024 bytes in total, got 1025", |request| {
-        request.metadata.insert("n".into(), "v".repeat(1024));
-    });
+    check_refused(
+        ErrorReason::InvalidRequestId,
+        "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 15",
+        |request| request.request_id = vec![0; 15],
+    );
+    check_refused(
+        ErrorReason::InvalidRequestId,
+        "request_id: expected 0 or 16 bytes (in JSON, a UUID or Base64), got 17",
+        |request| request.request_id = vec![0; 17],
+    );
+    check_refused(
+        ErrorReason::InvalidMetadata,
+        "metadata: expected at most 1024 bytes in total, got 1025",
+        |request| {
+            request.metadata.insert("n".into(), "v".repeat(1024));
+        },
+    );
 }
 
 /// Goal: an invalid option of a job has its own reason. The released function returns the nearest released reason.

@@ -60,9 +60,7 @@ pub(in crate::grpc::convert) fn check_text(value: &str, bytes_min: usize, bytes_
     }
     if let Some((at, control)) = value.char_indices().find(|(_, letter)| letter.is_control()) {
         let code = u32::from(control);
-        return Err(format!(
-            "control character U+{code:04X} at byte {at} is not allowed"
-        ));
+        return Err(format!("control character U+{code:04X} at byte {at} is not allowed"));
     }
     Ok(())
 }

@@ -64,7 +64,10 @@ pub(in crate::grpc) fn refusal(
             reason,
             obstacle: Some(match obstacle {
                 Some(obstacle) => visible_obstacle(obstacle, caller),
-                None => operator("server", "grants are paused because the server may have lost locks".to_owned()),
+                None => operator(
+                    "server",
+                    "grants are paused because the server may have lost locks".to_owned(),
+                ),
             }),
             paused: true,
             ..v1::Refused::default()

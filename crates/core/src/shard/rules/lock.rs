@@ -181,8 +181,7 @@ impl Shard {
         }
         if let Some(left) = self.pause_left(now) {
             let seconds = left.as_secs() + 1;
-            let message =
-                format!("grants are paused for {seconds} s because the server may have lost locks");
+            let message = format!("grants are paused for {seconds} s because the server may have lost locks");
             return Some(Obstacle::Operator {
                 by: "server".into(),
                 message: message.into(),
