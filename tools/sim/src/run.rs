@@ -49,8 +49,8 @@ const BUSY_CLIENTS: Traffic = Traffic {
     keys_per_mode: 2,
     grace: Duration::from_secs(5),
 };
-/// These clients send little while they wait, and their grace period is over 10 s. Most of their final grants therefore
-/// depend on the answer to a turn notice (G9).
+/// These clients send little while they wait, and their grace period is over 10 s. A final grant then needs a message from
+/// the last 20 ms, so they get turn notices (G9).
 const IDLE_WAITERS: Traffic = Traffic {
     workers_per_client: 1,
     keys_per_mode: 1,
