@@ -372,7 +372,6 @@ impl Simulation {
                         let is_of = |(of, _): &mut (_, _)| *of == stream_id;
                         let events = self.server.events.extract_if(.., is_of);
                         response.events = events.map(|(_, event)| event).collect();
-                        response.turn_notice = self.random.once_in(5);
                         client.send_response(stream, response, now, &mut self.random);
                     }
                 }
@@ -383,8 +382,6 @@ impl Simulation {
         for ((number, stream), event) in std::mem::take(&mut self.server.events) {
             let response = v1::SessionResponse {
                 events: vec![event],
-                // A client must be safe whenever a notice arrives.
-                turn_notice: self.random.once_in(3),
                 ..v1::SessionResponse::default()
             };
             self.clients[number].send_response(stream, response, now, &mut self.random);
