@@ -423,7 +423,7 @@ impl Server {
     }
 
     /// Updates the health service and the statistics, closes silent connections, and reloads changed files. Never ends.
-    async fn run_background_tasks(&self, health: &HealthApi, connections: &Connections, audit_log: &AuditLog) {
+    async fn run_background_tasks(&self, health: &HealthApi, connections: &Connections, audit_log: &Arc<AuditLog>) {
         let clock = self.service.clock();
         let health_checks = async {
             loop {
@@ -470,13 +470,26 @@ impl Server {
             reload_access,
             reload_credentials,
             report_access,
-            self.follow_warnings(audit_log),
+            self.check_audit_log(audit_log),
+            self.follow_warnings(),
             self.maintain_statistics()
         );
     }
 
-    /// Tells the service about reloaded files and the audit log, and logs the changes of its warnings. Never ends.
-    async fn follow_warnings(&self, audit_log: &AuditLog) {
+    /// Warns while the audit log's file is not writable. Never ends, unless there is no such file.
+    async fn check_audit_log(&self, audit_log: &Arc<AuditLog>) {
+        while self.service.config().audit_log.is_some() {
+            // This task also accepts connections, so a stalled file system must not block it.
+            let audit_log = Arc::clone(audit_log);
+            if let Ok(result) = tokio::task::spawn_blocking(move || audit_log.check()).await {
+                self.service.maintenance().record(MaintenanceTask::AuditLog, result);
+            }
+            self.service.clock().sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    /// Tells the service about reloaded files, and logs the changes of its warnings. Never ends.
+    async fn follow_warnings(&self) {
         let mut log = WarningLog::default();
         loop {
             let expiry = self.tls.as_deref().and_then(Tls::expiry);
@@ -485,8 +498,6 @@ impl Server {
             self.service.set_reload_problem("certificate", problem);
             let problem = self.access.as_deref().and_then(Access::reload_problem);
             self.service.set_reload_problem("access file", problem);
-            let maintenance = self.service.maintenance();
-            maintenance.record(MaintenanceTask::AuditLog, audit_log.check());
 
             log.update(&self.service);
             self.service.clock().sleep(HEALTH_INTERVAL).await;

@@ -101,9 +101,10 @@ impl Maintenance {
         failures.insert(task, latest);
     }
 
-    /// Ends all warnings, because another server runs these tasks now.
-    pub(crate) fn clear(&self) {
-        self.failures.lock().clear();
+    /// Ends the warnings about tasks that only the active server runs.
+    pub(crate) fn clear_for_standby(&self) {
+        let mut failures = self.failures.lock();
+        failures.retain(|task, _| *task == MaintenanceTask::ReplicationCheck);
     }
 
     /// Returns the tasks that need a warning, each with its latest error.

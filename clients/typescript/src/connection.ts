@@ -389,7 +389,10 @@ export class Connection {
     const isAnswered = session.inFlight <= stream.heldBack;
     if (isAnswered || session.runMs >= stream.replaceAt) {
       this.disconnect(
-        new Unavailable("UNAVAILABLE", "reconnecting because the credentials changed"),
+        new Unavailable(
+          "UNAVAILABLE",
+          "reconnecting because the credentials changed",
+        ),
       );
     }
   }

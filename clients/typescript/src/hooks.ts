@@ -110,7 +110,9 @@ export function addHeaders(
       );
     }
     if (RESERVED_HEADER.test(name)) {
-      throw new TypeError(`${setting} is reserved for gRPC or HTTP/2; remove it`);
+      throw new TypeError(
+        `${setting} is reserved for gRPC or HTTP/2; remove it`,
+      );
     }
     if (name === "authorization" && token.isSet) {
       throw new TypeError(
@@ -118,10 +120,14 @@ export function addHeaders(
       );
     }
     if (metadata.get(name).length > 0) {
-      throw new TypeError(`${setting} is specified more than once; header names are case-insensitive`);
+      throw new TypeError(
+        `${setting} is specified more than once; header names are case-insensitive`,
+      );
     }
     if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
-      throw new TypeError(`${setting} has an invalid value; expected a string of printable ASCII`);
+      throw new TypeError(
+        `${setting} has an invalid value; expected a string of printable ASCII`,
+      );
     }
     // HTTP/2 allows no spaces around a value.
     let text = value.trim();

@@ -103,9 +103,7 @@ export function checkCredentials(options: Credentials): void {
     if (typeof value !== "string") {
       const expected =
         name === "token" ? "a string" : "a file path as a string";
-      throw new TypeError(
-        `${name}: expected ${expected}, got ${typeof value}`,
-      );
+      throw new TypeError(`${name}: expected ${expected}, got ${typeof value}`);
     }
   }
 }
@@ -229,7 +227,9 @@ function ignoreIfInherited(error: unknown, argument: string | undefined): void {
   if (argument) {
     throw error;
   }
-  process.emitWarning(`ignoring an environment variable: ${(error as Error).message}`);
+  process.emitWarning(
+    `ignoring an environment variable: ${(error as Error).message}`,
+  );
 }
 
 /** Returns the TLS settings with the certificate of the client, or without one if neither file is set. */

@@ -47,7 +47,9 @@ export class TokenFunction implements TokenSource {
     if (token.value) {
       this.#lastValid = token.value;
     } else if (this.#lastValid && !this.#hasFailed) {
-      process.emitWarning(`failed to refresh the access token; keeping the current one: ${token.problem}`);
+      process.emitWarning(
+        `failed to refresh the access token; keeping the current one: ${token.problem}`,
+      );
     }
     this.#hasFailed = !token.value;
     this.#result = undefined;

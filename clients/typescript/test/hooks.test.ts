@@ -172,10 +172,7 @@ test("a call of the function that hangs is given up", async (t) => {
     tokenFunction: () => token,
     timeoutMs: 0,
   });
-  await assert.rejects(
-    client.get("k"),
-    /tokenFunction: timed out/,
-  );
+  await assert.rejects(client.get("k"), /tokenFunction: timed out/);
   token = Promise.resolve("second");
   await client.get("k");
 });

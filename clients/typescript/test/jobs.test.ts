@@ -129,7 +129,10 @@ test("a re-entry that ends last cannot undo the failure of its job", async (t) =
       });
       assert(!doesJobThrow, "the job has failed");
     });
-    await assert.rejects(job, doesJobThrow ? /has failed/ : /other reentrant claims/);
+    await assert.rejects(
+      job,
+      doesJobThrow ? /has failed/ : /other reentrant claims/,
+    );
     jobHasEnded.abort();
     await inner;
   }

@@ -393,7 +393,8 @@ var sessionRequest = message({
       owner: [1, text],
       attach: [2, integer],
       ackPatience: [3, duration],
-      acceptsFinalGrants: [4, flag]
+      acceptsFinalGrants: [4, flag],
+      acceptsTurnNotices: [5, flag]
     })
   ],
   heartbeat: [4, flag],
@@ -468,7 +469,8 @@ var sessionResponse = message({
       ]
     })
   ],
-  events: [5, repeated(sessionEvent)]
+  events: [5, repeated(sessionEvent)],
+  turnNotice: [7, flag]
 });
 var SESSION = {
   name: "Session",
@@ -570,7 +572,7 @@ function sleep(milliseconds, signal2) {
 import { inspect } from "node:util";
 
 // ../../clients/typescript/src/remedies.ts
-var USE_HTTPS = "if the server uses TLS, use https in the endpoint";
+var USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
 var SEE_SERVER_LOG = 'if the server uses mutual TLS, search its log for "client certificate rejected"';
 var ANONYMOUS = "clients without a token are anonymous";
 function handshakeRemedy({
@@ -579,11 +581,11 @@ function handshakeRemedy({
   switch (code) {
     case "ERR_SSL_WRONG_VERSION_NUMBER":
     case "ERR_SSL_PACKET_LENGTH_TOO_LONG":
-      return "if the server has no TLS, use http in the endpoint";
+      return "if the server does not use TLS, use an http:// endpoint";
     case "CERT_NOT_YET_VALID":
-      return "check the clocks of this machine and of the server";
+      return "check the clocks of this host and the server";
     case "CERT_HAS_EXPIRED":
-      return "run `ticketlock init --renew` on the server, or check the clock of this machine";
+      return "run `ticketlock init --renew` on the server, or check this host's clock";
     // The signature is wrong if a trusted authority has the same name as that of the server.
     case "CERT_SIGNATURE_FAILURE":
     case "DEPTH_ZERO_SELF_SIGNED_CERT":
@@ -591,7 +593,7 @@ function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "name the file of the server's authority in ca (TICKETLOCK_CA) or in your own TLS settings, or run `ticketlock join`, and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, or run `ticketlock join` and load its client.env";
     default:
       return void 0;
   }
@@ -601,7 +603,7 @@ function tokenRemedy(reason, message2) {
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
-    return "name the file of an access token in TICKETLOCK_TOKEN_FILE, or run `ticketlock join`, and load its client.env";
+    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env";
   }
   return void 0;
 }
@@ -633,6 +635,25 @@ var TRANSIENT_CODES = [
   "CANCELLED"
 ];
 var KEY_LENGTH_MAX = 200;
+var LOSS_CAUSES = {
+  EXPIRED: "the lease expired",
+  DISCONNECTED: "the server no longer has this lock, for example after a disconnect or data loss in its store",
+  REVOKED: "revoked by an operator",
+  MAX_HOLD: "its maximum hold time was reached",
+  NOT_ACKED: "the grant was not acknowledged in time",
+  STORE_CHANGED: "the server now uses a different store",
+  UNLOCKED: "another process released it"
+};
+var REFUSAL_CAUSES = {
+  WOULD_WAIT: "the lock is not free",
+  WAIT_TIMEOUT: "the wait timed out",
+  CANCELLED: "the request was cancelled",
+  DEADLOCK: "waiting would cause a deadlock",
+  REVOKED: "an operator cancelled the request",
+  DISCONNECTED: "the request lost its queue position, for example after a disconnect",
+  REPLACED: "superseded by another request",
+  ALREADY_DONE: "a job with this ID has already succeeded"
+};
 var fullLimits = /* @__PURE__ */ new WeakSet();
 var TicketlockError = class extends Error {
   constructor(reason, message2, { metadata = {}, retryAfterMs } = {}) {
@@ -707,7 +728,7 @@ function messageOf(error) {
   return error instanceof Error ? error.message : inspect(error, { depth: -1 });
 }
 function messageWithKey(error, key) {
-  return `${messageOf(error)} (for the key "${key.slice(0, KEY_LENGTH_MAX)}")`;
+  return `${messageOf(error)} (for key "${key.slice(0, KEY_LENGTH_MAX)}")`;
 }
 function closed() {
   return new TicketlockError("CLOSED", "the client is closed");
@@ -750,29 +771,30 @@ function isRetryable(error) {
 function isSkip({ reason }) {
   return reason === "ALREADY_DONE" || reason === "REPLACED";
 }
+function lossText(key, reason, cause) {
+  const detail = cause ?? LOSS_CAUSES[reason];
+  return `lock ${key} was lost${detail ? `: ${detail}` : ""}`;
+}
+function refusalText(key, reason) {
+  const cause = REFUSAL_CAUSES[reason];
+  return `lock ${key} was not acquired${cause ? `: ${cause}` : ""}`;
+}
 function notAcquired(key, { reason = "UNSPECIFIED", obstacle, freeze: freeze2, winner }) {
   const newer = reason === "REPLACED" ? obstacle?.operator?.by : void 0;
   const owner = winner?.owner ?? newer;
   const details = owner ? { metadata: { winner: owner } } : {};
   if (reason === "ALREADY_DONE") {
-    return new AlreadyDone(
-      reason,
-      `this job of ${key} has already succeeded`,
-      details
-    );
+    return new AlreadyDone(reason, refusalText(key, reason), details);
   }
-  let text2 = `the lock ${key} was not acquired`;
   if (reason === "NOT_HELD") {
-    return new NotAcquired(
-      "DISCONNECTED",
-      `${text2}, because the request has lost its place while the connection was lost`
-    );
+    return new NotAcquired("DISCONNECTED", refusalText(key, "DISCONNECTED"));
   }
+  let text2 = refusalText(key, reason);
   if (freeze2) {
     const until = new Date(freeze2.until ?? 0).toISOString().replace(".000Z", "Z");
-    text2 += `, because ${freeze2.by} has frozen it until ${until}: ${freeze2.reason ?? ""}`;
+    text2 += `: frozen until ${until} by ${freeze2.by}: ${freeze2.reason ?? ""}`;
   } else if (obstacle?.holder) {
-    text2 += `, because ${obstacle.holder.owner} holds it`;
+    text2 += `: held by ${obstacle.holder.owner || "another client"}`;
   } else if (obstacle?.operator) {
     text2 += `: ${obstacle.operator.by}: ${obstacle.operator.message ?? ""}`;
   }
@@ -785,7 +807,7 @@ function invalidTtl(ttlMs) {
   );
 }
 function noResponse(details = "") {
-  const text2 = "the server does not respond";
+  const text2 = "the server is not responding";
   return new Unavailable(
     "DEADLINE_EXCEEDED",
     details ? `${text2} (${details})` : text2
@@ -793,10 +815,11 @@ function noResponse(details = "") {
 }
 
 // ../../clients/typescript/src/servers.ts
-import { isIP as isIP3 } from "node:net";
+import { isIP as isIP4 } from "node:net";
 
 // ../../clients/typescript/src/addresses.ts
 import { ADDRCONFIG, lookup } from "node:dns";
+import { isIP } from "node:net";
 var PROMPT_MS = 250;
 var FRESH_MS = 1e3;
 var REPLACE_MS = 1e4;
@@ -821,6 +844,10 @@ var Name = class {
   /** The number of results so far, by which a waiter recognises the next one. */
   results = 0;
   onChange = [];
+  /** True if the latest lookup has succeeded, and no newer one is slow. */
+  get resolves() {
+    return this.addresses.length > 0 && !this.failure && !this.running?.isSlow;
+  }
   /** Waits for a lookup. With `mayRemember`, returns the earlier addresses as soon as that lookup is slow or has failed. */
   async resolve(mayRemember) {
     if (clock() < this.freshUntil) {
@@ -837,7 +864,7 @@ var Name = class {
     }
     if (this.failure && !hasFallback()) {
       const { message: message2 } = this.failure;
-      throw new Error(`the lookup of ${this.host} has failed: ${message2}`);
+      throw new Error(`DNS resolution of ${this.host} failed: ${message2}`);
     }
     return { addresses: this.addresses, isRemembered: Boolean(this.failure) };
   }
@@ -918,6 +945,10 @@ var Addresses = class {
     const names = [...this.names.values()];
     return names.length > 0 && names.every((name) => name.addresses.length === 0);
   }
+  /** True for an IP address, and for a name that currently resolves. */
+  resolves(host) {
+    return isIP(host) !== 0 || (this.names.get(host)?.resolves ?? false);
+  }
   of(host) {
     const name = this.names.get(host) ?? new Name(host);
     this.names.set(host, name);
@@ -939,7 +970,7 @@ var Addresses = class {
 };
 
 // ../../clients/typescript/src/proxies.ts
-import { BlockList, isIP, isIPv4 } from "node:net";
+import { BlockList, isIP as isIP2, isIPv4 } from "node:net";
 
 // ../../clients/typescript/src/settings.ts
 import { X509Certificate } from "node:crypto";
@@ -993,13 +1024,13 @@ function fallbackEndpoint() {
 }
 function describeUnusedServer() {
   if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION names another server; give it to `ticketlock join`, and load its client.env";
+    return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
   }
   for (const folder of FOLDERS_OF_JOIN) {
     try {
       const file = `${folder()}/client.env`;
       if (namesOtherServer(file)) {
-        return `${file} names another server; load the variables of that file`;
+        return `${file} points to another server; load its environment variables`;
       }
     } catch {
     }
@@ -1028,7 +1059,7 @@ function listEndpoints(endpoints) {
   endpoints ??= [];
   if (![endpoints].flat().every((url) => typeof url === "string")) {
     throw new TypeError(
-      'endpoints: expected a string such as "http://HOST:PORT", or an array of them; the options are the second argument'
+      'endpoints: expected a string such as "http://HOST:PORT", or an array of them; pass options as the second argument'
     );
   }
   const given = splitEndpoints(endpoints);
@@ -1064,10 +1095,8 @@ function checkCredentials(options) {
   for (const name of ["token", "tokenFile", "ca", "cert", "certKey"]) {
     const value = options[name] ?? "";
     if (typeof value !== "string") {
-      const expected = name === "token" ? "a string" : "a string with the path of a file";
-      throw new TypeError(
-        `${name}: expected ${expected}, but its type is ${typeof value}`
-      );
+      const expected = name === "token" ? "a string" : "a file path as a string";
+      throw new TypeError(`${name}: expected ${expected}, got ${typeof value}`);
     }
   }
 }
@@ -1095,7 +1124,7 @@ function tokenSource(options, endpoints) {
   try {
     if (!endpoints.every(protectsToken)) {
       throw new TypeError(
-        "tokenFile (TICKETLOCK_TOKEN_FILE): the token would be sent without encryption; use https"
+        "tokenFile (TICKETLOCK_TOKEN_FILE): the access token would be sent unencrypted; use https"
       );
     }
     token = readToken(path);
@@ -1171,7 +1200,9 @@ function ignoreIfInherited(error, argument) {
   if (argument) {
     throw error;
   }
-  process.emitWarning(`a variable is ignored: ${error.message}`);
+  process.emitWarning(
+    `ignoring an environment variable: ${error.message}`
+  );
 }
 function withCertificate(common, certFile, keyFile) {
   const setting = "cert and certKey (TICKETLOCK_CERT, TICKETLOCK_CERT_KEY)";
@@ -1185,7 +1216,7 @@ function withCertificate(common, certFile, keyFile) {
     return createContext({ ...common, cert, key });
   } catch {
     throw new TypeError(
-      `${setting}: invalid content; expected PEM files of a certificate and its unencrypted key`
+      `${setting}: invalid content; expected a PEM certificate and its unencrypted private key`
     );
   }
 }
@@ -1230,7 +1261,7 @@ function cleanToken(text2, setting) {
   );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the token has several lines or invalid characters; use the one that \`ticketlock join\` saves`
+      `${setting}: the access token contains line breaks or invalid characters; use the one that \`ticketlock join\` saves`
     );
   }
   return token;
@@ -1314,7 +1345,7 @@ function matches(entry, endpoint) {
   if (pattern === "*") {
     return true;
   }
-  if (isIP(host)) {
+  if (isIP2(host)) {
     return isInRange(host, pattern.replace(/[[\]]/g, ""));
   }
   const domain = pattern.replace(/^\*?\./, "");
@@ -1323,10 +1354,10 @@ function matches(entry, endpoint) {
 }
 function isInRange(address, range) {
   const [, network = "", bitsText] = /^([^/]+)(?:\/(\d+))?$/.exec(range) ?? [];
-  const family = isIP(address) === 4 ? "ipv4" : "ipv6";
+  const family = isIP2(address) === 4 ? "ipv4" : "ipv6";
   const bitsMax = family === "ipv4" ? 32 : 128;
   const bits = Number(bitsText ?? bitsMax);
-  if (isIP(network) !== isIP(address) || bits > bitsMax) {
+  if (isIP2(network) !== isIP2(address) || bits > bitsMax) {
     return false;
   }
   const list = new BlockList();
@@ -1340,7 +1371,7 @@ import {
   constants
 } from "node:http2";
 import { unescape as unescape2 } from "node:querystring";
-import { setImmediate } from "node:timers";
+import { setImmediate as setImmediate2 } from "node:timers";
 
 // ../../clients/typescript/src/courier.ts
 import { Worker } from "node:worker_threads";
@@ -1359,7 +1390,7 @@ async function connect({ origin, peer, tunnel, secure }, signal) {
   if (tunnel) {
     const call = require("node:http").request({ ...tunnel, createConnection: () => socket });
     const [{ statusCode }, , head] = await once(call.end(), "connect", { signal });
-    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy has refused the tunnel");
+    if (statusCode < 200 || statusCode > 299) throw new Error("the proxy rejected the CONNECT request");
     socket.unshift(head);
   }
 
@@ -1451,10 +1482,12 @@ import { once } from "node:events";
 import {
   request
 } from "node:http";
-import { connect, isIP as isIP2 } from "node:net";
+import { connect, isIP as isIP3 } from "node:net";
 import { unescape } from "node:querystring";
+import { setImmediate } from "node:timers";
 import * as tls3 from "node:tls";
 var ATTEMPT_MS = 500;
+var REMEMBERED_MS = 400;
 var WAY_MS = 1e3;
 var Dialer = class {
   constructor(endpoint, network) {
@@ -1512,7 +1545,7 @@ var Dialer = class {
       return socket;
     }
     const { host } = hostAndPort(this.endpoint);
-    const name = isIP2(host) ? void 0 : host.replace(/\.$/, "");
+    const name = isIP3(host) ? void 0 : host.replace(/\.$/, "");
     const settings = this.network.tls();
     const options = {
       ...settings,
@@ -1577,14 +1610,14 @@ var Dialer = class {
   }
   checkNeeded() {
     if (this.way || this.isClosed) {
-      throw new Error("the connection is not needed any more");
+      throw new Error("the connection is no longer needed");
     }
   }
   async tunnel() {
     const url = this.proxy?.url;
     if (!url) {
       throw new Error(
-        "invalid value; expected http://[USER:PASSWORD@]HOST[:PORT]"
+        "invalid URL; expected http://[USER:PASSWORD@]HOST[:PORT]"
       );
     }
     const socket = await this.connectTo(url, "proxy");
@@ -1593,7 +1626,7 @@ var Dialer = class {
   }
   async connectTo(peer, way) {
     const { host, port } = hostAndPort(peer);
-    const lookup2 = isIP2(host) ? void 0 : await this.resolve(host, way);
+    const lookup2 = isIP3(host) ? void 0 : await this.resolve(host, way);
     this.checkNeeded();
     const socket = connect({
       host,
@@ -1604,9 +1637,28 @@ var Dialer = class {
       noDelay: true
     });
     this.own(socket);
+    if (way === "direct" && this.rememberedWays.has(way)) {
+      this.limitRememberedAttempt(socket, host);
+    }
     await once(socket, "connect");
     this.address = socket.remoteAddress;
     return socket;
+  }
+  /** The address of a removed container drops packets, and must not delay the failover to an endpoint that resolves. */
+  limitRememberedAttempt(socket, host) {
+    const { addresses, hosts } = this.network;
+    if (!hosts.some((other) => addresses.resolves(other))) {
+      return;
+    }
+    const earlierAddresses = addresses.of(host).addresses.length - 1;
+    afterRunning(earlierAddresses * ATTEMPT_MS + REMEMBERED_MS, () => {
+      setImmediate(() => {
+        if (socket.connecting) {
+          const text2 = `DNS resolution of ${host} is slow or failed, and its last known address is not responding`;
+          socket.destroy(new Error(text2));
+        }
+      });
+    });
   }
   /** Waits for the addresses of a name, and returns a function that gives them to `connect`. */
   async resolve(host, way) {
@@ -1666,11 +1718,11 @@ async function openTunnel(socket, proxy, endpoint) {
   const [{ statusCode }, , head] = await once(call, "connect");
   if (statusCode === 407) {
     throw new Error(
-      "the HTTP proxy has answered with status 407; check the user and password for the proxy"
+      "the proxy responded with status 407; check the proxy username and password"
     );
   }
   if (statusCode < 200 || statusCode > 299) {
-    throw new Error(`the HTTP proxy has answered with status ${statusCode}`);
+    throw new Error(`the proxy responded with status ${statusCode}`);
   }
   socket.unshift(head);
 }
@@ -1842,7 +1894,7 @@ var Transport = class {
       return;
     }
     this.storeCheck = "running";
-    let problem = "has another store";
+    let problem = "uses a different store";
     try {
       const { storeId } = await this.call(STORE_CHECK, headers, {});
       if (storeId && this.network.storeId?.equals(storeId)) {
@@ -1851,9 +1903,9 @@ var Transport = class {
         return;
       }
     } catch (error) {
-      problem = `does not show its store: ${messageOf(error)}`;
+      problem = `did not report its store ID: ${messageOf(error)}`;
     }
-    const text2 = `the lookup of ${this.names.join(" or ")} is slow or has failed, and the server at its earlier address ${problem}`;
+    const text2 = `DNS resolution of ${this.names.join(" or ")} is slow or failed, and the server at the last known address ${problem}`;
     this.close(this.unavailable(text2));
   }
   headersOf(name, headers) {
@@ -1882,11 +1934,11 @@ var Transport = class {
     this.http2.on("remoteSettings", ({ maxConcurrentStreams = Infinity }) => {
       this.hasSettings = true;
       this.streamsMax = maxConcurrentStreams;
-      setImmediate(this.startWaiting);
+      setImmediate2(this.startWaiting);
     });
     this.http2.on("goaway", this.onGoaway);
     this.http2.on("error", this.fail);
-    this.http2.on("close", () => setImmediate(this.onClosed));
+    this.http2.on("close", () => setImmediate2(this.onClosed));
     this.http2.setLocalWindowSize(WINDOW_BYTES);
   }
   /** Starts as many calls as the peer allows. Fails them if the connection takes no more. */
@@ -1920,7 +1972,7 @@ var Transport = class {
   }
   /** Ends the calls that the peer will not execute. Without an error code, it finishes those up to `lastStreamId`. */
   onGoaway = (code, lastStreamId, debugData) => {
-    this.goaway = `the peer has sent GOAWAY with ${nameOfCode(code)}`;
+    this.goaway = `the peer sent GOAWAY with ${nameOfCode(code)}`;
     if (debugData?.length) {
       const text2 = debugData.toString("latin1", 0, DEBUG_BYTES_MAX);
       this.goaway += `: ${text2.replace(/[^ -~]/g, "?")}`;
@@ -1980,7 +2032,7 @@ var Transport = class {
         this.hasResetStream = true;
         end(
           this.unavailable(
-            `the stream was ended by RST_STREAM with ${nameOfCode(stream.rstCode)}`
+            `the stream was reset by RST_STREAM with ${nameOfCode(stream.rstCode)}`
           )
         );
       } else {
@@ -1994,7 +2046,7 @@ var Transport = class {
         end(
           new Unavailable(
             "UNAVAILABLE",
-            `${this.endpoint.host} has answered with HTTP status ${headers[":status"]} instead of gRPC`
+            `${this.endpoint.host}: received HTTP status ${headers[":status"]} instead of a gRPC response`
           )
         );
       }
@@ -2034,10 +2086,10 @@ var Transport = class {
       if (trailers) {
         finish();
       } else {
-        setImmediate(finish);
+        setImmediate2(finish);
       }
     });
-    stream.on("close", () => setImmediate(finish));
+    stream.on("close", () => setImmediate2(finish));
   }
 };
 function sender(stream, method) {
@@ -2063,7 +2115,7 @@ function nameOfCode(code) {
   return HTTP2_CODES[code] ?? `code ${code}`;
 }
 function endedEarly() {
-  return new Unavailable("UNKNOWN", "the stream has ended without a result");
+  return new Unavailable("UNKNOWN", "the stream ended without a result");
 }
 function readStatus(trailers) {
   const header = (name) => trailers[name]?.toString() ?? "";
@@ -2101,12 +2153,13 @@ var Servers = class {
   /** Throws if an address is invalid, or if the token must not go there. */
   constructor(urls, identity) {
     this.identity = identity;
+    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.network = {
+      hosts: this.endpoints.map((url) => hostAndPort(new URL(url)).host),
       addresses: new Addresses(),
       firstWays: /* @__PURE__ */ new Map(),
       tls: identity.tls
     };
-    this.endpoints = [...new Set(urls.map((url) => this.parse(url)))];
     this.current = this.endpoints[0];
   }
   identity;
@@ -2164,7 +2217,7 @@ var Servers = class {
     for (const endpoint of this.endpoints) {
       const url = new URL(endpoint);
       const { host } = hostAndPort(url);
-      if (!isIP3(host) && !proxyFor(url)) {
+      if (!isIP4(host) && !proxyFor(url)) {
         this.network.addresses.prepare(host);
       }
     }
@@ -2176,7 +2229,7 @@ var Servers = class {
       return error;
     }
     const lookups = slowNames.map(
-      (name) => `the lookup of ${name} has not finished`
+      (name) => `DNS resolution of ${name} is still pending`
     );
     const text2 = [messageOf(error), ...lookups].join("; ");
     return new Unavailable(error.reason, text2, error);
@@ -2277,7 +2330,7 @@ var Servers = class {
       this.identity.tls();
     } else if (this.identity.token.isSet && !protectsToken(endpoint)) {
       throw new TypeError(
-        `endpoint "${url}": the token would be sent without encryption; use https`
+        `endpoint "${url}": the access token would be sent unencrypted; use https`
       );
     }
     return endpoint.href;
@@ -2290,7 +2343,7 @@ var FIRST_MS = 5e3;
 var CALL_MAX_MS = 6e4;
 var LATE = {
   value: "",
-  problem: "tokenFunction: it has not returned in time"
+  problem: "tokenFunction: timed out"
 };
 var TokenFunction = class {
   isSet = true;
@@ -2321,7 +2374,9 @@ var TokenFunction = class {
     if (token.value) {
       this.#lastValid = token.value;
     } else if (this.#lastValid && !this.#hasFailed) {
-      process.emitWarning(`the previous token is used: ${token.problem}`);
+      process.emitWarning(
+        `failed to refresh the access token; keeping the current one: ${token.problem}`
+      );
     }
     this.#hasFailed = !token.value;
     this.#result = void 0;
@@ -2335,7 +2390,7 @@ function explainRefusal(error, tokenProblem) {
   return new Unavailable("UNAVAILABLE", describeRefusal(tokenProblem));
 }
 function describeRefusal(tokenProblem) {
-  return `${tokenProblem}, and the server refuses the previous token`;
+  return `${tokenProblem}, and the server rejected the previous token`;
 }
 function within(milliseconds, result) {
   return new Promise((resolve2) => {
@@ -2349,7 +2404,7 @@ async function askForToken(supply) {
     result = await supply();
   } catch (error) {
     const kind = error instanceof Error ? error.name : typeof error;
-    return { value: "", problem: `tokenFunction: it has thrown ${kind}` };
+    return { value: "", problem: `tokenFunction: failed with ${kind}` };
   }
   let value;
   try {
@@ -2358,7 +2413,7 @@ async function askForToken(supply) {
     return { value: "", problem: error.message };
   }
   if (!value) {
-    const problem = "tokenFunction: expected a string that is not empty as its result";
+    const problem = "tokenFunction: returned an empty token or a value that is not a string";
     return { value, problem };
   }
   return { value };
@@ -2536,7 +2591,7 @@ function keepAliveForListeners(signal2) {
 // ../../clients/typescript/src/lock.ts
 import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { setImmediate as setImmediate2 } from "node:timers";
+import { setImmediate as setImmediate3 } from "node:timers";
 import { inspect as inspect3, isDeepStrictEqual } from "node:util";
 
 // ../../clients/typescript/src/margin.ts
@@ -2772,7 +2827,7 @@ function toRequest(key, options, now, waitMode) {
   const hasPermits = permits !== void 0 || capacity !== void 0;
   if (isShared && hasPermits) {
     throw new TypeError(
-      "shared: a shared lock has no permits; remove `shared`, or `permits` and `capacity`"
+      "shared cannot be combined with permits or capacity; remove one of them"
     );
   }
   const once3 = toOnce(options.once);
@@ -2786,12 +2841,12 @@ function toRequest(key, options, now, waitMode) {
   }
   if (condition && (isShared || hasPermits)) {
     throw new TypeError(
-      `${condition}: only allowed for an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
+      `${condition}: requires an exclusive lock; remove \`shared\`, \`permits\` and \`capacity\``
     );
   }
   if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(
-      `${condition ?? "recordRun"}: a re-entry does not reach the server; remove \`reentrant\``
+      `${condition ?? "recordRun"}: has no effect on a reentrant acquisition, which does not reach the server; remove \`reentrant\``
     );
   }
   const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
@@ -2917,7 +2972,7 @@ function toKey(value) {
   if (type !== "string" && !warnedKeyTypes.has(type)) {
     warnedKeyTypes.add(type);
     process.emitWarning(
-      `key: this ${type} is used as the single key ${JSON.stringify(key)}; pass a string, and make one call for each key`,
+      `key: this ${type} was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
       { code: "TICKETLOCK_KEY_TYPE" }
     );
   }
@@ -2951,7 +3006,7 @@ function toDuration(name, value, reason) {
       name,
       value,
       reason,
-      "a finite number of milliseconds that is not negative"
+      "a finite, non-negative number of milliseconds"
     );
   }
   return milliseconds;
@@ -2977,7 +3032,7 @@ function checkNames(options) {
       MISTAKES.delete(name);
       const alternative = name.startsWith("timeout") ? ", or `signal: AbortSignal.timeout(ms)` for the whole call" : "";
       process.emitWarning(
-        `${name}: a lock has no such option, so it is ignored; use ${meant}${alternative}`,
+        `${name}: ignoring this unknown lock option; use ${meant}${alternative}`,
         { code: "TICKETLOCK_UNKNOWN_OPTION" }
       );
     }
@@ -2990,12 +3045,12 @@ function toOnce(value) {
     throw wrongType(
       "once",
       value,
-      'the id of the job as a string that is not empty, such as "2026-12-24"'
+      'the job ID as a non-empty string, such as "2026-12-24"'
     );
   }
   if (value.includes("$(") || value.includes("%F")) {
     process.emitWarning(
-      `once: the id ${JSON.stringify(value)} is not expanded, so the job is skipped after its first success; pass the date itself`,
+      `once: the ID ${JSON.stringify(value)} looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date`,
       { code: "TICKETLOCK_UNEXPANDED_ID" }
     );
   }
@@ -3008,14 +3063,14 @@ function toSequence(value) {
   const number = toNumber(
     "sequence",
     value,
-    "a whole number, such as the number of the build"
+    "an integer, such as the build number"
   );
   if (!Number.isSafeInteger(number) || number < 0) {
     throw outOfRange(
       "sequence",
       value,
       "INVALID_JOB",
-      "a whole number from 0 to 2^53 - 1"
+      "an integer from 0 to 2^53 - 1"
     );
   }
   return number;
@@ -3024,16 +3079,16 @@ function toCount(name, value) {
   if (value === void 0 || value === null) {
     return void 0;
   }
-  const count = Math.floor(toNumber(name, value, "a whole number"));
+  const count = Math.floor(toNumber(name, value, "an integer"));
   return toInteger(name, count, 2 ** 32 - 1, "INVALID_PERMITS");
 }
 function withoutNaN(value) {
   return Number.isNaN(value) ? void 0 : value;
 }
 function toInteger(name, value, max, reason) {
-  const number = toNumber(name, value, "a whole number");
+  const number = toNumber(name, value, "an integer");
   if (!Number.isInteger(number) || number < 1 || number > max) {
-    throw outOfRange(name, value, reason, "a positive whole number");
+    throw outOfRange(name, value, reason, "a positive integer");
   }
   return number;
 }
@@ -3061,7 +3116,7 @@ function toEntries(metadata) {
 }
 function wrongType(name, value, expected) {
   return new TypeError(
-    `${name}: expected ${expected}, but got ${inspect2(value, { depth: -1, maxStringLength: 40 })}`
+    `${name}: expected ${expected}, got ${inspect2(value, { depth: -1, maxStringLength: 40 })}`
   );
 }
 function outOfRange(name, value, reason, expected) {
@@ -3454,7 +3509,7 @@ var Lock = class {
       this.end(
         new LockLost(
           "CLOSED",
-          `the client was closed, so the lock ${this.key} is released`
+          `the client was closed while holding lock ${this.key}; releasing the lock`
         )
       );
       this.connection.session.unlock(this.ticket, void 0, clock());
@@ -3498,7 +3553,7 @@ var Lock = class {
     if (this.state === "held" && this.guards?.size) {
       this.closeNotice ??= new LockLost(
         "CLOSED",
-        `the client was closed, so the work under the lock ${this.key} has to end`
+        `the client was closed while holding lock ${this.key}; the callback should return`
       );
       outsideOfScopes(() => this.controller?.abort(this.closeNotice));
     } else {
@@ -3509,14 +3564,14 @@ var Lock = class {
   leaveToLease() {
     if (this.state === "held") {
       this.connection.session.forget(this.ticket);
-      const text2 = `the client was closed, so the lock ${this.key} ends with its lease`;
+      const text2 = `the client was closed while holding lock ${this.key}; the lock will be released when its lease expires`;
       this.end(new LockLost("CLOSED", text2));
     }
   }
   /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
   stopAwaitingRelease() {
     if (this.state === "releasing" && this.releasing) {
-      const text2 = `no server has confirmed the release of ${this.key} yet`;
+      const text2 = `no server has acknowledged the release of ${this.key} yet`;
       this.settleRelease(new Unavailable("UNAVAILABLE", text2));
       this.leaveInBackground();
     }
@@ -3533,7 +3588,7 @@ var Lock = class {
     if (this.isHeld) {
       return;
     }
-    const text2 = `the lock ${this.key} has ended`;
+    const text2 = `lock ${this.key} is no longer held`;
     if (this.state === "held") {
       throw this.withStall(new LockLost(this.ticket.expiryReason, text2));
     }
@@ -3556,7 +3611,7 @@ var Lock = class {
     }
     const isJobSuccess = this.isJob && outcome2?.status === "SUCCESS";
     if (isJobSuccess && this.lacksOutcome) {
-      const problem = `the lock ${this.key} was released without an outcome, so its job is not done; use unlock({ success: true })`;
+      const problem = `lock ${this.key} was released without an outcome, so its job is not recorded as successful; use unlock({ success: true })`;
       return Promise.reject(new TypeError(problem));
     }
     if (this.state === "ended") {
@@ -3667,10 +3722,11 @@ var Lock = class {
       return loss;
     }
     const seconds = Math.floor(stallMs / 10) / 100;
-    const text2 = `the lock ${this.key} has ended, because this program has stalled for ${seconds} s or longer`;
+    const message2 = messageOf(loss).replace(/(renewed in time): [^]*/, "$1");
+    const text2 = `${message2} (this process stalled for at least ${seconds} s)`;
     return new LockLost(
       loss.reason,
-      `${text2}; its event loop was blocked, or its process could not run`
+      `${text2}; the event loop was blocked, or the process was paused or starved of CPU`
     );
   }
   /** Gives the callers of `unlock` or `handOver` their result, if there are any. */
@@ -3695,7 +3751,7 @@ var Lock = class {
       }
     };
     this.grant.promise.then(
-      () => setImmediate2(callIfHeld),
+      () => setImmediate3(callIfHeld),
       () => void 0
     );
   }
@@ -3790,12 +3846,12 @@ var Hold = class {
   checkReentry({ key, message: message2 }) {
     if (this.mode && this.mode !== message2.mode) {
       throw new TypeError(
-        `reentrant: this task holds ${key} in the mode ${this.mode}; use the same mode, or an exclusive outer lock`
+        `reentrant: lock ${key} is already held in ${this.mode} mode; use the same mode, or make the outer lock exclusive`
       );
     }
     if (this.mode === "PERMITS" && (this.permits !== message2.permits || this.capacity !== message2.capacity)) {
       throw new TypeError(
-        `reentrant: this task holds ${key} with other values of permits or capacity; use the same ones`
+        `reentrant: lock ${key} is already held with different values of permits or capacity; use the same values`
       );
     }
     this.lock.checkHeld();
@@ -3817,7 +3873,7 @@ var Hold = class {
     }
     if (isJob2) {
       lock.failJob();
-      const problem = `the lock ${lock.key} is still re-entered, so its job counts as failed; await the inner calls of withLock and run`;
+      const problem = `lock ${lock.key} still has other reentrant claims, so its job is recorded as failed; await the nested withLock and run calls first`;
       return Promise.reject(new TypeError(problem));
     }
     return Promise.resolve();
@@ -3843,7 +3899,7 @@ var Hold = class {
     const canHoldTwice = this.mode !== void 0 && this.mode === message2.mode;
     if (!this.hasWarned && mayWait && !canHoldTwice && this.lock.isHeld) {
       this.hasWarned = true;
-      const text2 = `this task waits for the lock ${key}, which it holds itself; use withLock with { reentrant: true } to enter it again`;
+      const text2 = `this task is waiting for lock ${key}, which it already holds; use withLock with { reentrant: true }`;
       process.emitWarning(text2, { code: "TICKETLOCK_OWN_LOCK" });
     }
   }
@@ -3877,17 +3933,18 @@ function conclude({ result, stop, releases, isJob: isJob2 }) {
   const loss = firstLoss(releases);
   if (loss) {
     const cause = result.kind === "threw" ? result.error : loss;
-    const text2 = `the work under the lock ${key} was interrupted: ${messageOf(loss)}`;
+    const text2 = `callback for lock ${key} was interrupted: ${messageOf(loss)}`;
     throw new WorkInterrupted(loss.reason, text2, { cause });
   }
   if (result.kind === "threw") {
     const cause = result.error;
     if (stop) {
-      const text2 = `the work under the lock ${key} was told to stop, and has failed: ${messageOf(cause)}`;
+      const why = stop === "CLOSED" ? "the client was closed" : "the call was cancelled";
+      const text2 = `callback for lock ${key} was interrupted: ${why}; it threw: ${messageOf(cause)}`;
       throw new WorkInterrupted(stop, text2, { cause });
     }
     if (cause instanceof TicketlockError) {
-      const text2 = `the work under the lock ${key} has begun, but has failed: ${messageOf(cause)}`;
+      const text2 = `callback for lock ${key} was interrupted: it threw: ${messageOf(cause)}`;
       throw new WorkInterrupted(cause.reason, text2, { cause });
     }
     throw cause;
@@ -3896,7 +3953,7 @@ function conclude({ result, stop, releases, isJob: isJob2 }) {
   const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
   if (isJob2 && unconfirmed) {
     const { cause } = unconfirmed;
-    const text2 = `the work has finished, but its success is not confirmed, so the job may run again: ${messageOf(cause)}`;
+    const text2 = `callback finished, but no server acknowledged its success; the job may run again: ${messageOf(cause)}`;
     throw new WorkUnconfirmed("UNCONFIRMED", text2, { cause, value });
   }
   return value;
@@ -4638,7 +4695,7 @@ var Stop = class {
   }
   onReleaseRequested({ by, message: message2 }) {
     if (this.plan.isLeader) {
-      const text2 = `${by} asks for the lock: ${message2}`;
+      const text2 = `${by} requested release of the lock: ${message2}`;
       this.revocation ??= new TicketlockError("REVOKED", text2);
       this.tell(this.revocation);
     }
@@ -4646,7 +4703,7 @@ var Stop = class {
 };
 function warnOfOverrun(key) {
   process.emitWarning(
-    `the work under the lock ${key} still runs ${OVERRUN_MS / 1e3} s after that lock was lost; it has to check its signal to stop`,
+    `callback still running ${OVERRUN_MS / 1e3}s after losing lock ${key}; it should return when its signal is aborted`,
     { code: "TICKETLOCK_WORK_GOES_ON" }
   );
 }
@@ -4769,7 +4826,7 @@ var Cancellation = class {
 };
 function stoppedByEnclosingWork(cause) {
   const error = new DOMException(
-    "the enclosing work was told to stop",
+    "the enclosing callback was cancelled",
     "AbortError"
   );
   return Object.assign(error, { cause });
@@ -4853,12 +4910,12 @@ function describeError(error, revocation) {
   }
   let text2 = messageOf(error);
   if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
-    text2 += `; the work has thrown: ${messageOf(error.cause)}`;
+    text2 += `; it threw: ${messageOf(error.cause)}`;
   }
   return text2;
 }
 function warn(key, text2) {
-  process.emitWarning(`the candidate for ${key} queues again: ${text2}`, {
+  process.emitWarning(`leader election for ${key}: requeuing after ${text2}`, {
     code: "TICKETLOCK_LEADER"
   });
 }
@@ -4983,6 +5040,11 @@ var Dispatcher = class {
       this.owner.locks.forEach((lock) => lock.leaveToLease());
       this.partitions.all.forEach((partition) => partition.close());
     });
+    for (const partition of this.partitions.all) {
+      for (const connection of partition.connections) {
+        connection.session.isClosing = true;
+      }
+    }
     for (const cancellation of [...this.running].reverse()) {
       cancellation.onClientClosed();
     }
@@ -5013,12 +5075,12 @@ function ownTokenSource(options, timeoutMs) {
   }
   if (typeof tokenFunction !== "function") {
     throw new TypeError(
-      `tokenFunction: expected a function, but its type is ${typeof tokenFunction}`
+      `tokenFunction: expected a function, got ${typeof tokenFunction}`
     );
   }
   if (options.token || options.tokenFile) {
     throw new TypeError(
-      "tokenFunction: the client has only one token; remove `token` and `tokenFile`"
+      "tokenFunction cannot be combined with token or tokenFile; remove one of them"
     );
   }
   return new TokenFunction(tokenFunction, timeoutMs);
@@ -5030,7 +5092,7 @@ function ownTlsSource(options) {
   checkRecord("tls", options.tls);
   if (options.ca || options.cert || options.certKey) {
     throw new TypeError(
-      "tls: these settings replace `ca`, `cert` and `certKey`; remove those options"
+      "tls cannot be combined with ca, cert or certKey; remove one of them"
     );
   }
   const settings = { ...options.tls };
@@ -5039,7 +5101,7 @@ function ownTlsSource(options) {
   } catch (error) {
     const { code } = error;
     throw new TypeError(
-      `tls: ${code ?? "invalid settings"}; expected options for tls.connect`
+      `tls: ${code ?? "invalid configuration"}; expected options for tls.connect`
     );
   }
   return () => settings;
@@ -5059,18 +5121,24 @@ function addHeaders(metadata, headers, token) {
       );
     }
     if (RESERVED_HEADER.test(name)) {
-      throw new TypeError(`${setting} belongs to the protocol; remove it`);
+      throw new TypeError(
+        `${setting} is reserved for gRPC or HTTP/2; remove it`
+      );
     }
     if (name === "authorization" && token.isSet) {
       throw new TypeError(
-        `${setting} would replace the token; remove one of them`
+        `${setting} cannot be combined with an access token; remove one of them`
       );
     }
     if (metadata.get(name).length > 0) {
-      throw new TypeError(`${setting} occurs twice; remove one spelling`);
+      throw new TypeError(
+        `${setting} is specified more than once; header names are case-insensitive`
+      );
     }
     if (typeof value !== "string" || /[^ -~]/.test(value.trim())) {
-      throw new TypeError(`${setting} needs a string of printable ASCII`);
+      throw new TypeError(
+        `${setting} has an invalid value; expected a string of printable ASCII`
+      );
     }
     let text2 = value.trim();
     if (name === "user-agent") {
@@ -5283,14 +5351,14 @@ function checked(name, value) {
   const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
   if (!/^[\w.-]+$/.test(name) || !isValid) {
     throw new TypeError(
-      `metadata "${name}": expected a header name with printable ASCII text, or a name that ends with -bin with a Buffer`
+      `metadata "${name}": expected a valid header name with a printable ASCII value, or with a Buffer if the name ends in -bin`
     );
   }
   return Buffer.isBuffer(value) ? value : String(value);
 }
 
 // ../../clients/typescript/src/connection.ts
-import { clearTimeout as clearTimeout5, setImmediate as setImmediate3, setTimeout as setTimeout5 } from "node:timers";
+import { clearTimeout as clearTimeout5, setImmediate as setImmediate4, setTimeout as setTimeout5 } from "node:timers";
 
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
@@ -5415,7 +5483,7 @@ var Connection = class {
       if (notifications.length >= SPLIT_MIN && !this.session.isAwaiting && notifications.every(isResult)) {
         const half = Math.floor(notifications.length / 2);
         this.postponed = notifications.splice(half);
-        setImmediate3(this.deliverPostponed);
+        setImmediate4(this.deliverPostponed);
       }
       notifications.forEach(notify);
     }
@@ -5441,7 +5509,7 @@ var Connection = class {
   }
   onTimer = () => {
     this.flush();
-    setImmediate3(this.tick);
+    setImmediate4(this.tick);
   };
   tick = () => {
     const { session, stream } = this;
@@ -5609,7 +5677,10 @@ var Connection = class {
     const isAnswered = session.inFlight <= stream.heldBack;
     if (isAnswered || session.runMs >= stream.replaceAt) {
       this.disconnect(
-        new Unavailable("UNAVAILABLE", "the credentials have changed")
+        new Unavailable(
+          "UNAVAILABLE",
+          "reconnecting because the credentials changed"
+        )
       );
     }
   }
@@ -5683,8 +5754,8 @@ var Unlocks = class {
     for (const call of this.pending) {
       if (runMs >= call.overdueAt) {
         call.overdueAt = Infinity;
-        const step = call.isDetach ? "hand-over" : "release";
-        const text2 = `no server has confirmed the ${step} of ${call.ticket.request.key}; the client tries until it is closed`;
+        const step = call.isDetach ? "handover" : "release";
+        const text2 = `no server acknowledged the ${step} of ${call.ticket.request.key}; retrying until the client is closed`;
         report2(call.ticket, new Unavailable("UNAVAILABLE", text2));
       }
     }
@@ -5703,8 +5774,8 @@ var Unlocks = class {
     if (unlock && refused2) {
       unlock.earlyLoss = forgotten(request2.key);
     } else if (unlock && lost && !comesAfterLease(lost.reason)) {
-      const text2 = `the lock ${request2.key} was lost`;
-      unlock.earlyLoss = new LockLost(lost.reason ?? "UNSPECIFIED", text2);
+      const reason = lost.reason ?? "UNSPECIFIED";
+      unlock.earlyLoss = new LockLost(reason, lossText(request2.key, reason));
     }
   }
   /** Finishes an unlock. It fails if the lock had ended before, or if the success of a job is not confirmed. */
@@ -5716,7 +5787,7 @@ var Unlocks = class {
     if (status === "RENEWED") {
       this.onFinished(ticket);
     } else {
-      const text2 = `the lock ${ticket.request.key} has ended`;
+      const text2 = `lock ${ticket.request.key} is no longer held`;
       this.onFinished(ticket, new LockLost("EXPIRED", text2));
     }
   }
@@ -5768,7 +5839,8 @@ function errorOf({ ticket, outcome: outcome2, wasHeld, isRepeated }, { result, e
     return unlockedByOther(key);
   }
   if (endedBy || result !== "ALREADY_RELEASED" || !wasHeld) {
-    return new LockLost(endedBy ?? "EXPIRED", `the lock ${key} was lost`);
+    const cause = result === "ALREADY_RELEASED" ? "EXPIRED" : "DISCONNECTED";
+    return new LockLost(endedBy ?? "EXPIRED", lossText(key, endedBy ?? cause));
   }
   if (!isRepeated && releasedBy === "UNKNOWN") {
     return forgotten(key);
@@ -5777,20 +5849,16 @@ function errorOf({ ticket, outcome: outcome2, wasHeld, isRepeated }, { result, e
     return unlockedByOther(key);
   }
   if (outcome2?.status === "SUCCESS" && isJob(message2)) {
-    const text2 = `the lock ${key} has ended, but no server has confirmed the success of its job`;
+    const text2 = `lock ${key} is no longer held, but no server acknowledged the job's success; the job may run again`;
     return new Unavailable("UNAVAILABLE", text2);
   }
   return void 0;
 }
 function forgotten(key) {
-  const text2 = `the server does not know the lock ${key} any more`;
-  return new LockLost("DISCONNECTED", text2);
+  return new LockLost("DISCONNECTED", lossText(key, "DISCONNECTED"));
 }
 function unlockedByOther(key) {
-  return new LockLost(
-    "UNLOCKED",
-    `another program has released the lock ${key}`
-  );
+  return new LockLost("UNLOCKED", lossText(key, "UNLOCKED"));
 }
 
 // ../../clients/typescript/src/session.ts
@@ -5830,6 +5898,8 @@ var Session = class {
   isWelcomed = false;
   /** The server of the current stream understands `ifGranted`. Others would ignore it. */
   supportsChains = false;
+  /** Set by the layer above when the client begins to close. */
+  isClosing = false;
   /** All tickets that have not ended. */
   tickets = /* @__PURE__ */ new Set();
   outbox;
@@ -5862,6 +5932,8 @@ var Session = class {
   /** The time at which a quiet stream gets a message. */
   quietEnd = Infinity;
   isMessageDue = false;
+  /** The server has sent a turn notice since the last message of the client. */
+  hasTurnNotice = false;
   /** False after the server has refused a probe for good. */
   mayProbe = true;
   get limits() {
@@ -5957,9 +6029,13 @@ var Session = class {
     this.streams += 1;
     this.lastSent = 0;
     this.lastReceived = 0;
+    this.hasTurnNotice = false;
   }
-  onMessage({ number = 0, welcome, events, heartbeat }, now) {
+  onMessage({ number = 0, welcome, events, heartbeat, turnNotice }, now) {
     this.lastReceived = number;
+    if (turnNotice) {
+      this.hasTurnNotice = true;
+    }
     if (welcome) {
       this.onWelcome(welcome, now);
     }
@@ -6055,7 +6131,8 @@ var Session = class {
           owner: this.owner,
           attach: this.streams,
           ackPatience: ACK_PATIENCE_MS,
-          acceptsFinalGrants: true
+          acceptsFinalGrants: true,
+          acceptsTurnNotices: true
         }
       };
     }
@@ -6067,7 +6144,8 @@ var Session = class {
     }
     const calls = this.outbox.take(now);
     const hasHeartbeat = this.leases.heartbeat?.number === UNSENT;
-    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue) {
+    const needsAnswer = this.hasTurnNotice && !this.isClosing;
+    if (calls.length === 0 && !hasHeartbeat && !this.isMessageDue && !needsAnswer) {
       return void 0;
     }
     this.lastSent += 1;
@@ -6077,6 +6155,7 @@ var Session = class {
       this.leases.heartbeat = { number, sentAt: now };
     }
     this.isMessageDue = false;
+    this.hasTurnNotice = false;
     this.quietEnd = now + this.leases.quietMs;
     const heartbeat = hasHeartbeat ? true : void 0;
     return { number, seen: this.lastReceived, heartbeat, calls };
@@ -6168,7 +6247,7 @@ var Session = class {
       if (ticket.phase === "held" || ticket.phase === "unlocking" && ticket.token) {
         const error = new LockLost(
           "STORE_CHANGED",
-          `the server does not know the lock ${ticket.request.key} any more`
+          lossText(ticket.request.key, "STORE_CHANGED")
         );
         this.end(ticket, {
           kind: ticket.phase === "held" ? "lost" : "unlocked",
@@ -6237,28 +6316,20 @@ var Session = class {
         request: { by, message: reason, withinMs: timeLeft }
       });
     } else if (lost) {
-      const text2 = lost.by ? `${lost.by}: ${lost.message ?? ""}` : `the lock ${key} was lost`;
       const { reason = "UNSPECIFIED" } = lost;
+      const text2 = lost.by ? lossText(key, reason, `revoked by ${lost.by}: ${lost.message ?? ""}`) : lossText(key, reason);
       const isMissed = hasMissedGrant(ticket, reason, now);
       this.lose(ticket, isMissed ? "NOT_ACKED" : reason, text2);
     } else if (unlocked) {
-      this.lose(
-        ticket,
-        "UNLOCKED",
-        `another program has released the lock ${key}`
-      );
+      this.lose(ticket, "UNLOCKED", lossText(key, "UNLOCKED"));
     } else if (refused2 && ticket.phase === "held") {
       this.lose(
         ticket,
         ticket.expiryReason,
-        `the lock ${key} has ended while the connection was lost`
+        `lock ${key} was lost: the lock was no longer held when the client reconnected`
       );
     } else if (refused2?.reason === "DISCONNECTED" && ticket.request.message.queuesAgain) {
-      this.lose(
-        ticket,
-        "NOT_ACKED",
-        `the request for ${key} has lost its place`
-      );
+      this.lose(ticket, "NOT_ACKED", refusalText(key, "DISCONNECTED"));
     } else if (refused2) {
       this.end(ticket, { kind: "failed", error: notAcquired(key, refused2) });
     }
@@ -6335,7 +6406,7 @@ var Session = class {
     if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
       error = new TicketlockError(
         "UNIMPLEMENTED",
-        "the server is too old for once and sequence: update it"
+        "the server is too old for once and sequence; upgrade it"
       );
     }
     const isRefusal = !(error instanceof Unavailable);
@@ -6426,7 +6497,7 @@ var Session = class {
       this.confirm(ticket, call.sentAt, ttl, now);
     } else if (!error && status !== "INVALID_TTL") {
       const reason = ticket.phase === "held" ? ticket.expiryReason : "NOT_ACKED";
-      this.lose(ticket, reason, `the lock ${ticket.request.key} has ended`);
+      this.lose(ticket, reason, lossText(ticket.request.key, reason));
       return;
     }
     if (call.isExtension) {
@@ -6441,15 +6512,15 @@ var Session = class {
   expire(ticket, now) {
     let problem;
     if (ticket.expiryReason === "MAX_HOLD") {
-      problem = "has reached the end of maxHoldMs";
+      problem = "its maximum hold time was reached";
     } else if (ticket.request.autoRenew) {
-      problem = `could not be renewed: ${this.lastError ?? "this program or the server was too busy"}`;
+      problem = `the lease could not be renewed in time: ${this.lastError ?? "this process or the server was too busy"}`;
     } else {
-      problem = "was not extended in time";
+      problem = "the lease expired before it was extended";
     }
     const error = new LockLost(
       ticket.expiryReason,
-      `the lock ${ticket.request.key} ${problem}`
+      lossText(ticket.request.key, ticket.expiryReason, problem)
     );
     this.notify(ticket, { kind: "lost", error });
     if (ticket.isChained) {
@@ -6587,7 +6658,7 @@ var Partitions = class {
       const urls = endpoints.split(",");
       if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
         throw new TypeError(
-          "the client does not go from https to http; let the servers of that partition advertise https"
+          "cannot follow a partition redirect from TLS to plaintext; advertise https addresses"
         );
       }
       partition = this.at(urls);
@@ -6713,7 +6784,7 @@ var Client = class {
     );
     if (toWaitMs(options.waitTimeoutMs) !== Infinity) {
       throw new TypeError(
-        "waitTimeoutMs: a leader waits without a limit; remove the option, and end the call with `signal`"
+        "waitTimeoutMs: leader election waits indefinitely; remove the option, and abort `signal` to stop waiting"
       );
     }
     const plan = this[DISPATCHER].plan(
@@ -6856,7 +6927,7 @@ function checkRequest(key, options, waitMode) {
   options = toObject("options", options);
   if (options.reentrant) {
     throw new TypeError(
-      "reentrant: only `withLock` knows which task holds a lock; use it for the outer and the inner call"
+      "reentrant: not supported by `lock` or `tryLock`, which do not track the task that holds a lock; use `withLock` for both the outer and the inner call"
     );
   }
   return toRequest(toKey(key), options, clock(), waitMode);
@@ -6964,7 +7035,7 @@ function newClient({ inputs, folder }) {
 }
 function acquire(client, inputs, signal2, show) {
   const { key, sequence } = inputs;
-  const number = sequence === void 0 ? "" : ` with the sequence ${sequence}`;
+  const number = sequence === void 0 ? "" : ` with sequence number ${sequence}`;
   show(`requesting ${key}${number} as ${client.owner}`);
   let shown = Promise.resolve();
   return client.lock(key, {
@@ -6998,11 +7069,11 @@ function toRefusal(error) {
     if (!error.metadata.winner?.includes(RUN)) {
       return { kind: "skipped", text: error.message };
     }
-    const problem = `another job of this run has replaced this one; give each job of a matrix its own key (${error.message})`;
+    const problem = `this job was superseded by another job in the same workflow run; give each job in a matrix its own key (${error.message})`;
     return { kind: "failed", text: invalid("key", problem).message };
   }
   if (error instanceof Unavailable) {
-    const text2 = `no server is available; check it, and the input \`invitation\`, or \`endpoint\` and \`ca\` (${error.message})`;
+    const text2 = `no server is available; check that the server is running, and check the \`invitation\` input, or \`endpoint\` and \`ca\` (${error.message})`;
     return { kind: "failed", text: text2 };
   }
   let name = INPUTS_BY_REASON[error.reason];
@@ -7017,7 +7088,7 @@ async function describeHolders(client, key) {
   try {
     ({ holders } = await client.get(key));
   } catch (error) {
-    return `; its holder is unknown (${error.message})`;
+    return `; failed to look up the holder (${error.message})`;
   }
   const names = holders.map(
     ({ owner, metadata }) => metadata.url ? `${owner} (${metadata.url})` : owner
@@ -7029,12 +7100,12 @@ function describeDetails(key, { freeze: freeze2, promotion: promotion2 }) {
   if (freeze2) {
     const until = freeze2.until.toISOString();
     lines.push(
-      `${freeze2.by} has frozen ${key} until ${until}: ${freeze2.reason}`
+      `${key} is frozen until ${until} by ${freeze2.by}: ${freeze2.reason}`
     );
   }
   if (promotion2) {
     const owner = promotion2.owner || "a request";
-    lines.push(`${promotion2.by} has promoted ${owner}: ${promotion2.reason}`);
+    lines.push(`${promotion2.by} promoted ${owner}: ${promotion2.reason}`);
   }
   return lines;
 }
@@ -7180,7 +7251,9 @@ async function keep(order) {
   const server = createServer().listen(socketIn(order.folder));
   const ending = Promise.race([postStep(server), abandonment(order)]);
   const waiting = new AbortController();
-  const giveUp = () => waiting.abort(new Error("the job has ended"));
+  const giveUp = () => waiting.abort(
+    new Error("the job finished or was cancelled while waiting for the lock")
+  );
   process.once("disconnect", giveUp);
   void ending.then(giveUp);
   if (!process.connected) {
@@ -7234,7 +7307,7 @@ async function abandonment({ runner, steps }) {
     process.on("SIGTERM", () => resolve2("the job was terminated"));
     setInterval(() => {
       if (runner && !isAlive(runner)) {
-        resolve2("the runner has died");
+        resolve2("the runner died");
       }
     }, RUNNER_POLL_MS);
   });
@@ -7248,14 +7321,14 @@ async function release(lock, end) {
   try {
     if (!end.haveStepsEnded) {
       lock.checkHeld();
-      const text2 = `${lock.key} stays locked until its lease ends, because a step may still run`;
+      const text2 = `${lock.key} stays locked until its lease expires because a step may still be running`;
       return { hasFailed: false, text: text2 };
     }
     await lock.unlock({ success: end.isSuccess, note: end.note });
     return { hasFailed: false, text: `released ${lock.key} (${end.note})` };
   } catch (error) {
     const { message: message2 } = error;
-    const text2 = error instanceof LockLost ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message2})` : `the server has not confirmed the result of this job; run the job again (${message2})`;
+    const text2 = error instanceof LockLost ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message2})` : `no server acknowledged this job's outcome; rerun the job (${message2})`;
     return { hasFailed: true, text: text2 };
   }
 }

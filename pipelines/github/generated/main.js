@@ -25,16 +25,18 @@ function git(...command) {
 import { createHash, X509Certificate } from "node:crypto";
 var BYTES_MAX = 64 * 1024;
 var START = "tli1_";
-var DAMAGED = "it is cut off or damaged; copy the whole line again";
+var DAMAGED = "the invitation is truncated or corrupt; copy the whole line again";
 function parseInvitation(text) {
   if (Buffer.byteLength(text) > BYTES_MAX) {
-    throw new Error(`it is larger than the limit of ${BYTES_MAX / 1024} KiB`);
+    throw new Error(
+      `the invitation exceeds the size limit of ${BYTES_MAX / 1024} KiB`
+    );
   }
   const line = text.replace(/[^\w.-]/g, "");
   const start = line.indexOf(START);
   if (start < 0) {
     throw new Error(
-      /^tli\d+_/.test(line) ? "it has a newer format; update the action" : `it does not start with ${START}; set it to the whole line of \`ticketlock invite\``
+      /^tli\d+_/.test(line) ? "the invitation uses a newer format; upgrade the action" : `the invitation does not start with ${START}; use the whole line printed by \`ticketlock invite\``
     );
   }
   const [, content = "", checksum, rest = ""] = /^([^.]*)\.(.{8})(.*)/.exec(line.slice(start + START.length)) ?? [];
@@ -42,7 +44,7 @@ function parseInvitation(text) {
     throw new Error(DAMAGED);
   }
   if (rest.includes(START)) {
-    throw new Error("there are several invitations; use only one");
+    throw new Error("found multiple invitations; use only one");
   }
   try {
     return decode(content);
@@ -152,7 +154,7 @@ function readInputs() {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
     ca: certificates() ?? invited?.ca,
-    key: required("key", "the name of the lock, such as deploy/web"),
+    key: required("key", "the key to lock, such as deploy/web"),
     sequence: sequence(),
     once: input("once") || void 0,
     waitMs: durationMs("wait"),
@@ -163,7 +165,7 @@ function readInputs() {
   if (inputs.takesMember && isJob) {
     throw invalid(
       "pool-member",
-      "a pool has several holders, which `sequence` and `once` do not allow; remove those inputs"
+      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove those inputs"
     );
   }
   return inputs;
@@ -174,7 +176,7 @@ function invalid(name, problem) {
 function required(name, expected) {
   const text = input(name);
   if (!text) {
-    throw invalid(name, `it is missing or empty; set it to ${expected}`);
+    throw invalid(name, `missing or empty; set it to ${expected}`);
   }
   return text;
 }
@@ -193,7 +195,7 @@ function invitation() {
   if (invited.expires !== void 0 && invited.expires * 1e3 <= Date.now()) {
     throw invalid(
       "invitation",
-      "it has expired; create a new one with `ticketlock invite` on the server"
+      "the invitation has expired; create a new one with `ticketlock invite` on the server"
     );
   }
   return invited;
@@ -202,7 +204,7 @@ function endpoint(invited) {
   if (!invited) {
     return required(
       "endpoint",
-      "a URL such as https://HOST:8476, or set `invitation`, which is empty, too"
+      "a URL such as https://HOST:8476, or set `invitation`, which is also empty"
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
@@ -210,7 +212,7 @@ function endpoint(invited) {
   if (!urls.every((url) => invited.endpoints.includes(url))) {
     throw invalid(
       "endpoint",
-      "the invitation is for another server; remove one of the two inputs"
+      "the invitation is for a different server; remove either `endpoint` or `invitation`"
     );
   }
   return text;
@@ -225,7 +227,7 @@ function certificates() {
   } catch {
     throw invalid(
       "ca",
-      "it is not a certificate; set it to the content of the PEM file, with its line breaks"
+      "invalid certificate; set it to the contents of the PEM file, including line breaks"
     );
   }
   return text;
@@ -233,7 +235,7 @@ function certificates() {
 function flag(name) {
   const text = input(name);
   if (!["", "true", "false"].includes(text)) {
-    throw invalid(name, `expected true or false, but got "${text}"`);
+    throw invalid(name, `expected true or false, got "${text}"`);
   }
   return text === "true";
 }
@@ -246,7 +248,7 @@ function durationMs(name) {
   if (number === void 0) {
     throw invalid(
       name,
-      `expected a duration such as 30s, 10m or 1h, but got "${text}"`
+      `expected a duration such as 30s, 10m or 1h, got "${text}"`
     );
   }
   return Number(number) * UNITS_MS[unit];
@@ -262,7 +264,7 @@ function sequence() {
   if (!/^\d+$/.test(text) || !Number.isSafeInteger(Number(text))) {
     throw invalid(
       "sequence",
-      `expected commit, none, or a whole number below 2^53, but got "${text}"`
+      `expected commit, none, or a whole number below 2^53, got "${text}"`
     );
   }
   return Number(text);
@@ -271,7 +273,7 @@ function countCommits() {
   if (askGit("rev-parse", "--is-shallow-repository") !== "false") {
     throw invalid(
       "sequence",
-      "the commits of a shallow clone cannot be counted; set `fetch-depth: 0` for actions/checkout"
+      "cannot count commits in a shallow clone; set `fetch-depth: 0` for actions/checkout"
     );
   }
   return Number(askGit("rev-list", "--count", "HEAD"));
@@ -283,7 +285,7 @@ function askGit(...command) {
     const { stderr, message } = error;
     throw invalid(
       "sequence",
-      `git cannot count the commits (${stderr?.trim() || message}); run actions/checkout with \`fetch-depth: 0\` before this step`
+      `failed to count commits with git (${stderr?.trim() || message}); run actions/checkout with \`fetch-depth: 0\` before this step`
     );
   }
 }
@@ -385,9 +387,9 @@ async function main() {
   setOutput("member", result.member ?? "");
   setOutput("acquired", "true");
   saveState("acquired", "true");
-  const member = result.member ? `, and the member ${result.member}` : "";
+  const member = result.member ? ` and pool member ${result.member}` : "";
   log(
-    `acquired ${inputs.key} with the fencing token ${result.fencingToken}${member}`
+    `acquired ${inputs.key} with fencing token ${result.fencingToken}${member}`
   );
 }
 async function startKeeper(order) {
@@ -410,7 +412,7 @@ async function startKeeper(order) {
     });
     keeper.on("error", reject);
     keeper.on("disconnect", () => {
-      const text = "the process that waits for the lock has ended; run the job again";
+      const text = "the background process that was waiting for the lock exited unexpectedly; rerun the job";
       resolve({ kind: "failed", text });
     });
     keeper.send(order);

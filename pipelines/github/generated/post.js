@@ -186,7 +186,7 @@ async function post() {
   }
   if (!release) {
     throw new Error(
-      "the lock was lost, because the process that renews it has been ended; check what is deployed, and run the job again"
+      "the lock was lost because the background process that renews its lease was terminated; check what is deployed, then rerun the job"
     );
   }
   if (release.hasFailed) {

@@ -57,7 +57,8 @@ export function acquire(
   show: (text: string) => void,
 ): Promise<Lock> {
   const { key, sequence } = inputs;
-  const number = sequence === undefined ? "" : ` with sequence number ${sequence}`;
+  const number =
+    sequence === undefined ? "" : ` with sequence number ${sequence}`;
   show(`requesting ${key}${number} as ${client.owner}`);
   // The chain keeps the lines in the order of the events.
   let shown = Promise.resolve();

@@ -20,11 +20,14 @@ interface Content {
 
 const BYTES_MAX = 64 * 1024;
 const START = "tli1_";
-const DAMAGED = "the invitation is truncated or corrupt; copy the whole line again";
+const DAMAGED =
+  "the invitation is truncated or corrupt; copy the whole line again";
 
 export function parseInvitation(text: string): Invitation {
   if (Buffer.byteLength(text) > BYTES_MAX) {
-    throw new Error(`the invitation exceeds the size limit of ${BYTES_MAX / 1024} KiB`);
+    throw new Error(
+      `the invitation exceeds the size limit of ${BYTES_MAX / 1024} KiB`,
+    );
   }
   const line = text.replace(/[^\w.-]/g, "");
   const start = line.indexOf(START);

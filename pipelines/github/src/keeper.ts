@@ -36,7 +36,10 @@ async function keep(order: Order): Promise<void> {
   const server = createServer().listen(socketIn(order.folder));
   const ending = Promise.race([postStep(server), abandonment(order)]);
   const waiting = new AbortController();
-  const giveUp = () => waiting.abort(new Error("the job finished or was cancelled while waiting for the lock"));
+  const giveUp = () =>
+    waiting.abort(
+      new Error("the job finished or was cancelled while waiting for the lock"),
+    );
   process.once("disconnect", giveUp);
   void ending.then(giveUp);
   if (!process.connected) {

@@ -256,7 +256,8 @@ export const ACTIONS = {
       `This sets a new end time and reason for the manual hold by ${owner}.`,
     fields: ({ ticket, time }) => ({ ticket, duration: time }),
     options: ({ ticket, time }) => ["--ticket", ticket, "--for", time],
-    result: ({ until }) => until && `The manual hold now expires on ${endTime(until)}.`,
+    result: ({ until }) =>
+      until && `The manual hold now expires on ${endTime(until)}.`,
   },
   release: {
     label: "Release",
@@ -322,7 +323,8 @@ export const ACTIONS = {
     options: ({ once }) => [`--once=${once}`],
     result: ({ corrected }, { once }) =>
       corrected && `The job with ID ${once} can run again.`,
-    unchanged: () => "Nothing was changed because no success is recorded for this job ID.",
+    unchanged: () =>
+      "Nothing was changed because no success is recorded for this job ID.",
   },
   "forget number": {
     label: "Lower the sequence",
@@ -336,7 +338,8 @@ export const ACTIONS = {
     fields: ({ number }) => ({ lower_to: number }),
     options: ({ number }) => ["--lower-to", number || "NUMBER"],
     result: ({ corrected }, { number }) =>
-      corrected && `Jobs with sequence number ${number} or higher can run again.`,
+      corrected &&
+      `Jobs with sequence number ${number} or higher can run again.`,
     unchanged: () =>
       "Nothing was changed because no successful run has a higher sequence number.",
   },
@@ -378,13 +381,15 @@ export const ACTIONS = {
       `This takes ${member} out of service, so it is not assigned to new jobs. Its current holder, if any, keeps it.`,
     fields: ({ member }) => ({ member, is_out: true }),
     operands: ({ key, member }) => ["--", key, member],
-    result: ({ member }) => member && `${member.name} was taken out of service.`,
+    result: ({ member }) =>
+      member && `${member.name} was taken out of service.`,
   },
   "pool put-back": {
     label: "Put back",
     permission: "pool",
     path: "set-member",
-    effect: ({ member }) => `This returns ${member} to service, so it can be assigned to jobs again.`,
+    effect: ({ member }) =>
+      `This returns ${member} to service, so it can be assigned to jobs again.`,
     fields: ({ member }) => ({ member, is_out: false }),
     operands: ({ key, member }) => ["--", key, member],
     result: ({ member }) => member && `${member.name} is back in service.`,

@@ -53,7 +53,9 @@ export async function call(path, query, { body, token = state.token } = {}) {
     throw new Error(
       `Received an unexpected response (HTTP ${response.status}), possibly from a proxy.`,
     );
-  const error = new Error(`The server returned an error: ${visible(answer.detail)}.`);
+  const error = new Error(
+    `The server returned an error: ${visible(answer.detail)}.`,
+  );
   error.status = response.status;
   throw error;
 }

@@ -72,7 +72,9 @@ function coverageNotes(covered) {
 
 function coverageTotal({ keys_total, is_total_exact }) {
   if (!is_total_exact)
-    return note(`The freeze covers at least ${counted(keys_total, "known key")}.`);
+    return note(
+      `The freeze covers at least ${counted(keys_total, "known key")}.`,
+    );
   if (keys_total > 0)
     return note(`The freeze covers ${counted(keys_total, "known key")}.`);
   return note(
@@ -108,12 +110,14 @@ export function promoteConsequences({
   skipped_total,
 }) {
   const skipped =
-    skipped_total > 0 && note(`Cancelled ${counted(skipped_total, "earlier request")}.`);
+    skipped_total > 0 &&
+    note(`Cancelled ${counted(skipped_total, "earlier request")}.`);
   const following = lock && queueText(lock, promotion.ticket);
   if (!key_freeze)
     return [
       skipped,
-      following && warning(`These requests get the lock afterwards: ${following}.`),
+      following &&
+        warning(`These requests get the lock afterwards: ${following}.`),
     ];
   return [
     skipped,

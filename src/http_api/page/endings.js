@@ -58,7 +58,8 @@ function refusalText({ reason, obstacle, freeze, paused, winner }) {
     return `skipped: sequence ${winner.sequence} from ${ownerText(winner.owner)} ${progressText(winner)}`;
   if (winner)
     return `replaced by a newer request from ${ownerText(winner.owner)}`;
-  if (paused) return "timed out: grants were paused because the server may have lost locks";
+  if (paused)
+    return "timed out: grants were paused because the server may have lost locks";
   return reasonText(reason);
 }
 

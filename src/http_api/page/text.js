@@ -73,7 +73,8 @@ export const isFree = ({ availability }) =>
   availability === "AVAILABILITY_FREE";
 
 const OBSTACLES = {
-  AVAILABILITY_HELD: "A new request would wait for a holder to release the lock.",
+  AVAILABILITY_HELD:
+    "A new request would wait for a holder to release the lock.",
   AVAILABILITY_WAITERS: "A new request would queue behind other waiters.",
   AVAILABILITY_LOCK_DELAY:
     "A new request would wait for a previous holder's lock delay to expire.",
@@ -82,8 +83,7 @@ const OBSTACLES = {
     "A new request would wait because too few pool members are in service.",
   AVAILABILITY_MOVING:
     "A new request would wait until the key has moved to another partition.",
-  AVAILABILITY_PAUSED:
-    "A new request would wait because grants are paused.",
+  AVAILABILITY_PAUSED: "A new request would wait because grants are paused.",
 };
 
 /** Says why a request for a key or a pool would not be granted now. The text is empty if it would be. */

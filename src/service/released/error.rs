@@ -13,10 +13,12 @@ pub enum ServiceError {
     /// The lock rules refuse the request. Nothing was changed.
     #[error("the request was rejected: {0:?}")]
     Refused(Refusal),
-    /// The server is shutting down. Nothing was changed. The request can be repeated later, or on another server.
+    /// The server is shutting down. A request that it had already accepted may have been committed, so retry with the
+    /// same request ID, later or on another server.
     #[error("{}", ApiError::Draining)]
     Draining,
-    /// Another server is active. Nothing was changed. The request can be repeated there.
+    /// This server is a standby. If it has just stepped down, the request may have been committed, so retry with the same
+    /// request ID on the active server.
     #[error("{}", ApiError::not_active(Arc::clone(.0)))]
     NotActive(Arc<str>),
     /// The store is unavailable, or the result of a commit is unknown. The request may have been carried out. It can be

@@ -29,6 +29,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 const SHORT_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after the journal could not be loaded, so that another server can try.
 const LOAD_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after the database had no space for a take-over.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// The time between two attempts to take over after a rollback, which do not wait for silence.
 const URGENT_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of active periods that an entry contains.
@@ -73,7 +75,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                 Err(DriverError::Taken) => {}
                 Err(DriverError::Full) => {
                     self.report_full_database();
-                    self.clock.sleep(LOAD_PAUSE).await;
+                    self.refuse_commits(self.clock.now().after(FULL_PAUSE)).await?;
                 }
                 Err(error) => {
                     tracing::error!(%error, "failed to take over and load the store; retrying in 5s unless another server takes over");
@@ -145,7 +147,7 @@ impl<D: JournalDriver> JournalWriter<D> {
                         let own_digest = *self.inbox.access_digest.lock();
                         access.update(own_digest, active_digest, &newest.address);
                         self.inbox.set_full_reason(None);
-                        self.driver.maintenance().clear();
+                        self.driver.maintenance().clear_for_standby();
                         let is_other = newest.id.writer != self.newest.id.writer || !has_been_active;
                         if is_other
                             && !newest.is_shutdown

@@ -617,6 +617,8 @@ impl<D: JournalDriver> JournalWriter<D> {
                     self.clock.sleep(SPACE_CHECK_INTERVAL).await;
                 }
                 Err(DriverError::Full) => {
+                    // The driver may be freeing space, which the attempt to take over again then finds.
+                    self.clock.sleep_until(deadline).await;
                     self.report_full_database();
                     return Err(Stop::Inactive {
                         reason: self.driver.full_reason().to_owned(),

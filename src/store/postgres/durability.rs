@@ -6,9 +6,9 @@ use crate::sync::{AtomicBool, Ordering};
 
 const SETTINGS: &str = "select current_setting('fsync') = 'on', current_setting('synchronous_standby_names') <> ''";
 
-/// Finds WAL senders other than those of `pg_basebackup`. Without `pg_read_all_stats`, `state` is null.
+/// Finds WAL senders that are streaming, other than those of `pg_basebackup`. Without `pg_read_all_stats`, `state` is null.
 const SENDERS: &str = "select from pg_stat_replication sender \
-    where application_name <> 'pg_basebackup' and state is distinct from 'backup'";
+    where application_name <> 'pg_basebackup' and coalesce(state, '') not in ('startup', 'backup')";
 
 /// Extends [`SENDERS`] with what every role can see in other views. A logical sender is connected to a database. A
 /// backup with its own application name is recognized by its progress report and by the name of its temporary slot.

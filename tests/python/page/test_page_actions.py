@@ -136,7 +136,9 @@ class ActionsTest(PageTest):
         )
         self.follow("all keys that start with deploy/", "web")
         self.act(
-            "Promote: team/hotfix", "fixes the checkout", "team/hotfix now holds the lock"
+            "Promote: team/hotfix",
+            "fixes the checkout",
+            "team/hotfix now holds the lock",
         )
         hotfix.expect("acquired")
         expect(self.page.locator("#view")).to_contain_text(
@@ -169,7 +171,9 @@ class ActionsTest(PageTest):
         job.expect("acquired")
         self.open_action("Remove pool")
         self.page.locator("#confirm").click()
-        expect(self.page.locator("#action-problem")).to_contain_text("The server returned an error")
+        expect(self.page.locator("#action-problem")).to_contain_text(
+            "The server returned an error"
+        )
         self.page.keyboard.press("Escape")
         job.stop()
         expect(self.rows("Members of staging").locator(".badge")).to_have_text("free")
@@ -300,7 +304,9 @@ class ActionsTest(PageTest):
         self.sign_in("ops")
         self.open_action("Force unlock")
         self.write_access(expires="2020-01-01")
-        expect(self.page.locator("#problem")).to_contain_text("Your access token expired")
+        expect(self.page.locator("#problem")).to_contain_text(
+            "Your access token expired"
+        )
         expect(self.page.locator("#confirm")).to_be_hidden()
         self.page.locator("#action-sign-in").click()
         self.page.get_by_label("Invitation or access token").fill("ops-token")
@@ -472,9 +478,7 @@ class ActionsTest(PageTest):
             if typed:
                 keyboard.type(f"{typed}\n")
                 expect(self.page.get_by_role("dialog")).to_have_count(0)
-        expect(self.page.get_by_role("status")).to_contain_text(
-            "revoked from team/ann"
-        )
+        expect(self.page.get_by_role("status")).to_contain_text("revoked from team/ann")
 
 
 class Files(http.server.SimpleHTTPRequestHandler):

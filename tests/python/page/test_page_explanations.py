@@ -141,7 +141,9 @@ class ExplanationsTest(PageTest):
             "Requests with a job ID that has already succeeded are skipped."
         )
         self.operate("forget", key="report", once="monday", reason="it was empty")
-        expect(record.last).to_contain_text("ops cleared the recorded success of job ID monday")
+        expect(record.last).to_contain_text(
+            "ops cleared the recorded success of job ID monday"
+        )
         self.follow("Jobs")
         expect(self.rows("Jobs").filter(has_text="report")).to_contain_text(
             "it was empty"
@@ -264,7 +266,9 @@ class ExplanationsTest(PageTest):
         self.request_lock("deploy/web", "eve", enclosing={"keys": ["build"]})
         self.page.goto(f"{self.url}/#view=freezes")
         self.sign_in("ops")
-        self.act("Freeze", "the sale", "The freeze covers 2 known keys.", key="deploy/web")
+        self.act(
+            "Freeze", "the sale", "The freeze covers 2 known keys.", key="deploy/web"
+        )
         expect(self.page.locator("#result .bad")).to_contain_text(
             [
                 "longer names: deploy/webhooks",
@@ -419,7 +423,9 @@ class ExplanationsTest(PageTest):
         self.sign_in("ops")
 
         self.act(
-            "Promote: team/ann", "c7 is broken", f"These requests wait for the thaw: {following}"
+            "Promote: team/ann",
+            "c7 is broken",
+            f"These requests wait for the thaw: {following}",
         )
         self.assertEqual(rollback.process.wait(), 0)
         self.act("Thaw: deploy/", "the sale is over", "No waiters were unblocked")

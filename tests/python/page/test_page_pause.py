@@ -52,7 +52,9 @@ class PauseTest(PageTest):
         self.command("lock", "report", "--wait=100ms", "-E0", "true")
         self.assertIn("cause=paused", self.command("history", "report"))
         self.page.goto(f"{self.url}/#key=report")
-        expect(self.page.locator("#view")).to_contain_text("timed out: grants were paused")
+        expect(self.page.locator("#view")).to_contain_text(
+            "timed out: grants were paused"
+        )
 
         for token in ("team-token", "no-revoke-token"):
             with self.assertRaisesRegex(urllib.error.HTTPError, "403"):

@@ -18,9 +18,7 @@ class TasksTest(SceneTest):
         self.page = self.new_page(width=1280, height=700)
         self.page.goto(self.url)
         expect(self.region("Freezes")).to_contain_text("during the sale")
-        expect(self.region("Exhausted pools")).to_contain_text(
-            "staging0 of 3 free"
-        )
+        expect(self.region("Exhausted pools")).to_contain_text("staging0 of 3 free")
         expect(self.region("Skipped deployments")).to_contain_text(
             "skipped: sequence 8700"
         )

@@ -243,7 +243,9 @@ class ViewsTest(PageTest):
         expect(last_run).to_contain_text(re.compile(r"\d:\d\d:\d\d GMT\+9"))
 
         self.page.get_by_role("button", name="Pause page").click()
-        expect(self.page.locator("#notices")).to_contain_text("Locks and jobs are not affected.")
+        expect(self.page.locator("#notices")).to_contain_text(
+            "Locks and jobs are not affected."
+        )
 
     def test_pools(self) -> None:
         self.post(
@@ -267,7 +269,11 @@ class ViewsTest(PageTest):
         self.page.goto(self.url)
         self.follow("Pools")
         expect(self.rows("Members of staging")).to_contain_text(
-            ["berlinin useteam/ci@runner-1", "out of serviceby ops: the disk is full", "oslofree"]
+            [
+                "berlinin useteam/ci@runner-1",
+                "out of serviceby ops: the disk is full",
+                "oslofree",
+            ]
         )
         expect(self.page.locator("#view")).to_contain_text(
             "0 of 1 free. A new request would wait for a holder to release the lock. Waiting: team/train@ml2."

@@ -108,7 +108,9 @@ class WarningsTest(PageTest):
         self.start(access, store=database.replace("postgres@", "standby@"))
         self.expect_warning("cannot_take_over", "This standby cannot take over")
         self.assertIn("INSERT and UPDATE", self.health())
-        expect(self.page.locator("#notices")).to_contain_text("See the server log for the cause")
+        expect(self.page.locator("#notices")).to_contain_text(
+            "See the server log for the cause"
+        )
 
         psql(database, "alter user standby nologin; grant all on journal to standby")
         wait_for("the new reason", lambda: "not permitted to log in" in self.health())
@@ -116,7 +118,9 @@ class WarningsTest(PageTest):
         psql(database, "alter user standby login")
         active.stop()
         self.expect_end("cannot_take_over")
-        expect(self.page.locator("#notices")).to_contain_text("became active in a failover")
+        expect(self.page.locator("#notices")).to_contain_text(
+            "became active in a failover"
+        )
 
     def test_overdue_jobs_come_first_and_stopped_ones_are_listed(self) -> None:
         self.start(

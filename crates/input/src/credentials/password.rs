@@ -122,6 +122,11 @@ impl Password {
         history.accepted == history.current
     }
 
+    /// Makes the next login start with the file's password again, even if an earlier login was abandoned.
+    pub fn prefer_file(&self) {
+        self.history().first = 0;
+    }
+
     pub(super) fn changes(&self) -> u64 {
         self.file.changes()
     }
@@ -240,6 +245,9 @@ mod tests {
         abandon();
         check(&password, "a", "a: accepted");
         check(&password, "a", "a: accepted");
+        password.prefer_file();
+        check(&password, "a", "b a: accepted");
+        abandon();
         abandon();
         check(&password, "b", "b: accepted");
     }

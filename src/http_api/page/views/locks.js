@@ -206,7 +206,9 @@ function listSummary(
   { prefix, search, client },
   least,
 ) {
-  const filter = client ? ` used by ${client}` : search && ` matching “${search}”`;
+  const filter = client
+    ? ` used by ${client}`
+    : search && ` matching “${search}”`;
   const folder = link({ view: "locks", prefix: search });
   const direct =
     search.endsWith("/") &&

@@ -67,12 +67,7 @@ function emptyPools(listed) {
   const items = pools.filter((pool) => !isFree(pool)).map(emptyPoolItem);
   if (total > pools.length)
     items.push(note(`Only the first ${pools.length} pools were checked.`));
-  return sideList(
-    "Exhausted pools",
-    "waiting",
-    items,
-    listed ? "None." : "…",
-  );
+  return sideList("Exhausted pools", "waiting", items, listed ? "None." : "…");
 }
 
 /** Returns the tile with the numbers of holders and waiters. Each has a link to the list of locks in the matching order. */

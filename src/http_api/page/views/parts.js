@@ -183,4 +183,6 @@ export const thawButton = (freeze) =>
 /** Says when the server withdraws a holder's grant. Returns nothing if the holder owes no acknowledgment. */
 export const unacknowledgedNote = ({ withdrawn_in }) =>
   withdrawn_in &&
-  note(`unacknowledged grant, will be withdrawn within ${age(seconds(withdrawn_in))}`);
+  note(
+    `unacknowledged grant, will be withdrawn within ${age(seconds(withdrawn_in))}`,
+  );

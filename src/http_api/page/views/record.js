@@ -117,7 +117,9 @@ function outOfOrderNotes(success, runs, highest) {
           `This is a rollback to sequence ${original.run.sequence}.`,
           "waiting",
         )
-      : note("This run has no sequence number, so it may be a hotfix or a rollback."),
+      : note(
+          "This run has no sequence number, so it may be a hotfix or a rollback.",
+        ),
     replaced && note(`Previous version: ${replaced}`),
   ];
 }

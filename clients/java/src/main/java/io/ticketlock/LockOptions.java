@@ -204,8 +204,7 @@ public final class LockOptions {
   /** Attaches key-value pairs that are visible to anyone who can inspect the lock. */
   public LockOptions metadata(Map<String, String> metadata) {
     required("metadata", metadata)
-        .forEach(
-            (name, value) -> required("metadata " + required("metadata name", name), value));
+        .forEach((name, value) -> required("metadata " + required("metadata name", name), value));
     return with(terms.toBuilder().putAllMetadata(metadata));
   }
 

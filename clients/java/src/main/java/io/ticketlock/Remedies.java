@@ -14,8 +14,7 @@ import java.security.cert.PKIXReason;
 /** Says what to change after the usual mistakes with TLS and access tokens. */
 final class Remedies {
   private static final String USE_HTTPS = "if the server uses TLS, use an https:// endpoint";
-  private static final String USE_HTTP =
-      "if the server does not use TLS, use an http:// endpoint";
+  private static final String USE_HTTP = "if the server does not use TLS, use an http:// endpoint";
   private static final String SEE_SERVER_LOG =
       "if the server uses mutual TLS, search its log for \"client certificate rejected\"";
 

@@ -153,8 +153,7 @@ final class Tls {
   }
 
   private TrustManager[] trusted() {
-    String setting =
-        ca.isEmpty() ? "system CA certificates (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
+    String setting = ca.isEmpty() ? "system CA certificates (SSL_CERT_FILE)" : "ca (TICKETLOCK_CA)";
     String file = ca.isEmpty() ? systemFile() : ca;
     String text =
         file.isEmpty()

@@ -59,9 +59,7 @@ final class Tunnel extends ByteToMessageDecoder {
     if (!isComplete || !status.lookingAt()) {
       fail(context, "the proxy sent an invalid response");
     } else if (status.group(1).equals("407")) {
-      fail(
-          context,
-          "the proxy responded with status 407; check the proxy username and password");
+      fail(context, "the proxy responded with status 407; check the proxy username and password");
     } else if (!status.group(1).startsWith("2")) {
       // The rest of the response could quote the login.
       fail(context, "the proxy responded with status " + status.group(1));

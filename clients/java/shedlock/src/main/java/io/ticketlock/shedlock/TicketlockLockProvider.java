@@ -102,8 +102,7 @@ public final class TicketlockLockProvider implements ExtensibleLockProvider {
 
     private void use() {
       if (isUsed.getAndSet(true)) {
-        throw new IllegalStateException(
-            "lock " + lease.key + " was already unlocked or extended");
+        throw new IllegalStateException("lock " + lease.key + " was already unlocked or extended");
       }
     }
   }
