@@ -6,7 +6,7 @@ use std::time::Duration;
 use ticketlock_input::credentials::Credentials;
 
 use super::types::BoxFuture;
-use crate::sync::{AtomicU64, Mutex, Ordering, oneshot, thread};
+use crate::sync::{AtomicU64, Mutex, Ordering};
 
 /// The timeout for a test login. SIGHUP waits for it.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ impl CredentialCheck {
 
     /// Reloads the files, and logs in if their contents have not been verified yet.
     pub(super) async fn run(&self) -> Result<(), String> {
-        self.reload().await?;
+        self.credentials.reload()?;
         let changes = self.credentials.changes();
         if changes == self.verified.load(Ordering::Relaxed) {
             return Ok(());
@@ -66,14 +66,5 @@ impl CredentialCheck {
         }
         self.verified.store(changes, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Reads the files on another thread, so that a stalled file system cannot block the caller's task.
-    async fn reload(&self) -> Result<(), String> {
-        let credentials = Arc::clone(&self.credentials);
-        let (sender, reloaded) = oneshot::channel();
-        let reader = thread::Builder::new().spawn(move || drop(sender.send(credentials.reload())));
-        reader.map_err(|error| format!("failed to start a thread: {error}"))?;
-        reloaded.await.map_err(|_| "reading the files panicked".to_owned())?
     }
 }

@@ -47,7 +47,7 @@ impl MaintenanceTask {
             }
             Self::AuditLog => {
                 "The audit log is not writable, so operator actions such as revoke and backup are rejected. Check its \
-                 permissions and the free disk space."
+                 permissions and the free disk space. After a failed write, this warning stays until the next action."
             }
             Self::PartitionAssignment => {
                 "Reading or updating the partition assignment failed, so prefix moves cannot finish. Check the \

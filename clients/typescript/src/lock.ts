@@ -432,7 +432,7 @@ export class Lock {
   /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
   stopAwaitingRelease(): void {
     if (this.state === "releasing" && this.releasing) {
-      const text = `no server has acknowledged the release of ${this.key} yet`;
+      const text = `no server acknowledged the release of ${this.key} yet`;
       this.settleRelease(new Unavailable("UNAVAILABLE", text));
       this.leaveInBackground();
     }

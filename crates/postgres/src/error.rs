@@ -98,8 +98,9 @@ impl From<tokio_postgres::Error> for ConnectError {
             _ => "",
         };
         let problem = describe(&error) + advice;
-        // PgBouncer reports a wrong password as a protocol violation.
-        let is_login_rejected = is_in(&["28", "08P01"]);
+        // Poolers report a wrong password with various codes, PgBouncer as a protocol violation. So any error from the
+        // server counts, unless it is overloaded, starting, shutting down or lacks the database.
+        let is_login_rejected = error.as_db_error().is_some() && !is_in(&["53", "57", "3D"]);
         Self {
             kind,
             problem,

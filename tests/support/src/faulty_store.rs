@@ -383,6 +383,10 @@ impl<S: Store> Store for FaultyStore<S> {
         self.inner.monitored_since(key)
     }
 
+    fn reload_credentials(&self) -> BoxFuture<'_, Result<(), String>> {
+        self.inner.reload_credentials()
+    }
+
     fn set_access_digest(&self, digest: u64) {
         self.inner.set_access_digest(digest);
     }

@@ -1,12 +1,17 @@
 //! A value from files, which keeps its last good contents if a reload fails.
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crate::shown_path;
 
+/// How long a login waits for the files. A stalled file system, such as an NFS mount, must not block reconnects.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Reads the files again. Gets the value in use, and returns `None` if the files still contain it.
-type ReadChange<T> = Box<dyn Fn(&T) -> Result<Option<T>, String> + Send + Sync>;
+type ReadChange<T> = Arc<dyn Fn(&T) -> Result<Option<T>, String> + Send + Sync>;
 
 /// A value that follows the contents of its files.
 pub struct Reloadable<T> {
@@ -22,15 +27,44 @@ struct Loaded<T> {
     changes: u64,
     /// Why the latest reload failed. It is kept so that each problem is logged once.
     problem: Option<String>,
+    /// The result of a read that has timed out. No other read starts until it arrives.
+    stalled_read: Option<Receiver<Result<Option<T>, String>>>,
 }
 
-impl<T: PartialEq> Reloadable<T> {
+impl<T: Send + Sync + 'static> Loaded<T> {
+    /// Reads the files on another thread. Only the call that starts a read waits for it.
+    fn read_with_timeout(&mut self, read_change: &ReadChange<T>) -> Result<Option<T>, String> {
+        let (result, timeout) = match self.stalled_read.take() {
+            Some(result) => (result, Duration::ZERO),
+            None => {
+                let (sender, result) = channel();
+                let read_change = Arc::clone(read_change);
+                let value = Arc::clone(&self.value);
+                let reader = std::thread::Builder::new().spawn(move || drop(sender.send(read_change(&value))));
+                reader.map_err(|error| format!("failed to start a thread: {error}"))?;
+                (result, READ_TIMEOUT)
+            }
+        };
+
+        match result.recv_timeout(timeout) {
+            Ok(change) => change,
+            Err(RecvTimeoutError::Timeout) => {
+                self.stalled_read = Some(result);
+                Err("reading the file timed out; check its file system".to_owned())
+            }
+            Err(RecvTimeoutError::Disconnected) => Err("reading the file panicked".to_owned()),
+        }
+    }
+}
+
+impl<T: PartialEq + Send + Sync + 'static> Reloadable<T> {
     /// Returns a value that has no file.
     pub fn fixed(value: T) -> Self {
         let loaded = Loaded {
             value: Arc::new(value),
             changes: 0,
             problem: None,
+            stalled_read: None,
         };
         Self {
             setting: String::new(),
@@ -68,7 +102,7 @@ impl<T: PartialEq> Reloadable<T> {
             Ok(Some(value))
         };
         setting.clone_into(&mut reloadable.setting);
-        reloadable.read_change = Some(Box::new(read_change));
+        reloadable.read_change = Some(Arc::new(read_change));
         Ok(reloadable)
     }
 
@@ -97,7 +131,7 @@ impl<T: PartialEq> Reloadable<T> {
 
         // Order: read under the mutex, so that a slow reader cannot store older contents over newer ones.
         let mut state = self.state();
-        let change = read_change(&state.value);
+        let change = state.read_with_timeout(read_change);
         let earlier_problem = std::mem::replace(&mut state.problem, change.as_ref().err().cloned());
         match change {
             Ok(None) => {}
@@ -130,4 +164,29 @@ impl<T: PartialEq> Reloadable<T> {
 fn can_read_twice(path: &Path) -> bool {
     let is_descriptor = path.starts_with("/dev/fd") || path == Path::new("/dev/stdin");
     path.is_file() && !is_descriptor
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: while a read hangs, callers get the last good value, and the change is loaded once the read returns.
+    #[test]
+    fn a_stalled_read_keeps_the_last_good_value() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let (contents, source) = channel();
+        let source = Mutex::new(source);
+        let read = move |_: [&Path; 1]| Ok(source.lock().expect("no panic").recv().unwrap_or("new"));
+        contents.send("old").expect("sent");
+        let value = Reloadable::load("ca_file", [file.path()], read, |_, _| Ok(())).expect("loaded");
+
+        assert!(value.reload().is_err_and(|error| error.contains("timed out")));
+        assert_eq!(*value.latest(), "old");
+
+        drop(contents);
+        while value.reload().is_err() {
+            std::thread::yield_now();
+        }
+        assert_eq!(*value.loaded(), "new");
+    }
 }
