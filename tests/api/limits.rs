@@ -164,7 +164,7 @@ async fn renew_names_the_limits_of_the_server() {
     ]);
     let output = command.output().await.expect("it runs");
     let message = String::from_utf8_lossy(&output.stderr);
-    assert!(message.contains("--ttl must be 100ms to 40s"), "{output:?}");
+    assert!(message.contains("--ttl must be between 100ms and 40s"), "{output:?}");
 }
 
 /// Goal: a waiting client without its own grace period keeps its position for the configured time only.

@@ -41,7 +41,7 @@ async fn clients_cannot_act_as_operators() {
         client.drain(v1::DrainRequest::default()).await,
         ErrorReason::Unimplemented,
     );
-    assert!(refused.message().contains("unix socket"), "{refused:?}");
+    assert!(refused.message().contains("admin socket"), "{refused:?}");
 
     let info = server.locks().await.get_server_info(v1::GetServerInfoRequest {}).await;
     let socket = info.expect("answered").into_inner().admin_socket;

@@ -205,7 +205,7 @@ async fn a_refusal_of_the_previous_token_is_retryable() {
     vault.send_modify(|token| *token = Err("the vault is sealed"));
     let error = client.get("k").await.expect_err("no valid token");
     assert!(
-        error.is_retryable() && error.to_string().contains("token function"),
+        error.is_retryable() && error.to_string().contains("token_function: "),
         "{error}"
     );
 }
@@ -218,7 +218,7 @@ async fn the_error_of_the_token_function_is_not_shown() {
     assert!(error.is_retryable());
     let text = error.to_string();
     assert!(
-        text.contains("the token function has failed") && !text.contains("sealed"),
+        text.contains("token_function: returned an error") && !text.contains("sealed"),
         "{text}"
     );
 }

@@ -82,7 +82,7 @@ async fn connect_rejects_invalid_arguments_and_other_services() {
     let error = Client::connect(&url).await.expect_err("no lock service");
     // It may be a proxy that has no routes yet.
     assert!(
-        error.is_retryable() && error.to_string().contains(&url) && error.to_string().contains("HTTP 404"),
+        error.is_retryable() && error.to_string().contains(&url) && error.to_string().contains("HTTP status 404"),
         "{error}"
     );
 }
@@ -300,7 +300,7 @@ async fn a_command_that_could_not_start_in_time_waits_again() {
     let mut messages = BufReader::new(child.stderr.take().expect("piped")).lines();
     let mut has_waited_again = false;
     while let Some(message) = messages.next_line().await.expect("text") {
-        if message.contains("Waiting again") {
+        if message.contains("requeuing the request") {
             has_waited_again = true;
             link.send_replace(Link::Open);
         }

@@ -52,7 +52,7 @@ async fn a_dropped_run_keeps_the_lock_for_at_most_one_lease() {
 
     // On a busy machine, the short lease may be lost, too.
     drop(outer.await);
-    assert_eq!(log.count("before a nested run has ended key=\"k\""), 1);
+    assert_eq!(log.count("while a nested callback is still running key=\"k\""), 1);
 }
 
 #[tokio::test]
@@ -71,8 +71,8 @@ async fn a_nested_run_that_waits_for_the_outer_key_warns_and_ends_with_the_work(
     });
 
     outer.await.expect("a success");
-    assert_eq!(log.count("waits for itself key=\"k\""), 1);
-    assert_eq!(log.count("nested run"), 0);
+    assert_eq!(log.count("waiting for lock k, which it already holds"), 1);
+    assert_eq!(log.count("nested callback"), 0);
     wait_for_lock(&client, "k", |lock| lock.holders.is_empty() && lock.waiters.is_empty()).await;
 }
 

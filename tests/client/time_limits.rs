@@ -38,7 +38,7 @@ async fn a_busy_key_is_named_even_if_the_last_answer_is_late() {
         assert!(
             RunError::<Error>::NotBegun(error)
                 .to_string()
-                .contains("its key was busy")
+                .contains("callback did not start: not acquired: the wait timed out")
         );
     }
 }

@@ -129,9 +129,9 @@ fn token_cases(files: &CredentialFiles) -> Vec<SettingCase> {
         (format!("\"Bearer {token}\""), "unlocked"),
         (format!(" bearer '{token}'\n"), "unlocked"),
         (format!("TOKEN={token}"), "UNAUTHENTICATED"),
-        (format!("{token}\r\n{token}"), "several lines"),
+        (format!("{token}\r\n{token}"), "line breaks"),
         (format!("\u{201c}{token}\u{1}"), "invalid characters"),
-        (files.key.clone(), "several lines"),
+        (files.key.clone(), "line breaks"),
     ];
     let mut cases = vec![
         ("token_file", files.write("empty", "\u{feff}\r\n"), "is empty"),

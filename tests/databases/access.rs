@@ -13,7 +13,7 @@ use test_support::wait::{wait_until, wait_until_async};
 use ticketlock::store::journal::JournalDriver as _;
 use ticketlock::store::postgres::PostgresDriver;
 
-const ACTIVE: &str = "this server is active now";
+const ACTIVE: &str = "became the active server";
 const DIFFERENT: &str = "differ from those of the active server";
 const SAME_AGAIN: &str = "the same access tokens and rules as the active server again";
 const RULE: &str = "[[rule]]\nidentity = '*'\nprefix = 'payroll/'\nallow = ['acquire']\n";

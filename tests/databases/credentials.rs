@@ -20,7 +20,7 @@ use test_support::programs::serve_command;
 use test_support::wait::{outlast, wait_until};
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(30);
-const RELOADED: &str = "the configuration was read again";
+const RELOADED: &str = "configuration reloaded";
 const NOT_RELOADED: &str = "but the database credential files cannot be used";
 /// Valid PEM that does not contain a certificate.
 const DAMAGED_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
@@ -225,7 +225,7 @@ fn check_unfinished_rotation(kind: DatabaseKind) {
     }
     for (host, server) in hosts.iter().zip(&servers) {
         wait_until("the server warns without a signal", || has_warning(server));
-        host.expect_reload(server, "the database rejects the password in password_file");
+        host.expect_reload(server, "the database rejected the password in password_file");
     }
     database.disconnect_app();
     expect_grant(&servers.each_ref());
@@ -324,11 +324,11 @@ fn check_unusable_files(kind: DatabaseKind) {
         ("password", Fault::Contents("\n"), "password: the password is empty"),
         ("password", Fault::NamedPipe, "password: no longer a regular file"),
         ("ca", Fault::Missing, "ca: No such file"),
-        ("ca", Fault::Contents("text"), "ca: contains no certificate"),
+        ("ca", Fault::Contents("text"), "ca: contains no usable certificate"),
         (
             "ca",
             Fault::Contents(DAMAGED_CERTIFICATE),
-            "ca: certificate 1 is damaged",
+            "ca: certificate 1 is corrupt",
         ),
     ] {
         check_fault(&host, &server, &mut database, name, fault, reason);
@@ -407,7 +407,7 @@ fn the_client_certificate_can_be_rotated() {
     let server = host.serve(&(store_url(&database, "password", Some("ca")) + "&sslcert=cert&sslkey=key"));
 
     for (name, fault, reason) in [
-        ("cert", Fault::Contents(&new.certificate), "does not belong to the key"),
+        ("cert", Fault::Contents(&new.certificate), "does not match the private key"),
         ("key", Fault::Missing, "key: No such file"),
     ] {
         check_fault(&host, &server, &mut database, name, fault, reason);

@@ -79,7 +79,7 @@ fn locks_can_be_released_in_a_full_cluster() {
     let is_refused = || {
         // The limit is only needed if the connection is lost: then the client repeats the request until there is space.
         let refused = server.run(&["lock", "new", "--wait", "10s", "--", "true"]);
-        String::from_utf8_lossy(&refused.stderr).contains("accepts no new locks")
+        String::from_utf8_lossy(&refused.stderr).contains("store is full, so new lock requests are rejected")
     };
     wait_until("new locks are refused", is_refused);
     // A slow etcd makes the server a standby, until it takes over again.

@@ -86,7 +86,7 @@ fn check_restore(kind: DatabaseKind) {
 
     assert!(
         new.restore("eu-orders", "default", 1)
-            .contains("needs partition=eu-orders")
+            .contains("set partition=eu-orders")
     );
     for (installation, order) in [(&new, ["default", "eu-orders"]), (&reversed, ["eu-orders", "default"])] {
         for name in order {
@@ -102,7 +102,7 @@ fn check_restore(kind: DatabaseKind) {
     drop(used.serve("default"));
     assert!(
         used.restore("eu-orders", "eu-orders", 1)
-            .contains("belong to another partition")
+            .contains("to another one in the database")
     );
 }
 
@@ -200,7 +200,7 @@ fn corrections_follow_their_keys() {
     assert!(!runs(&default, "jobs/report --once monday"));
     assert!(runs(&default, "jobs/report --once tuesday"));
     assert!(!runs(&default, "jobs/report --once friday"));
-    assert!(ask(&default, "lock jobs/web --newest --sequence 41 true", 75).contains("sequence 42"));
+    assert!(ask(&default, "lock jobs/web --newest --sequence 41 true", 75).contains("sequence number 42"));
     assert!(runs(&default, "jobs/web --newest --sequence 43"));
 }
 
@@ -222,7 +222,7 @@ fn a_restore_across_a_move_keeps_successes_and_warns() {
     for (installation, order) in [(&new, ["default", "jobs"]), (&reversed, ["jobs", "default"])] {
         let said = order.map(|name| installation.restore(name, name, 0)).concat();
         assert!(
-            said.contains("older than the move") && said.contains("freezes and pools"),
+            said.contains("predates the move") && said.contains("freezes and pools"),
             "{said}"
         );
         let (_default, jobs) = (installation.serve("default"), installation.serve("jobs"));
@@ -252,9 +252,9 @@ fn a_recreated_assignment_loses_nothing() {
     database.psql("drop table it_journal_partitions");
 
     let refusal = it.run("partitions --recreate ci/phones=second", 1);
-    assert!(refusal.contains("the freeze \"ci/web\""), "{refusal}");
+    assert!(refusal.contains("freeze \"ci/web\" would be lost"), "{refusal}");
     let refusal = it.run("partitions --recreate ci/web=second", 1);
-    assert!(refusal.contains("the pool \"ci/phones\""), "{refusal}");
+    assert!(refusal.contains("pool \"ci/phones\" would be lost"), "{refusal}");
     it.run("partitions --recreate ci/=second", 0);
     let [default, second] = ["default", "second"].map(|name| it.serve(name));
     assert!(!runs(&default, "jobs/report --once monday"));
@@ -355,7 +355,7 @@ async fn a_move_names_its_keys_and_can_be_taken_back() {
     assert!(it.run("move late/ mail", 0).contains("no active server"));
     assert!(
         it.run("move news/ default", 0)
-            .contains("this command has completed the move")
+            .contains("this command completed the move")
     );
     let later = ask(&default, "lock news/1 --detach --quiet --wait 30s", 0);
     assert!(later.trim().parse::<u64>().expect("a token") > earlier);

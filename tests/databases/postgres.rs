@@ -207,7 +207,7 @@ async fn each_host_is_tried_and_described() {
     };
     second.set_in_postgres("default_transaction_read_only", "on");
     wait_for_problem(&format!(
-        "{one}: no response in time; {two}: database does not allow writes"
+        "{one}: the connection attempt timed out; {two}: database does not allow writes"
     ));
     first.kill();
     wait_for_problem(&format!("{one}: Connection refused"));
@@ -304,7 +304,7 @@ fn a_url_with_two_kinds_of_hosts_creates_no_store() {
     let (_server, log) = ServerProcess::spawn_with_log(&mut serve);
     assert!(
         log.map_while(Result::ok)
-            .any(|line| line.contains("psql only uses the parameter"))
+            .any(|line| line.contains("psql uses only the parameter"))
     );
 }
 
@@ -328,7 +328,7 @@ fn a_certificate_of_version_1_is_explained() {
             stderr.contains("X.509 version 1") && !stderr.contains("sslrootcert=FILE"),
             "{stderr}"
         );
-        assert_eq!(stderr.contains("is not encrypted"), is_plain, "{stderr}");
+        assert_eq!(stderr.contains("is unencrypted"), is_plain, "{stderr}");
     }
 }
 
@@ -429,7 +429,7 @@ fn a_missing_privilege_is_explained_with_its_statement() {
         let output = serve.output().expect("it runs");
         let error = String::from_utf8(output.stderr).expect("text");
         assert!(
-            error.contains("the database postgres") && !error.contains(PASSWORD),
+            error.contains("to database postgres") && !error.contains(PASSWORD),
             "{error}"
         );
         let statement = error.split('`').nth(1).expect("a statement");

@@ -166,7 +166,7 @@ impl Partitions {
 }
 
 fn has_found_no_active_server(messages: &str) -> bool {
-    messages.contains("no server can be used") && messages.contains("this is a standby server")
+    messages.contains("cannot connect to any server") && messages.contains("this is a standby server")
 }
 
 /// A process that is killed if the test fails.
@@ -419,13 +419,13 @@ fn the_configuration_cannot_take_keys() {
     };
     let whole = ServerProcess::start_with(&store, "127.0.0.1:0");
     assert!(whole.run(&["lock", "k", "--detach", "--ttl", "10m"]).status.success());
-    assert!(run("partitions", "").1.contains("found no partitions"));
+    assert!(run("partitions", "").1.contains("no partitions found"));
     let second = ServerProcess::start_with(&format!("{store}partition=a-b"), "127.0.0.1:0");
     assert!(text_of(&second.run(&["lock", "k", "true"])).contains("no server has partition=default"));
     assert!(
         run("move k a-b", "")
             .1
-            .contains("start its servers with partition=default")
+            .contains("no server has been started with partition=default")
     );
 
     let first = whole.stop_and_restart(&format!("{store}partition=default"));

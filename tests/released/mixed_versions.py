@@ -371,7 +371,7 @@ class EarlyReleasesTest(unittest.TestCase):
                     else ()
                 ):
                     self.assertIn(
-                        "update the server",
+                        "upgrade the server",
                         run(command, *line.split(), env=server.environment).stderr,
                     )
                 server.process.kill()

@@ -97,12 +97,12 @@ class MigrationTest(unittest.TestCase):
     def test_the_newer_of_two_stores_is_used(self) -> None:
         store = self.unpack(HERE / "0.2/stopped.tar.gz")
         shutil.copy(self.unpack() / "locks.redb", store)
-        self.refused("another store", MIGRATE, store)
+        self.refused("a different store", MIGRATE, store)
         stored_locks.check(store, HERE / "0.2")
         with Server(PRESENT, f"file:{store}") as server:
             self.refused("is in use", MIGRATE, store)
-            if not any("of version 0.1 is not used" in line for line in server.seen):
-                server.expect("of version 0.1 is not used")
+            if not any("ignoring the version 0.1 store" in line for line in server.seen):
+                server.expect("ignoring the version 0.1 store")
 
     def test_a_damaged_store_is_not_converted(self) -> None:
         for archive in ("killed.tar.gz", "stopped.tar.gz"):
@@ -114,9 +114,9 @@ class MigrationTest(unittest.TestCase):
                 (store / "locks.redb").write_bytes(
                     damage((store / "locks.redb").read_bytes())
                 )
-                self.refused("damaged", MIGRATE, store)
+                self.refused("corrupt", MIGRATE, store)
                 self.assertFalse((store / "journal.db").exists())
         (store / "locks.redb").write_bytes(b"")
         self.refused(
-            "damaged", PRESENT, "serve", "--check-config", "--store", f"file:{store}"
+            "corrupt", PRESENT, "serve", "--check-config", "--store", f"file:{store}"
         )

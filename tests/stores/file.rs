@@ -178,7 +178,7 @@ async fn other_users_have_no_access() {
     let is_given_away = chown(&path, Some(1234), None).is_ok();
     let opened = open(&path).await.map_err(|error| error.to_string());
     assert_eq!(
-        opened.is_err_and(|error| error.contains("belongs to user 1234")),
+        opened.is_err_and(|error| error.contains("is owned by UID 1234")),
         is_given_away
     );
 }

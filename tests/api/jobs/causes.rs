@@ -187,7 +187,7 @@ async fn a_finished_job() {
 async fn a_higher_number() {
     let refused = check(Cause::HigherNumber, "replaced").await;
     assert_eq!(refused.reason(), v1::RefusedReason::Replaced);
-    assert_eq!(operator_of(&refused), ("eve", "the higher sequence 7 waits"));
+    assert_eq!(operator_of(&refused), ("eve", "the higher sequence 7 is waiting"));
     assert_eq!(refused.winner.expect("a winner").sequence, Some(7));
 }
 

@@ -131,9 +131,9 @@ pub fn work_that_goes_on_after_a_loss_is_logged_once(form: Form) {
 
     scene.force_unlock("stubborn-key");
     scene.agent.expect("stubborn", "told");
-    wait_until("the client warns", || !scene.agent.logged("still runs").is_empty());
+    wait_until("the client warns", || !scene.agent.logged("still running").is_empty());
     scene.end("fail stubborn", "interrupted");
-    let warnings = scene.agent.logged("still runs");
+    let warnings = scene.agent.logged("still running");
     assert!(
         matches!(&warnings[..], [only] if only.contains("stubborn-key")),
         "{warnings:?}"
@@ -141,7 +141,7 @@ pub fn work_that_goes_on_after_a_loss_is_logged_once(form: Form) {
 }
 
 pub fn a_nested_call_names_the_stop_of_its_enclosing_work(form: Form) {
-    const CAUSE: &str = "the enclosing work was told to stop";
+    const CAUSE: &str = "the enclosing callback was cancelled";
     let mut scene = Scene::new(form);
     let _other = scene.take("busy");
     scene.agent.ask("run alone busy", "queued");

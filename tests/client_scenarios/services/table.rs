@@ -243,7 +243,7 @@ pub fn a_stall_is_named(form: Form) {
     scene.agent.expect("it", "told");
     let result = scene.end("return it", "interrupted");
     assert!(
-        result.contains("this program has stalled for") && !result.contains("no server"),
+        result.contains("this process stalled for") && !result.contains("no server"),
         "{result}"
     );
 }

@@ -86,7 +86,7 @@ fn wrong_exit_status(round: &Round, journey: &Journey) -> Option<&'static str> {
         (0, Some(hold)) if !hold.is_unlocked() => {
             let is_excused = match journey.was_told(LOSS_MESSAGE) {
                 true => round.allows("chosen_risk", plan.has("on_lost_ignore")),
-                false => round.allows("unconfirmed_unlock", journey.was_told("cannot release")),
+                false => round.allows("unconfirmed_unlock", journey.was_told("failed to release")),
             };
             (!is_excused).then_some("0, but the lock was not released")
         }
@@ -94,7 +94,7 @@ fn wrong_exit_status(round: &Round, journey: &Journey) -> Option<&'static str> {
             Some("the status of --skip-exit-code is not given exactly to skipped jobs")
         }
         (0, None) if plan.has("detach") || plan.once().is_none() => Some("0 without a lock"),
-        (CONFLICT_CODE, _) if journey.was_told(REASON) && journey.was_told("removed") => {
+        (CONFLICT_CODE, _) if journey.was_told(REASON) && journey.was_told("an operator cancelled the request") => {
             Some("the status of -E, but an operator has cancelled the request")
         }
         (CONFLICT_CODE, _) if !may_have_conflict(round, journey) => Some("the status of -E without a conflict"),

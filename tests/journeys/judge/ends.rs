@@ -10,7 +10,7 @@ pub const RULE: &str = "the history has the true reason";
 const SERVER_REFUSALS: [&str; 3] = ["ALREADY_DONE", "REPLACED", "REVOKED"];
 const SERVER_LOSSES: [&str; 4] = ["EXPIRED", "DISCONNECTED", "REVOKED", "MAX_HOLD"];
 /// With one of these words in its story, the job of a command can have ended before it got a SIGTERM.
-const OTHER_ENDS: [&str; 3] = ["finished", LOSS_MESSAGE, "asks for the lock"];
+const OTHER_ENDS: [&str; 3] = ["finished", LOSS_MESSAGE, "requested release of the lock"];
 
 pub fn check<'a>(round: &'a Round, findings: &mut Vec<Finding<'a>>) {
     for journey in &round.journeys {

@@ -95,7 +95,7 @@ impl ServerProcess {
     pub fn drain_and_restart(mut self, store: &str) -> Self {
         let drained = self.run(&["drain", "--reason", "a new release"]);
         let stdout = String::from_utf8_lossy(&drained.stdout);
-        assert!(stdout.contains("kept for the next start"), "{drained:?}");
+        assert!(stdout.contains("persisted in the store"), "{drained:?}");
         let status = self
             .child
             .try_wait()
