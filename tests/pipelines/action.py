@@ -153,13 +153,13 @@ class ModelTest(cases.SignalCases):
         run = GithubModelRun(
             self, "v1", Changes({"ttl": "1h"}, command="false"), prefix
         )
-        self.check_red(run, "stays locked until its lease ends")
+        self.check_red(run, "stays locked until its lease expires")
         self.assertEqual(len(self.tickets("holders")), 1)
 
     def test_an_unexpanded_id_gets_a_warning(self) -> None:
         run = self.start("v1", Changes({"sequence": "none", "once": "$(date +%F)"}))
         self.assertTrue(run.is_green(), run.log)
-        self.assertRegex(run.log, "::warning.*is not expanded")
+        self.assertRegex(run.log, "::warning.*looks like an unexpanded template")
         self.check_end("v1")
 
     def test_a_killed_keeper_is_red(self) -> None:
@@ -178,7 +178,7 @@ class ModelTest(cases.SignalCases):
         run = self.start_and_hold("v1", Changes({"ttl": "10s"}))
         self.server.stop()
         self.clear_switch("hold-v1")
-        self.check_red(run, "::error.*(has not confirmed|was lost)")
+        self.check_red(run, "::error.*(no server acknowledged|was lost)")
 
     def without_invitation(self, inputs: dict[str, str]) -> Changes:
         separate = {
@@ -196,7 +196,7 @@ class ModelTest(cases.SignalCases):
         wrapped = f"{self.invitation[:72]}\r\n> {self.invitation[72:]}"
         self.check_green(self.start("v1", Changes({"invitation": wrapped})))
         redirected = Changes({"endpoint": f"http://{self.listen}"})
-        self.check_red(self.start("v2", redirected), "for another server")
+        self.check_red(self.start("v2", redirected), "for a different server")
 
     def test_wrong_inputs_are_named(self) -> None:
         wrong = [
@@ -239,7 +239,7 @@ class ModelTest(cases.SignalCases):
     def test_a_token_without_inspect_can_wait(self) -> None:
         first = self.start_and_hold("v1")
         second = self.start("v2", Changes({"token": self.token_without_inspect}))
-        second.expect("at position 1; its holder is unknown")
+        second.expect("at position 1; failed to look up the holder")
         self.clear_switch("hold-v1")
         self.check_green(first)
         self.check_green(second)
@@ -253,7 +253,7 @@ class ModelTest(cases.SignalCases):
         self.check_skipped(skipped)
         self.assertIn("&#60;img", skipped.summary)
         waiting = self.start("v3")
-        waiting.expect("has frozen")
+        waiting.expect("is frozen until")
         waiting.expect("at position 1; held by")
         for line in (skipped.log + waiting.log).splitlines():
             self.assertRegex(line, "^(Ticketlock: |::warning title=Ticketlock::)")

@@ -194,7 +194,7 @@ class EmulatorCases(SignalCases):
     def test_a_matrix_with_one_key_is_red(self) -> None:
         self.operator(f"ticketlock freeze {KEY} --for 1h --reason test")
         run = self.start("v1", Changes(regions=["eu", "us"]))
-        run.expect("give each job of a matrix its own key")
+        run.expect("give each job in a matrix its own key")
         self.operator(f"ticketlock thaw {KEY}")
         self.check_red(run)
         self.assertEqual(len(self.deployed()), 1)

@@ -70,7 +70,7 @@ class BashModelTest(cases.SignalCases):
         )
         self.check_red(failed)
         self.assertEqual(failed.process.returncode, 3)
-        self.check_red(self.start("v1", Changes(command="exit 79")), "status 79")
+        self.check_red(self.start("v1", Changes(command="exit 79")), "exit code 79")
 
     def test_a_command_with_several_lines_stops_at_a_failure(self) -> None:
         self.check_red(self.start("v1", Changes(command="false\n./deploy.sh")))
@@ -120,7 +120,7 @@ class BashModelTest(cases.SignalCases):
         self.check_skipped(older)
 
         second_of_matrix = self.start("v2", changes)
-        self.check_red(first_of_matrix, "give each job of a matrix its own key")
+        self.check_red(first_of_matrix, "give each job in a matrix its own key")
         self.operator(f"ticketlock thaw {KEY}")
         self.check_green(second_of_matrix)
         self.check_end("v2")

@@ -14,6 +14,8 @@ from processes import BOUND_SECONDS, Server, binary
 
 UNAVAILABLE = 69
 LOG = "journal.db-wal"
+# The server syncs the log itself. The second text is that of SQLite, which syncs during a checkpoint.
+FAILED_SYNC = "(failed to fsync|flushing data)"
 # Calls in the output of strace: a write with its offset and length, and a sync with its result.
 WRITE = re.compile(r"pwrite64\(.*, (\d+)\) += (\d+)$")
 SYNC = re.compile(r"sync\(\d+\) += (-1|0)")
@@ -122,7 +124,7 @@ class DiskTest(unittest.TestCase):
                 return False
             self.assertEqual(status, UNAVAILABLE, output)
             if "STORE_UNAVAILABLE" not in output:
-                self.assertIn("the store of the server is full", output)
+                self.assertIn("the server's store is full", output)
             return True
 
         self.wait_until(is_refused, "the disk is full, but new locks are still granted")
@@ -177,7 +179,7 @@ class DiskTest(unittest.TestCase):
                 break
             acquired.add(key)
         self.assertGreater(len(acquired), 0)
-        server.expect(f"the store failed: .*{message}.*nothing is acknowledged any more")
+        server.expect(f"the store failed: .*{message}.*cannot commit any more changes")
         self.assertEqual(server.process.wait(BOUND_SECONDS), 1)
         server = self.serve(store)
         recovered = keys(server)
@@ -186,11 +188,11 @@ class DiskTest(unittest.TestCase):
         self.assertEqual(server.stop(), 0)
 
     def test_the_server_exits_after_a_failed_sync(self):
-        self.check_failed_call("fdatasync", 60, "flushing data")
+        self.check_failed_call("fdatasync", 60, FAILED_SYNC)
 
     def test_the_server_exits_if_a_sync_finds_no_space(self):
         """Some file systems only report a full disk when they sync. Earlier writes may be lost then, as after any failed sync."""
-        self.check_failed_call("fdatasync", 60, "flushing data", "ENOSPC")
+        self.check_failed_call("fdatasync", 60, FAILED_SYNC, "ENOSPC")
 
     def test_the_server_exits_after_a_failed_write(self):
         # The write can belong to the database or to the file with the number of the last entry.
@@ -227,7 +229,7 @@ class DiskTest(unittest.TestCase):
     def test_the_server_does_not_start_while_syncs_fail(self):
         store = self.directory() / "store"
         log, acquired = self.fail_a_sync_of_the_log(store)
-        with self.assertRaisesRegex(AssertionError, f"flushing data to {LOG}"):
+        with self.assertRaisesRegex(AssertionError, f"failed to fsync {LOG}"):
             self.serve(store, prefix=log.strace("fdatasync:error=EIO:when=1", all_threads=False))
         self.check_power_loss(self.serve(store, prefix=log.strace()), log, acquired)
 

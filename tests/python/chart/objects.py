@@ -109,8 +109,8 @@ class ObjectsTest(unittest.TestCase):
             ({"image": {"tag": 1.10}}, "tag.*number"),
             ({"env": [{"name": "A", "value": 1}]}, "env.*value.*string"),
             ({"volume": {"size": "1GB"}}, "volume.size"),
-            ({"replicas": 2}, "database.url is required for replicas"),
-            ({**SEVERAL, "volume": {"restoring": True}}, "volume.restoring is only"),
+            ({"replicas": 2}, "database.url is required when replicas"),
+            ({**SEVERAL, "volume": {"restoring": True}}, "volume.restoring cannot be combined"),
             ({"database": {"ca": {"secret": "a"}}}, "database.url is required"),
             (
                 {"database": {"url": "mysql://u:hunter2@db"}},
@@ -138,7 +138,7 @@ class ObjectsTest(unittest.TestCase):
                 "settings.store is not allowed",
             ),
             ({"settings": {"ttl_max": "1h"}}, "ttl_max"),
-            ({"prometheusRule": {"enabled": True}}, "needs serviceMonitor.enabled"),
+            ({"prometheusRule": {"enabled": True}}, "requires serviceMonitor.enabled"),
             ({"fullnameOverride": "a" * 53}, "at most 52 characters"),
         ]
         for values, expected in cases:

@@ -347,7 +347,7 @@ class ServersTest(unittest.TestCase):
         (pod,) = self.install(SECURE)
         self.secrets["server"] = self.certificate("renewed")
         pod.mount(self.secrets)
-        pod.child.expect("new connections use the new certificate")
+        pod.child.expect("reloaded the TLS certificate")
         self.secrets["access"] = {"access.toml": self.access_file("second")}
         pod.mount(self.secrets)
         pod.child.expect("the new tokens and rules apply")

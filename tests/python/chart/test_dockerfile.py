@@ -49,7 +49,7 @@ class VolumeTest(unittest.TestCase):
             run("chown", str(owner), self.volume)
             self.volume.chmod(mode)
             message = run(*self.container, *DEFAULT_ARGUMENTS, status=78).stderr
-            self.assertIn(f"belongs to user {owner}, but", message)
+            self.assertIn(f"is owned by UID {owner} but", message)
             self.assertIn(REMEDY, message)
 
         run(*REMEDY.removeprefix("sudo ").split(), cwd=self.volume.parent)

@@ -72,8 +72,8 @@ def expect_failed_lookup(program: Agent, *names: str) -> None:
     wait_for("a result", lambda: program.events("new", *results))
     assert program.events("new", *failures), "the request has not failed"
     output = "\n".join(program.output).lower()
-    assert any(f"lookup of {name}" in output for name in names), (
-        "the error lacks `lookup of NAME`"
+    assert any(f"dns resolution of {name}" in output for name in names), (
+        "the error lacks `DNS resolution of NAME`"
     )
 
 
@@ -263,7 +263,7 @@ def a_container_restart_gives_the_address_to_another_store(scene: Scene) -> None
         holder.probe("new", url(scene.name))
     wait_for("a result", lambda: holder.events("new", "failed", "granted", "unlocked"))
     assert holder.events("new", "failed"), "a new client has locked on the other store"
-    assert re.search(f"lookup (of )?{scene.name}", "\n".join(holder.output))
+    assert re.search(f"(DNS resolution of|lookup) {scene.name}", "\n".join(holder.output))
     assert not holders(stranger, "held"), "the other store has granted the lock"
 
     moved = scene.serve(scene.other_address)

@@ -107,7 +107,7 @@ def address_of_another_database(site: Site) -> None:
         site.dns.fail(site.name)
 
     with site.database("foreign"):
-        server.expect("does not show the known store")
+        server.expect("(could not find|does not contain) the expected store")
         with Server("--wait-for-store=20s", store=site.url(OLD_ADDRESS)) as owner:
             take_lock(owner, "later")
             if not any("new store" in line for line in owner.seen):
@@ -138,7 +138,7 @@ def removed_name(site: Site) -> None:
         server = site.start_server()
         site.dns.remove(site.name)
 
-    server.expect(f"the lookup of {site.name} has failed")
+    server.expect(f"DNS resolution of {site.name} failed")
     with site.database("own"):
         take_lock(server, "later")
 

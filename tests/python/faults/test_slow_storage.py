@@ -26,7 +26,7 @@ from support.postgres import (
 
 from faults.probes import metric, post
 
-STEPPED_DOWN = "this server is not active any more"
+STEPPED_DOWN = "stepped down to standby"
 
 
 @contextlib.contextmanager

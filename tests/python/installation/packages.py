@@ -131,7 +131,7 @@ class PackagesTest(HostsTest):
         server, *others = hosts = [JobHost(self, number) for number in (1, 2, 3)]
         invitation = set_up_server(Account(self, server, "root"))
         self.assertIn(
-            "its own server", others[0].run("apt install -y ./ticketlock_*.deb")
+            "uses the local server", others[0].run("apt install -y ./ticketlock_*.deb")
         )
         self.assertIn(
             "no endpoint is set",

@@ -307,7 +307,7 @@ class ProductionTest(HostsTest):
             output = self.machines[standby].superuser.fail(
                 status, f"ticketlock {command}"
             )
-            self.assertRegex(output, f"this machine is a standby.*{active}")
+            self.assertRegex(output, f"this host is a standby.*{active}")
             self.assertNotIn("ticketlock join", output)
             self.machines[active].run(f"ticketlock {command}")
 
@@ -322,7 +322,7 @@ class ProductionTest(HostsTest):
         output = self.machines[standby].run(
             "ticketlock freeze other/ --for 1h --reason test"
         )
-        self.assertRegex(output, f"is a standby; using the access token .*{active}")
+        self.assertRegex(output, f"is a standby; connecting to .*{active}.* with the access token")
         self.assertNotIn("standby", self.machines[active].run("ticketlock thaw other/"))
 
     def renew_certificates(self) -> None:

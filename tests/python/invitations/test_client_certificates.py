@@ -120,13 +120,13 @@ class CertificateTest(unittest.TestCase):
         self.assertRaises(grpc.RpcError, call_with_c_library, site.ca, site.urls[1])
 
         repeated = run(binary("TICKETLOCK_BIN"), "init", "--dir", site.folder, *HOSTS)
-        self.assertIn("move ca.pem and server.pem away", repeated.stderr)
+        self.assertIn("move ca.pem and server.pem elsewhere", repeated.stderr)
         self.assertEqual(site.ca.read_text(), limited)
 
         site.ca.unlink()
         (site.folder / "server.pem").unlink()
         site.run("init", *HOSTS)
-        site.server.expect("new connections use the new certificate")
+        site.server.expect("reloaded the TLS certificate")
         call_with_c_library(site.ca, site.urls[1])
         user.run("lock", "jobs/a", "true")
 

@@ -68,7 +68,7 @@ class ImageTest(unittest.TestCase):
             self.assertIn("store=etcd", container.run(*HEALTH))
 
         invited = self.first.run("invite", "--dir=/data/setup", "ann", "--operator")
-        self.assertIn("to each other server", invited)
+        self.assertIn("to every other server", invited)
 
     def test_the_volume_wins_over_another_folder(self) -> None:
         self.first.set_store("file:/data/setup/store")
@@ -109,5 +109,5 @@ class ImageTest(unittest.TestCase):
         self.first.run("restore", backup, database)
 
         refusal = self.first.run("restore", backup, database, status=1)
-        self.assertIn("another prefix=", refusal)
+        self.assertIn("a different prefix=", refusal)
         self.first.run("restore", backup, f"{database}?prefix=other/")

@@ -48,7 +48,7 @@ class JoinTest(unittest.TestCase):
         line = self.site.invitation
         self.assertIn("no argument", self.user.run("join", line, status=64))
         self.user.run("join", f"--replace={line}", status=64)
-        for text, problem in (line[:-20], "cut off"), ("", "empty"):
+        for text, problem in (line[:-20], "truncated"), ("", "empty"):
             self.assertIn(problem, self.user.run("join", stdin=text, status=64))
         self.assertIn("64 KiB", self.user.run("join", stdin=line * 100, status=1))
 
@@ -61,7 +61,7 @@ class JoinTest(unittest.TestCase):
         self.site.run("invite", "--remove", "jobs")
         self.site.server.stop()
         self.enterContext(Child(*self.site.server.command)).expect("listening grpc=")
-        self.assertIn("was removed", self.user.run("join", stdin=line, status=69))
+        self.assertIn("may have been revoked", self.user.run("join", stdin=line, status=69))
         self.assertFalse(self.user.folder.exists())
 
     def test_variables_that_were_saved_on_windows(self) -> None:
@@ -85,7 +85,7 @@ class JoinTest(unittest.TestCase):
         (self.user.folder / "client.token").write_text("unknown")
 
         refusal = self.user.run("lock", "jobs/a", "true", status=69)
-        self.assertEqual(refusal.count("the token is unknown"), 1, refusal)
+        self.assertEqual(refusal.count("the access token is unknown"), 1, refusal)
         for url in site.urls:
             self.assertIn(url, refusal)
 
@@ -144,7 +144,7 @@ class JoinTest(unittest.TestCase):
         self.user.run("join", stdin=self.site.invitation)
         os.chown(self.user.folder / "client.token", 0, 0)
         self.assertIn(
-            "use sudo, or run `ticketlock join`", self.user.run("ls", status=64)
+            "use sudo, or configure this user with `ticketlock join`", self.user.run("ls", status=64)
         )
         refusal = self.user.run(
             "invite", "--list", f"--dir={self.site.folder}", status=1
@@ -205,5 +205,5 @@ class JoinTest(unittest.TestCase):
             self.user.run("show", "jobs/a")
 
         self.site.server.stop()
-        self.site.server.expect("received a signal to stop")
+        self.site.server.expect("received a shutdown signal")
         check_no_secret("\n".join(self.site.server.seen))

@@ -124,9 +124,9 @@ class MachineTest(unittest.TestCase):
         files = [self.folder / "access.toml", self.folder / "server.key"]
         for file in files:
             file.chmod(0o600)
-        self.wait_for_warning("could not reload its access file and its certificate")
+        self.wait_for_warning("failed to reload its access file and its certificate")
         self.server.process.send_signal(signal.SIGHUP)
-        self.wait_for_warning("and its settings")
+        self.wait_for_warning("and its configuration")
 
         for file in files:
             file.chmod(0o640)
@@ -159,10 +159,10 @@ class MachineTest(unittest.TestCase):
 
     def test_a_join_that_would_have_no_effect_fails(self) -> None:
         join = "join --user www-data"
-        self.assertIn("no account", self.run_as("root", "join --user ../x", status=64))
+        self.assertIn("does not exist on this host", self.run_as("root", "join --user ../x", status=64))
         self.assertIn("use sudo", self.run_as("ticketlock", join, status=1))
         self.folder.chmod(0o750)
-        self.assertIn("may not enter", self.run_as("root", join, status=1))
+        self.assertIn("cannot access directory", self.run_as("root", join, status=1))
 
         run(
             "install",
@@ -170,5 +170,5 @@ class MachineTest(unittest.TestCase):
             "/dev/null",
             self.root / "home/.config/ticketlock/client.toml",
         )
-        self.assertIn("would hide", self.run_as("root", join, status=1))
+        self.assertIn("would take precedence", self.run_as("root", join, status=1))
         self.assertFalse((self.folder / "users").exists())

@@ -58,7 +58,7 @@ def check(command: list[str]) -> None:
             site.server.process.send_signal(signal.SIGSTOP)
             for worker in (second, third):
                 assert worker.process.wait(2 * BOUND_SECONDS) != 0, command
-            second.expect("the lock was lost.*this program has stalled for")
+            second.expect("the lock was lost.*this process stalled for")
             third.expect("the lock was lost")
         else:
             wait_for("the former leader", lambda: "waiting 1" in ask("show"))

@@ -189,7 +189,7 @@ class RefusalChecks(ManualTest):
             self.assertEqual(status, 0, output)
         else:
             self.assertNotEqual(status, 0, output)
-            self.assertRegex(output, "(?i)revoked|removed|error: 409")
+            self.assertRegex(output, "(?i)revoked|an operator cancelled|error: 409")
 
     def check_examples(self, examples: list[Example], *expected_pages: str) -> None:
         self.assertLessEqual(set(expected_pages), {it.page for it in examples})

@@ -87,7 +87,7 @@ class JobsPageTest(ManualTest):
 
     def test_a_skip_is_reported_on_a_terminal(self) -> None:
         self.output_of(REPORT)
-        self.assertIn("To let it run again", self.output_of(on_terminal(REPORT)))
+        self.assertIn("To allow a rerun", self.output_of(on_terminal(REPORT)))
         quiet = REPORT.replace("--every", "--quiet --every")
         self.assertEqual(self.output_of(on_terminal(quiet)), "")
 

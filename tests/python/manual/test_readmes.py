@@ -83,7 +83,7 @@ class ProgramChecks(ManualTest):
         release = self.take(KEY)
         status, output = self.refuse(KEY, self.start(command))
         self.assertNotEqual(status, 0, output)
-        self.assertRegex(output, "(?i)revoked|removed")
+        self.assertRegex(output, "(?i)revoked|an operator cancelled")
         self.assertNotRegex(output, TOKEN)
 
         program = self.start(command)

@@ -103,7 +103,7 @@ class PartitionViewsTest(PageTest):
                 self.get(f"{path}prefix=shop/orders/")
         listed = self.command("ls", "shop/", "-o", "json")
         self.assertEqual(json.loads(listed.stdout)["partition"], "default")
-        self.assertIn("partition default; further keys belong to orders", listed.stderr)
+        self.assertIn("partition default; other keys belong to orders", listed.stderr)
         for command, expected in (
             ("ls", "ann"),
             ("why", "held by ann"),
@@ -116,21 +116,21 @@ class PartitionViewsTest(PageTest):
 
         self.page.goto(self.url)
         expect(self.page.locator("#scope")).to_contain_text(
-            "partition default. Further keys belong to orders"
+            "partition default. Keys in other partitions (orders)"
         )
         self.page.goto(f"{self.url}/#view=locks&prefix=shop/mail/")
         expect(self.page.locator("#view")).to_contain_text(
-            "Nobody holds or waits for such a lock in this partition"
+            "No matching keys have holders or waiters in this partition"
         )
         watch = self.stack.enter_context(
             Child(binary("TICKETLOCK_BIN"), "watch", "shop/m", env=self.environment)
         )
-        watch.expect("keys of the partition default$")
+        watch.expect("keys in partition default$")
         self.command("move", "shop/mail/", "orders")
         self.command("lock", "shop/music", "true")
-        watch.expect("further keys belong to orders")
+        watch.expect("other keys belong to orders")
         expect(self.page.locator("#problem")).to_contain_text(
-            "belongs to the partition orders"
+            "belongs to partition orders"
         )
         expect(self.page.locator("#view")).to_be_empty()
 

@@ -78,9 +78,9 @@ class SystemUsersTest(unittest.TestCase):
             ("new", 0),
         ]:
             with self.subTest(store):
-                owner = f"user {user}" if user else "root"
+                owner = f"UID {user}" if user else "root"
                 output = self.check(0, f"restore backup file:{store}")
-                self.assertIn(f"belongs to {owner}", output)
+                self.assertIn(f"is owned by {owner}", output)
                 self.assertIn('holds "web"', self.check(0, f"inspect {store}"))
                 self.serve(user, store)
                 self.assertIn("in use", self.check(0, f"inspect {store}", 1))

@@ -73,7 +73,7 @@ class WaitingLineTest(unittest.TestCase):
         lock = self.command("lock", "deploy/web", "--")
         terminal = self.on_terminal([*lock, *lock, "true"])
         terminal.expect_exact(
-            "This command already runs under the same lock, so it may wait for itself"
+            "this command is already running under the same lock and may be waiting for itself"
         )
 
     def test_the_reason_of_a_freeze_is_complete(self) -> None:

@@ -133,7 +133,7 @@ class TakeOver(Event):
             wait_for("the take-over", lambda: is_ready(new))
         finally:
             self.old.process.send_signal(signal.SIGCONT)
-        self.old.expect("not active any more")
+        self.old.expect("stepped down to standby")
 
     def confirm(self, site: Site, client: str) -> None:
         assert self.old.process.poll() is None, "the old server has ended"

@@ -83,7 +83,7 @@ class FallbackTest(unittest.TestCase):
                 self.assertEqual(warnings, 1 if source else 0, output)
                 self.assertNotIn("tli1_", output)
                 if source:
-                    self.assertIn(f"although {source} names another server", output)
+                    self.assertIn(f"although {source} points to another server", output)
 
     async def lock_with_two_clients(
         self, library: str, variables: dict[str, str]

@@ -45,7 +45,7 @@ class CronTest(UserFilesTest):
         expected = [".1:8476", "exit 69"]
         expected += [".1:8476", f"{host_file} sets no endpoint;", "exit 69"]
         expected += [".2:1", "exit 69"]
-        expected += [".1:8476", f"{user_file} sets no endpoint and hides {host_file}"]
+        expected += [".1:8476", f"{user_file} sets no endpoint but takes precedence over {host_file}"]
         expected += ["exit 69", ".1:8476", "own.toml sets no endpoint;", "exit 69"]
         for part, line in zip(expected, self.run_isolated(EMPTY_FILES), strict=True):
             self.assertIn(part, line)
@@ -103,7 +103,7 @@ class CronTest(UserFilesTest):
         inner = [binary("TICKETLOCK_BIN"), "lock"]
         self.check(
             75,
-            "may wait for itself",
+            "may be waiting for itself",
             "lock",
             "a",
             "--",

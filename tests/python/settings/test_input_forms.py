@@ -75,8 +75,8 @@ class InputFormsTest(UserFilesTest):
             (self.openssl("x509 -in server.pem -outform DER"), self.key, "DER"),
             (self.certificate, base64.b64encode(self.key.encode()), "base64 -d"),
             (self.certificate, "", "is empty"),
-            (self.certificate, other_key, "does not belong"),
-            (self.certificate + other[:200], self.key, "certificate 2 is cut off"),
+            (self.certificate, other_key, "does not match the private key"),
+            (self.certificate + other[:200], self.key, "certificate 2 is truncated"),
             (other + self.certificate, self.key, "wrong order"),
             (self.key, self.certificate, "swapped"),
         ]:
@@ -124,8 +124,8 @@ class InputFormsTest(UserFilesTest):
                 f'existing store path="{self.folder}/data" locks=1', log_of(store, 75)
             )
         for store, cause in [
-            ("~/x", "the ~"),
-            ("$HOME/x", "the $"),
+            ("~/x", "unexpanded ~"),
+            ("$HOME/x", "unexpanded $"),
             ("a # b", "comment"),
             ("//x", "file:data"),
             ('"x"', "quotes"),
@@ -183,7 +183,7 @@ class InputFormsTest(UserFilesTest):
         )
         self.check(
             78,
-            "line 2 is not UTF-8",
+            "line 2 is not valid UTF-8",
             *CHECK,
             CONFIG=self.file("\n# ä".encode("latin-1")),
         )
@@ -233,8 +233,8 @@ class InputFormsTest(UserFilesTest):
         for token, cause in [
             ("", "empty"),
             ("$T", "variable"),
-            (self.token[:50], "cut off"),
-            (f"T={self.token}", "other text"),
+            (self.token[:50], "truncated"),
+            (f"T={self.token}", "extra text"),
         ]:
             self.check(69, cause, "ls", TOKEN_FILE=self.file(token))
         for text, warning in [
@@ -245,7 +245,7 @@ class InputFormsTest(UserFilesTest):
             self.check(0, warning, *CHECK, ACCESS=self.file(text))
         self.check(
             0,
-            "no token has exactly",
+            "no access token has exactly",
             *CHECK,
             ACCESS=self.file(access.replace("ann", "Ann", 1)),
         )
