@@ -7,6 +7,7 @@ mod copies;
 mod features;
 mod manual;
 mod modules;
+mod quoted_messages;
 mod reference_counts;
 mod source_files;
 
