@@ -145,7 +145,9 @@ async fn clients_are_told_the_limit() {
     );
     let refused = Client::connect(&server.endpoint).await.expect_err("no connection");
     assert!(
-        refused.to_string().contains("connections from one address: the limit is 1 "),
+        refused
+            .to_string()
+            .contains("connections from one address: the limit is 1 "),
         "{refused}"
     );
 }

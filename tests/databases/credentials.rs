@@ -407,7 +407,11 @@ fn the_client_certificate_can_be_rotated() {
     let server = host.serve(&(store_url(&database, "password", Some("ca")) + "&sslcert=cert&sslkey=key"));
 
     for (name, fault, reason) in [
-        ("cert", Fault::Contents(&new.certificate), "does not match the private key"),
+        (
+            "cert",
+            Fault::Contents(&new.certificate),
+            "does not match the private key",
+        ),
         ("key", Fault::Missing, "key: No such file"),
     ] {
         check_fault(&host, &server, &mut database, name, fault, reason);

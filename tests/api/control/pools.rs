@@ -53,7 +53,10 @@ async fn check_availability(site: &Site, key: &str, expected: Availability) {
 async fn a_refused_reservation_names_its_own_field() {
     let site = Site::start("");
     site.control().await.set_pool(pool("ci", 2)).await.expect("set");
-    for (key, expected) in [("ci", "permits: expected at most 2 (the pool's size), got 3"), ("ic", "permits: unknown pool")] {
+    for (key, expected) in [
+        ("ci", "permits: expected at most 2 (the pool's size), got 3"),
+        ("ic", "permits: unknown pool"),
+    ] {
         let reservation = v1::HoldRequest {
             key: key.into(),
             permits: 3,
