@@ -109,8 +109,8 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if identity == ANONYMOUS && allow.iter().any(needs_token) {
             warn(
                 rule,
-                "anonymous clients cannot revoke, cancel, hold, freeze, pool, promote or forget: these permissions \
-                 require an access token",
+                "anonymous clients cannot use the `revoke`, `cancel`, `hold`, `freeze`, `pool`, `promote` or `forget` \
+                permissions, which require an access token",
             );
         }
         if prefix.contains('*') {
@@ -122,7 +122,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if !identities.contains(identity.as_str()) {
             warn(
                 rule,
-                "this rule has no effect because no access token has exactly its identity",
+                "this rule has no effect because no access token has exactly the identity that the rule names",
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {

@@ -35,7 +35,7 @@ pub struct Invitation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvitationError {
-    #[error("the invitation is empty; use the line that `ticketlock invite` prints on the server")]
+    #[error("the invitation is empty; run `ticketlock invite` on the server and use the line that it prints")]
     Empty,
     #[error("the invitation is larger than the limit of {} KiB", BYTES_MAX >> 10)]
     TooLarge,

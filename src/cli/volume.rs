@@ -50,7 +50,7 @@ fn find_folder_remedy(folder: &Path) -> Option<String> {
 
     let group = getegid().as_raw();
     Some(format!(
-        "the volume {VOLUME} is owned by UID {owner} but must be owned by UID {user}. If it is a bind mount, as with \
-         `-v ./data:{VOLUME}`, run this on the host: sudo chown -R {user}:{group} ./data"
+        "the volume {VOLUME} is owned by UID {owner} but must be owned by UID {user}. If the volume is a bind mount, \
+         as with `-v ./data:{VOLUME}`, run this on the host: sudo chown -R {user}:{group} ./data"
     ))
 }

@@ -153,6 +153,6 @@ impl ServerConfig {
 fn default_shards() -> ShardCount {
     match ShardCount::new(32) {
         Some(count) => count,
-        None => unreachable!("32 is a power of two"),
+        None => unreachable!("internal error: the default shard count was rejected"),
     }
 }

@@ -39,7 +39,7 @@ impl Verdict {
     fn unknown() -> Self {
         Self::failure(
             "UNKNOWN",
-            "unknown response from the server, which is newer than this CLI; upgrade the CLI",
+            "unrecognized response from the server, which is newer than this CLI; upgrade the CLI",
             1,
         )
     }

@@ -223,7 +223,7 @@ fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
     let single_key = FreezeScope::Key(scope.text().to_owned());
     let way_out = if thawed.remaining.iter().any(|other| other.scope == single_key) {
         format!(
-            "To thaw the freeze on this exact key: {}",
+            "To thaw the freeze on this exact key, run: {}",
             commands::thaw_key(scope.text())
         )
     } else {

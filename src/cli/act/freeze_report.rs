@@ -73,7 +73,7 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
     if !covered.held_keys.is_empty() {
         notes.push(format!(
             "still held: {}. A holder that requests another frozen key waits while keeping its lock; `ticketlock why \
-             KEY` then prints the command to unblock it",
+             KEY` then prints the command to unblock that holder",
             listed(&covered.held_keys)
         ));
     }

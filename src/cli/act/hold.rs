@@ -72,9 +72,9 @@ pub struct ExtendArgs {
 pub struct ReleaseArgs {
     /// Ticket number printed by `hold`. Default: your own reservation in a pool, or else the key's only manual hold.
     ///
-    /// If you have no reservation, one made under your identity counts as yours, such as one from another host. If
-    /// several match, nothing changes. A key's only hold is selected even if another operator placed it; `history` then
-    /// names you in `extended_by` or `released_by`.
+    /// If you have no reservation, a reservation made under your identity, for example from another host, counts as
+    /// yours. If several match, nothing changes. A key's only hold is selected even if another operator placed it;
+    /// `history` then names you in `extended_by` or `released_by`.
     #[arg(long)]
     ticket: Option<u64>,
     #[command(flatten)]
@@ -102,7 +102,7 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
 
     if key.ends_with(['/', '*']) {
         print_message(&format!(
-            "warning: this holds only the key with this exact name, not the keys under it. To block those, run: \
+            "warning: this holds only the key with this exact name, not the keys under it. To block those keys, run: \
              ticketlock freeze {} --at-least --for DURATION --reason REASON",
             shell_word(key.trim_end_matches('*'))
         ));

@@ -110,8 +110,8 @@ pub struct LockArgs {
     /// Changing it in a rolling deploy fails with `CAPACITY_MISMATCH` while holders or waiters use the old value. To
     /// resize a semaphore in use, define a pool.
     ///
-    /// If the key has a pool, this option only restricts the command to the slots below this number, and it waits while
-    /// those are in use.
+    /// If the key has a pool, this option only restricts the command to the slots below this number, and the command
+    /// waits while those slots are in use.
     #[arg(long, value_parser = parse_capacity)]
     pub capacity: Option<u32>,
     /// Lease duration, 100ms to 24h. The lease is renewed while the command runs. If this host fails, the key stays
@@ -129,9 +129,9 @@ pub struct LockArgs {
     /// Skip the command if it has already succeeded for this key and job ID, such as the date. A skip exits with 0, and
     /// prints a message only on a terminal.
     ///
-    /// If another host is running the job, this one waits, and runs it if that host fails or dies. A job that dies
-    /// after finishing but before releasing its lock runs twice. With `--detach`, `ticketlock unlock` records the
-    /// success, and a skip exits with the `-E` status.
+    /// If another host is running the job, this host waits, and runs the job if the other host fails or dies. A job
+    /// that dies after finishing but before releasing its lock runs twice. With `--detach`, `ticketlock unlock` records
+    /// the success, and a skip exits with the `-E` status.
     ///
     /// The CLI trims whitespace around the ID; the API and the client libraries do not.
     #[arg(long, value_name = "ID", conflicts_with_all = ["shared", "permits"], value_parser = parse_once)]
@@ -204,7 +204,7 @@ pub struct LockArgs {
     #[arg(long, value_name = "SIGNAL", ignore_case = true)]
     pub revoke_signal: Option<EndSignal>,
     /// Hold the lock until the command's whole process tree has exited, including background processes. If the command
-    /// is interrupted, they get the full `--grace` to clean up, or 10 minutes if that option is not given.
+    /// is interrupted, those processes get the full `--grace` to clean up, or 10 minutes if that option is not given.
     #[arg(long)]
     pub tree: bool,
     /// Exit status if the key is held or frozen, or a newer request replaces this one. Other causes, such as

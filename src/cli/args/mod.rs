@@ -368,8 +368,8 @@ fn parse_history_limit(text: &str) -> Result<u32, &'static str> {
     after_help = "The server retains the latest runs of each job, 20 by default. For other locks and waits, it \
     retains the latest 128 per shard, and the oldest of these may be missing after a restart.\n\n\
     A run that reached --max-hold is shown as expired, with the FAILURE outcome in JSON. A run stopped by `ticketlock \
-    revoke` is shown as revoked. If it unlocked before the deadline, --failed and the metrics use the outcome that it \
-    reported."
+    revoke` is shown as revoked. If that run unlocked before the deadline, --failed and the metrics use the outcome \
+    that it reported."
 )]
 pub struct HistoryArgs {
     /// Lock key. Default: all keys.
@@ -400,9 +400,9 @@ pub struct HistoryArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "A nested `ticketlock lock` tells the server which locks it already holds. For clients that do not, \
-    the server assumes that requests with the same owner come from the same client. A deadlock inferred this way is \
-    reported only after it has lasted 5 s."
+    after_help = "A nested `ticketlock lock` tells the server which locks it already holds. If a client does not \
+    report its locks, the server assumes that requests with the same owner come from the same client. A deadlock \
+    inferred this way is reported only after it has lasted 5 s."
 )]
 pub struct WhyArgs {
     /// Lock key.

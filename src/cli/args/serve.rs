@@ -92,8 +92,8 @@ pub struct ServeArgs {
     /// docs/operate/partitions.md.
     #[arg(long, env = "TICKETLOCK_STORE", hide_env_values = true, default_value = "file:ticketlock-data", value_parser = parse_store)]
     pub store: StoreUrl,
-    /// Refuse to start unless the store is a shared database. `ticketlock init` sets this for a standby, which with a
-    /// store of its own would grant the same locks as the active server.
+    /// Refuse to start unless the store is a shared database. `ticketlock init` sets this for a standby. With a store
+    /// of its own, a standby would grant the same locks as the active server.
     #[arg(
         long,
         env = "TICKETLOCK_REQUIRE_DATABASE",
@@ -257,7 +257,9 @@ fn parse_job_key(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("must not be empty; specify a job's key, such as jobs/nightly".to_owned()),
         key if key.ends_with(['*', '/']) => Err(
-            "must be an exact key, such as jobs/nightly; a prefix cannot detect a job that has never run".to_owned(),
+            "must be an exact key, such as jobs/nightly; with a prefix, the server could not detect a job that has \
+            never run"
+                .to_owned(),
         ),
         key => Ok(key.to_owned()),
     }

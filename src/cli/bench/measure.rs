@@ -26,7 +26,7 @@ pub type Latencies = Histogram<u64>;
 pub fn new_latencies() -> Latencies {
     match Histogram::new_with_bounds(1, 3_600_000_000_000, 3) {
         Ok(histogram) => histogram,
-        Err(_) => unreachable!("these bounds are valid"),
+        Err(_) => unreachable!("internal error: the latency histogram's bounds are invalid"),
     }
 }
 

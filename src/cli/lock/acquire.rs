@@ -235,7 +235,7 @@ async fn acquire(
     let guard = tokio::select! {
         biased;
         guard = lock.into_future() => guard,
-        () = reporter.run() => unreachable!("the reporter runs until it is dropped"),
+        () = reporter.run() => unreachable!("internal error: the progress reporter stopped unexpectedly"),
     };
     reporter.finish(guard.as_ref().ok());
     guard

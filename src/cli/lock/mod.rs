@@ -364,7 +364,7 @@ fn report_clean_up(args: &LockArgs, clean_up: &CleanUp) {
 
     let pids = clean_up.pids.iter().map(ToString::to_string).collect();
     print_message(&format!(
-        "{}: the child process exited; --tree is waiting up to {} for its descendants to exit: pid {}",
+        "{}: the child process exited; --tree is waiting up to {} for the child's descendants to exit: pid {}",
         printable(&args.key),
         short_duration(clean_up.time_left),
         names_and_more(pids, clean_up.total)

@@ -48,8 +48,8 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
     }
     if args.depends_on_arrival() && has_lost_its_place(&error) {
         print_message(
-            "the request was not requeued because --newest would let it supersede a newer request; rerun it if it is \
-             still the newest, or add --sequence",
+            "the request was not requeued because --newest would let it supersede a newer request; rerun the command \
+            if it is still the newest, or add --sequence",
         );
     }
 

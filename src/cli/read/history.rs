@@ -31,8 +31,8 @@ pub async fn run(args: HistoryArgs) -> anyhow::Result<ExitCode> {
 
     match &history.scope {
         Some(scope) if args.key.is_some() => print_message(&format!(
-            "showing the history in partition {}; if the key was moved, only recorded runs remain from before the \
-             move",
+            "showing the history in partition {}; if the key was moved, its history from before the move includes only \
+            recorded runs",
             scope.partition
         )),
         scope => print_scope(scope.as_ref()),

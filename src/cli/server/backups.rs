@@ -166,8 +166,8 @@ async fn restore_in(database: &Database<impl Journals>, backup: &mut Backup<'_>)
     if backup.partition.is_none() {
         print_message(
             "warning: this backup is from an older version and records neither its partition nor the prefix \
-             assignment. Check both with `ticketlock partitions`, and do not let clients connect until you have moved \
-             the prefixes to their partitions",
+             assignment. Check the partition and the assignment with `ticketlock partitions`, and do not let clients \
+             connect until you have moved the prefixes to their partitions",
         );
     }
 

@@ -50,9 +50,10 @@ struct DatabaseArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The keys accept no new lock requests until their holders and waiters have drained. The servers \
-    complete the move even if this command is interrupted. If the source partition has no server and no such locks, \
-    this command completes the move itself. To cancel a move, move the prefix back to the source partition.\n\n\
+    after_help = "New lock requests under the prefix are rejected until its holders and waiters have drained. The \
+    servers complete the move even if this command is interrupted. If the source partition has no server and no locks \
+    under the prefix, this command completes the move itself. To cancel a move, move the prefix back to the source \
+    partition.\n\n\
     Exit status: 0 moved, 75 timed out, 64 rejected, 1 other error."
 )]
 pub struct MoveArgs {
@@ -319,8 +320,8 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
 fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
     let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
     printable(&format!(
-        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until then. Cancel them with \
-         `ticketlock cancel`, or thaw the keys to let them run: {}",
+        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until then. Cancel the waiters with \
+        `ticketlock cancel`, or thaw the keys to let the waiters run: {}",
         freeze.scope.prefix,
         or_operator(&freeze.notice.by),
         time_text(until),
@@ -355,8 +356,8 @@ fn describe(refusal: MoveRefusal, args: &MoveArgs, assignment: &Assignment) -> S
         }
         _ => {
             format!(
-                "the limit of {PREFIXES_MAX} assigned prefixes has been reached; to free one, move it back to the \
-                 partition of its parent prefix"
+                "the limit of {PREFIXES_MAX} assigned prefixes has been reached; to make room, move a prefix back to \
+                 the partition of its parent prefix"
             )
         }
     }

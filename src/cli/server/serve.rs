@@ -315,7 +315,7 @@ fn check_overdue_after(jobs: &[(String, Duration)], problems: &mut Vec<String>) 
     for (key, time) in jobs {
         if times.insert(key, time).is_some_and(|earlier| earlier != time) {
             problems.push(format!(
-                "--overdue-after: {key:?} is listed with two different durations; remove one"
+                "--overdue-after: {key:?} is listed with two different durations; remove one of the entries"
             ));
         }
     }

@@ -38,8 +38,8 @@ pub fn create_for_service(path: &Path, create: impl FnOnce() -> anyhow::Result<(
     };
     anyhow::ensure!(
         file_names(&directory).with_context(name)?.is_empty(),
-        "{}: the directory already contains a store or other files; nothing was changed. Stop any server that uses \
-         it, and move the files elsewhere",
+        "{}: the directory already contains a store or other files; nothing was changed. Stop any server that uses the \
+        directory, and move the files elsewhere",
         name()
     );
 

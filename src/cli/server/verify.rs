@@ -54,8 +54,8 @@ pub struct VerifyArgs {
     /// Number of concurrent workers.
     #[arg(long, default_value = "32", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub workers: u32,
-    /// Number of connections that the workers share. Every fourth opens one gRPC stream per lock; the others multiplex
-    /// a single stream.
+    /// Number of connections that the workers share. Every fourth connection opens one gRPC stream per lock; the others
+    /// multiplex a single stream.
     #[arg(long, default_value = "4", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub connections: u32,
     /// Number of keys per lock mode (exclusive, shared, semaphore). Fewer keys mean more contention.
@@ -73,8 +73,8 @@ pub struct VerifyArgs {
     /// Prefix for all test keys.
     #[arg(long, default_value = "verify/")]
     pub prefix: String,
-    /// Also check freezes, pools and promotions under the prefix. Requires those permissions, or running as the
-    /// server's OS user on its host. Failover to older server versions is not possible during the test.
+    /// Also check freezes, pools and promotions under the prefix. Requires the permissions for these actions, or
+    /// running as the server's OS user on its host. Failover to older server versions is not possible during the test.
     #[arg(long)]
     pub as_operator: bool,
     /// Output format.

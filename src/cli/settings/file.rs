@@ -60,8 +60,8 @@ pub fn apply(
         let source = format!("{}: {shown_option}", place(key.span().start));
         let result = match text_of(value.get_ref()) {
             _ if setting.is_none() => Err(
-                "unknown setting; the file accepts the options that have an environment variable in --help, \
-                 without a [section]"
+                "unknown setting; the file accepts only options for which --help lists an environment variable, and \
+                they must not be inside a [section]"
                     .to_owned(),
             ),
             _ if setting.is_some_and(|setting| lists_no_keys(setting, value.get_ref())) => continue,

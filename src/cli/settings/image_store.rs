@@ -39,7 +39,7 @@ pub fn describe_conflict(source: &str) -> String {
         "{source} specifies a database, but the image's TICKETLOCK_STORE={IMAGE_STORE} would override it, so \
          two servers could grant the same lock. To use the database, set --store or TICKETLOCK_STORE to its URL; \
          docs/operate/backups.md shows how to move existing locks there. To keep a single server on its volume, \
-         add --store {IMAGE_STORE}, or remove the setting"
+         add --store {IMAGE_STORE}, or remove the database setting"
     )
 }
 

@@ -79,7 +79,8 @@ impl Settings {
                 }
                 let urls = invitation.endpoints.join(",");
                 Some(format!(
-                    "the invitation is for {urls}, but a different endpoint is configured; remove one of them"
+                    "the invitation is for {urls}, but a different endpoint is configured; remove either the \
+                    invitation or the endpoint"
                 ))
             }
             Err(error) => Some(error.to_string()),
@@ -279,7 +280,8 @@ impl Settings {
             && let Some(key) = values.iter().find(|key| parse_overdue_after(key).is_ok())
         {
             self.warnings.push(format!(
-                "{source}: all of {key:?} is treated as the key; for a per-job threshold, move it to overdue-after"
+                "{source}: all of {key:?} is treated as the key; for a per-job threshold, move this entry to \
+                overdue-after"
             ));
         }
 
@@ -364,7 +366,8 @@ fn describe_missing_endpoint(file: &Path) -> String {
     let mut later_files = client_files().skip_while(|other| other != file).skip(1);
     match later_files.find(|other| other.exists()) {
         Some(hidden) => format!(
-            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to the former, or delete it",
+            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to the first file, or delete \
+            that file",
             hidden.display()
         ),
         None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to it"),

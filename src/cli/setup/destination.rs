@@ -65,8 +65,8 @@ pub fn find(args: &InviteArgs, layout: &Layout, server: &ServeArgs) -> anyhow::R
         endpoints
             .iter()
             .any(|url| certificates::is_valid_for(&chain, &host_of(url))),
-        "certificate {} does not match any known server address; specify one with --address https://HOST:PORT, and \
-         add --ca if it is a proxy",
+        "certificate {} does not match any known server address; specify the address with --address https://HOST:PORT. \
+        If that address belongs to a proxy, also pass --ca",
         path.display()
     );
     let authorities = find_authorities(args, &client, path, &chain)?;
@@ -134,7 +134,7 @@ fn find_authorities(
     }
     ensure!(
         args.ca.is_none() && certificates::is_trusted_by_system(chain),
-        "clients would not trust certificate {}; specify the CA that signed it with --ca FILE. The certificate must \
+        "clients would not trust certificate {}; use --ca FILE to specify the CA that signed it. The certificate must \
          allow serverAuth and, unless it is self-signed, have CA:FALSE",
         path.display()
     );

@@ -237,7 +237,8 @@ fn read_or_create_key(layout: &Layout, name: &'static str, new_files: &mut NewFi
         let key = KeyPair::from_pem(&text).ok();
         return key.with_context(|| {
             format!(
-                "{} is not a private key that `init` can use; restore the original file, or move this one elsewhere",
+                "{} is not a private key that `init` can use; restore the original file, or move the unusable file \
+                elsewhere",
                 path.display()
             )
         });
@@ -339,8 +340,8 @@ fn guard_standby(layout: &Layout, args: &InitArgs, server: &mut SettingsFile) ->
             format!("store in {}", server.path.display())
         };
         print_message(&format!(
-            "warning: this server does not share a store with {first}, so both could grant the same lock. To run it \
-             as a standby, set {setting} to their shared database before starting it"
+            "warning: this server does not share a store with {first}, so both could grant the same lock. To run this \
+            server as a standby, set {setting} to the shared database before starting it"
         ));
     }
     Ok(())
@@ -382,14 +383,14 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
     if new_files.contains_key(AUTHORITY) {
         print_message(&format!(
             "this CA can issue certificates for any IP address, because the gRPC C library rejects IP address \
-             constraints. For hostnames, it is restricted to those you passed and their subdomains. Keep \
+             constraints. For hostnames, the CA is restricted to the names you passed and their subdomains. Keep \
              {AUTHORITY_KEY} secret, especially if a browser trusts {AUTHORITY}"
         ));
     } else if certificates::lists_addresses(&read_certificates(&layout.file(AUTHORITY))?) {
         print_message(&format!(
             "the gRPC C library, used by Python, Ruby and C++ stubs, rejects this CA's IP address constraints. To \
-             remove them, move {AUTHORITY} and {CERTIFICATE} elsewhere and run `ticketlock init {}` without --renew. \
-             Other clients need no changes: see the 0.6.0 upgrade notes in CHANGELOG.md",
+             remove the constraints, move {AUTHORITY} and {CERTIFICATE} elsewhere and run `ticketlock init {}` without \
+             --renew. Other clients need no changes: see the 0.6.0 upgrade notes in CHANGELOG.md",
             hosts.join(" ")
         ));
     }

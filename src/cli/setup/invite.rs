@@ -111,7 +111,9 @@ fn create(path: &Path, identity: &str, args: &InviteArgs, destination: Destinati
     // Unlike for other commands, a closed output is a failure.
     print_line(&invitation.to_line()).map_err(|error| {
         let id = id_of(&hash(&invitation.token));
-        anyhow::anyhow!("failed to print the invitation: {error}; revoke it with --remove {id} and create a new one")
+        anyhow::anyhow!(
+            "failed to print the invitation: {error}; revoke the invitation with --remove {id} and create a new one"
+        )
     })
 }
 
@@ -153,7 +155,7 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
         for right in surplus.of_everybody {
             notes.push(format!(
                 "warning: in addition to the permissions you specified, every identity has permissions for {right}. \
-                 To revoke them, remove the rule for \"*\" from the access file"
+                 To revoke those permissions, remove the rule for \"*\" from the access file"
             ));
         }
     }
@@ -231,8 +233,8 @@ fn way_back(identity: &str, args: &InviteArgs) -> String {
     }
     let separator = if identity.starts_with('-') { "-- " } else { "" };
     format!(
-        "all invitations for an identity share the same permissions. To reduce them, edit the access file, or revoke \
-         all of its invitations and then invite it again: {command} --remove {separator}{}",
+        "all invitations for an identity share the same permissions. To reduce the permissions, edit the access file, \
+        or revoke all of the identity's invitations and then invite it again: {command} --remove {separator}{}",
         shell_word(identity)
     )
 }

@@ -37,8 +37,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(12);
 pub async fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     if !args.misplaced.is_empty() {
         let problem = "`join` takes no arguments because other users can see the command line. Run \
-            `ticketlock join` and paste the invitation at the prompt. If you just passed one as an argument, revoke \
-            it with `ticketlock invite --remove` and create a new one";
+            `ticketlock join` and paste the invitation at the prompt. If you just passed an invitation as an argument, \
+            revoke it with `ticketlock invite --remove` and create a new one";
         return Err(Error::Argument(problem.to_owned()).into());
     }
     let account = find_account(&args)?;

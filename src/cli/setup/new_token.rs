@@ -8,8 +8,8 @@ use crate::cli::output::print_line;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  ticketlock new-token deploy --access access.toml > deploy.token\n\nThe client uses it with \
-                  TICKETLOCK_TOKEN_FILE=deploy.token."
+    after_help = "Example:\n  ticketlock new-token deploy --access access.toml > deploy.token\n\nThe client uses the \
+                  access token with TICKETLOCK_TOKEN_FILE=deploy.token."
 )]
 pub struct NewTokenArgs {
     /// Identity of the client. It is prepended to the owner name of the client's locks.

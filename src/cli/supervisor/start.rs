@@ -56,8 +56,8 @@ fn report_start_error(program: &str, error: &io::Error) -> u8 {
     }
     if program.contains('/') && Path::new(program).is_file() {
         print_message(&format!(
-            "cannot run {program}: its interpreter does not exist; if it is a script, check its #! line and make sure \
-             that it does not have CRLF line endings"
+            "cannot run {program}: its interpreter does not exist; if the program is a script, check its #! line and \
+            make sure that the file does not have CRLF line endings"
         ));
         return exit::NOT_FOUND;
     }
