@@ -89,7 +89,7 @@ pub enum Error {
     },
     /// The tokio runtime has shut down during the operation. The operation may still complete, or may never have
     /// started.
-    #[error("the tokio runtime has shut down")]
+    #[error("the tokio runtime has shut down; the operation may or may not complete")]
     Interrupted,
 }
 

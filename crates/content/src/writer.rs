@@ -29,7 +29,7 @@ use crate::{ClientConfig, Digest, Error};
 /// If the process is paused for longer than the lease, or if the connection to the lock server breaks, the lock is lost:
 /// [`write`](Self::write) and [`commit`](Self::commit) return [`Error::Lost`]. Close the writer, and start the pull again.
 /// A restart of the server within the lease keeps the lock: writes continue, and the commit waits for the server.
-#[must_use = "dropping it releases the lock"]
+#[must_use = "dropping the writer releases the lock"]
 pub struct Writer {
     node: Node,
     request: ContentRequest,

@@ -145,7 +145,7 @@ impl Route {
             };
             let found = client.range(request).await.map_err(|error| error.to_string())?;
             if !found.kvs.iter().any(|newest| store.owns(&newest.value)) {
-                return Err("the cluster does not contain the expected store".to_owned());
+                return Err("the etcd cluster does not contain the expected store".to_owned());
             }
             Ok(address)
         })

@@ -44,8 +44,8 @@ pub enum Error {
     },
     /// The record of fencing tokens does not have the format of this crate, or a fence column contains NULL.
     #[error(
-        "{resource}: the fencing token record is unreadable; for a file, restore it together with its record; for a \
-         row that was never guarded, change the fence column from NULL to 0"
+        "{resource}: the fencing token record is unreadable; for a file, restore the file together with its record; \
+         for a row that was never guarded, change the fence column from NULL to 0"
     )]
     Corrupt {
         /// The path or name of the resource.

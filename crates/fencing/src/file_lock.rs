@@ -65,7 +65,7 @@ impl FileLock {
         let timed_out = || {
             let message = format!(
                 "another thread or process did not release the file lock within {timeout:?}; run `lslocks` to find \
-                 the process, which may be suspended"
+                 the process that holds the lock, and check whether that process is suspended"
             );
             io::Error::new(io::ErrorKind::TimedOut, message)
         };

@@ -48,7 +48,7 @@ pub fn mutual_exclusion(key: &KeyHistory) -> Vec<Violation> {
         };
         if hold.granted_at < incompatible.at {
             let text = format!(
-                "token {} was granted while token {} was held until {}",
+                "token {} was granted while the holder of token {} still had the lock (until {})",
                 hold.token,
                 incompatible.token,
                 seconds(incompatible.at)
@@ -143,7 +143,7 @@ pub fn token_growth(key: &KeyHistory) -> Vec<Violation> {
             found.push(key.violation(Property::TokenGrowth, hold.granted_at, text));
         } else if hold.granted_at < latest_request.at {
             let text = format!(
-                "token {} was granted before the lower token {} was requested at {}",
+                "token {} was granted before the request that got the lower token {} was sent (at {})",
                 hold.token,
                 latest_request.token,
                 seconds(latest_request.at)
@@ -168,7 +168,8 @@ pub fn fifo(key: &KeyHistory) -> Vec<Violation> {
     for (request, hold) in key.holds().filter(is_ordered) {
         if let Some(queued_at) = request.queued_at.filter(|queued_at| *queued_at < latest_request.at) {
             let text = format!(
-                "token {} was in the queue at {}, but token {} was requested later and granted first",
+                "the request that got token {} was already queued at {}, \
+                 but a later request was granted first, with token {}",
                 hold.token,
                 seconds(queued_at),
                 latest_request.token
@@ -244,7 +245,7 @@ fn overtaken_by(key: &KeyHistory, request: &LockAttempt, later: &[EarliestGrant]
         return None;
     }
     let text = format!(
-        "request {} had been queued since {}, but token {token} was requested later and granted first",
+        "request {} had been queued since {}, but a later request was granted first, with token {token}",
         request.id,
         seconds(queued_at)
     );

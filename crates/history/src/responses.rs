@@ -17,7 +17,7 @@ pub fn nothing_lost(key: &KeyHistory) -> Vec<Violation> {
             .find(|(_, answer)| *answer == UnlockAnswer::NotFound);
         if let Some((at, _)) = unknown {
             let text = format!(
-                "token {} was granted, but the server had no record of it at unlock",
+                "token {} was granted, but the server had no record of that token when the client unlocked",
                 hold.token
             );
             found.push(key.violation(Property::NothingLost, *at, text));
@@ -41,7 +41,7 @@ fn check_reads(key: &KeyHistory) -> Vec<Violation> {
             let hold = by_token.binary_search_by_key(token, |hold| hold.token);
             let released_at = hold.ok().and_then(|index| by_token.get(index)?.released_at());
             if released_at.is_some_and(|released_at| released_at < read.sent_at) {
-                let text = format!("token {token} was released, but a later read shows it as held");
+                let text = format!("a read shows the lock with token {token} as held after its release");
                 found.push(key.violation(Property::NothingLost, read.received_at, text));
             }
         }
@@ -52,7 +52,7 @@ fn check_reads(key: &KeyHistory) -> Vec<Violation> {
         if read.tokens.len() > 1
             && let Some(token) = read.tokens.iter().find(is_exclusive)
         {
-            let text = format!("a read shows other holders alongside token {token}, which is exclusive");
+            let text = format!("a read shows other holders alongside the exclusive holder with token {token}");
             found.push(key.violation(Property::MutualExclusion, read.received_at, text));
         }
         // The latest hold whose client was notified before the read was sent.
@@ -62,7 +62,10 @@ fn check_reads(key: &KeyHistory) -> Vec<Violation> {
             && read.received_at <= hold.earliest_end()
             && !read.tokens.contains(&hold.token)
         {
-            let text = format!("token {} is held, but a read does not show it", hold.token);
+            let text = format!(
+                "the lock with token {} is held, but a read does not show that holder",
+                hold.token
+            );
             found.push(key.violation(Property::NothingLost, read.received_at, text));
         }
     }
@@ -75,7 +78,7 @@ pub fn lease_kept(key: &KeyHistory) -> Vec<Violation> {
     let mut found = Vec::new();
     for (_, hold) in key.holds() {
         if let Some(lost_at) = hold.lost_at.filter(|lost_at| *lost_at < hold.valid_until) {
-            let text = format!("token {} was lost before its lease expired", hold.token);
+            let text = format!("the lock with token {} was lost before its lease expired", hold.token);
             found.push(key.violation(Property::LeaseKept, lost_at, text));
             continue;
         }
@@ -91,7 +94,7 @@ pub fn lease_kept(key: &KeyHistory) -> Vec<Violation> {
         };
         if *answer == UnlockAnswer::AlreadyReleased && *at < hold.valid_until && unlocking_at < hold.valid_until {
             let text = format!(
-                "token {} was no longer held at unlock, although its lease had not expired",
+                "the lock with token {} was no longer held at unlock, although its lease had not expired",
                 hold.token
             );
             found.push(key.violation(Property::LeaseKept, *at, text));
@@ -110,7 +113,7 @@ pub fn exactly_once(key: &KeyHistory) -> Vec<Violation> {
             .iter()
             .filter(|(_, answer)| *answer == UnlockAnswer::Released);
         if let Some((at, _)) = released.nth(1) {
-            let text = format!("token {} was released twice", hold.token);
+            let text = format!("the lock with token {} was released twice", hold.token);
             found.push(key.violation(Property::ExactlyOnce, *at, text));
         }
         if request.is_repeated_grant && !request.was_interrupted {

@@ -52,7 +52,7 @@ fn main() -> anyhow::Result<()> {
 fn convert_directory(dir: &Path) -> anyhow::Result<OldStore> {
     let conversion = Conversion::begin(dir).context(
         "cannot convert the store; specify the store directory of a stopped server, \
-             and run as the server's user (sudo -u)",
+             and run this command as the server's user (sudo -u)",
     )?;
     let store = OldStore::read(conversion.old_database())?;
     store.check_progress(&dir.join("progress"))?;

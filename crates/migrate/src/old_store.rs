@@ -77,7 +77,7 @@ impl OldStore {
         let mut tickets = 0;
         for shard in 0..shards.get() {
             let row = tables.open_table(SHARDS)?.get(shard)?;
-            let (_, mark, start) = row.context("a shard is missing")?.value();
+            let (_, mark, start) = row.context("a shard is missing from the store")?.value();
             base = base.min(start);
             add_change(&mut changes, shard, |change| uint64::encode(CHANGE_MARK, &mark, change));
         }

@@ -309,7 +309,7 @@ fn warn_about_plain_connection(host: &str, error: &ConnectError) {
     if HOSTS.lock().is_ok_and(|mut hosts| hosts.insert(host.to_owned())) {
         tracing::warn!(
             "the connection to PostgreSQL at {host} is unencrypted because the TLS attempt failed: {error}; \
-             set sslmode=verify-full to require TLS, or sslmode=disable to skip it"
+             set sslmode=verify-full to require TLS, or sslmode=disable to connect without TLS"
         );
     }
 }

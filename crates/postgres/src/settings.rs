@@ -107,7 +107,7 @@ impl Settings {
                 return Err(invalid(match REFUSED.iter().find(|(refused, _)| *refused == name) {
                     Some((_, alternative)) => format!("{name} is not supported; {alternative}"),
                     None if self.is_ambiguous || self.values.contains_key("password") => {
-                        format!("parameter {number} is not supported; remove it or, {ENCODING}")
+                        format!("parameter {number} is not supported; remove it, or check the encoding: {ENCODING}")
                     }
                     None => format!("parameter {name:?} is not supported; correct or remove it"),
                 }));

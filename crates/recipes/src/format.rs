@@ -151,7 +151,7 @@ pub(crate) mod duration {
                     .map_err(|_| E::custom(format!("{:?} is not a duration such as \"10s\"", without_secrets(text))));
             }
             let duration = humantime::parse_duration(text).map_err(|_| E::custom(MONTHS))?;
-            tracing::warn!("check duration {text:?} in the configuration: {MONTHS}");
+            tracing::warn!("check the duration {text:?} in the configuration: {MONTHS}");
             Ok(duration)
         }
 

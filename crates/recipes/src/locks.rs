@@ -446,7 +446,7 @@ impl Locks {
     }
 
     fn runtime_stopped(&self) -> StoreError {
-        self.unavailable("the tokio runtime that runs store calls shut down".to_owned())
+        self.unavailable("the tokio runtime used for store calls has shut down".to_owned())
     }
 
     /// Returns the error for a call that has no response, and may have been executed.

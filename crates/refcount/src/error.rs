@@ -22,7 +22,10 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// The resource already has the maximum number of references.
-    #[error("the resource already has the maximum of {limit} references; remove those of nodes that no longer exist")]
+    #[error(
+        "the resource already has the maximum of {limit} references; remove the references of nodes that no longer \
+         exist"
+    )]
     Full {
         /// The maximum number of references to one resource.
         limit: usize,

@@ -197,7 +197,10 @@ fn find_violation(runs: &BTreeMap<u64, SeenRun>) -> Option<(Property, String)> {
             && let Some(higher) = highest
             && number < higher
         {
-            let text = format!("sequence number {number} was granted with token {token} after {higher} had succeeded");
+            let text = format!(
+                "the job with sequence number {number} was granted with token {token} \
+                 after the job with sequence number {higher} had succeeded"
+            );
             return Some((Property::Fifo, text));
         }
         match run.success {

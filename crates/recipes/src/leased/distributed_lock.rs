@@ -330,7 +330,7 @@ impl DistributedLockInner {
         resolved.map_err(|_| {
             self.store_error(
                 self.locks
-                    .unavailable("the release is unacknowledged, so the lock may still be held".to_owned()),
+                    .unavailable("the release was not acknowledged, so the lock may still be held".to_owned()),
             )
         })
     }

@@ -21,7 +21,7 @@ static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
         .enable_all()
         .build();
     if let Err(error) = &built {
-        tracing::warn!(%error, "failed to start the renewal threads; renewing leases on the application's runtime");
+        tracing::warn!(%error, "failed to start the renewal threads; using the application's runtime instead");
     }
     built.ok()
 });

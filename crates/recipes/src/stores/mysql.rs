@@ -237,7 +237,8 @@ impl MySqlStore {
                 let migration = self.shared.table.statement(MIGRATE);
                 let migration = migration.replace("\n  ", " ").replace('\n', " ");
                 let advice = format!(
-                    "the legacy table has no token column; stop the application that created it, then run: {migration}"
+                    "the legacy table has no token column; stop the application that created the table, \
+                     then run: {migration}"
                 );
                 StoreError::refused(&self.shared.name, advice)
             }

@@ -210,7 +210,8 @@ pub(super) fn login(config: &SqlConfig) -> Result<(&str, Login), ConfigError> {
     let credentials = load_credentials("mysql", &config.password, config.tls.as_ref())?;
     if !checks_name && credentials.authorities.is_none() {
         // Everybody can get a certificate of a public authority for some name.
-        let problem = "ssl-mode=VERIFY_CA requires the server's CA certificate, such as ca.pem in its data directory";
+        let problem =
+            "ssl-mode=VERIFY_CA requires the server's CA certificate, such as ca.pem in MySQL's data directory";
         return Err(ConfigError::field("mysql.tls.ca_file", problem));
     }
     let login = Login {

@@ -131,7 +131,7 @@ impl RedisStore {
         if prefix.is_empty() {
             return Err(ConfigError::field(
                 "prefix",
-                "must not be empty because it is also the Redis key of the fencing token counter",
+                "must not be empty because the prefix is also the Redis key of the fencing token counter",
             ));
         }
         Ok(Self {

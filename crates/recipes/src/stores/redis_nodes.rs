@@ -228,7 +228,10 @@ impl RedisNodes {
             return None;
         }
         match self.policy {
-            None => Some("eviction=refuse cannot read maxmemory-policy; allow the Redis user to run INFO".to_owned()),
+            None => Some(
+                "cannot read maxmemory-policy, which eviction=refuse checks; allow the Redis user to run INFO"
+                    .to_owned(),
+            ),
             Some(_) => self.eviction(),
         }
     }

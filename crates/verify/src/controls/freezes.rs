@@ -139,7 +139,7 @@ impl Tickets {
         if removed <= overtaken_max as u64 {
             return None;
         }
-        let text = format!("promotions skipped {removed} tickets, expected at most {overtaken_max}");
+        let text = format!("promotions skipped {removed} tickets, but the expected maximum is {overtaken_max}");
         Some((Property::NoLostWaiter, text))
     }
 }

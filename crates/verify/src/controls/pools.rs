@@ -166,7 +166,10 @@ async fn expect_none_free(round: &Round<'_>) -> Result<Found, Error> {
     }
     match round.lock(ANY_MEMBER).no_wait().await {
         Ok(guard) => {
-            let text = format!("all members are out of service, but {:?} was granted", guard.members());
+            let text = format!(
+                "all members are out of service, but a request got {:?}",
+                guard.members()
+            );
             Ok(Some((Property::NothingLost, text)))
         }
         Err(error) if is_refusal(&error, RefusedReason::WouldWait) => Ok(None),
@@ -206,9 +209,9 @@ fn check_holders(holders: &[Holder], definitions: &[Definition]) -> Found {
         let problem = if holder.members.len() != permits as usize {
             "a holder does not have one member for each permit"
         } else if !possible.any(has_all) {
-            "a holder has a member that was removed before its request"
+            "a holder has a member that was removed from the pool before the lock was requested"
         } else if capacity > 0 && holder.slot >= Some(capacity) {
-            "a holder's slot is not below its capacity"
+            "a holder's slot number is too high for the capacity that the holder requested"
         } else if !slots.insert(holder.slot) || !holder.members.iter().all(|name| members.insert(name)) {
             "a member or a slot has two holders"
         } else {
