@@ -169,8 +169,8 @@ impl Service {
         tracing::warn!(
             keys = views.len(),
             first = &*first.key,
-            "this partition has locks on keys that belong to another partition, which can grant them again; these \
-             locks will not be renewed"
+            "this partition has locks on keys that belong to another partition, which can grant those keys to other \
+             clients; these locks will not be renewed"
         );
 
         let by: Arc<str> = "server".into();

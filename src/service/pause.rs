@@ -50,8 +50,8 @@ impl Service {
         let Some(pause) = *context.pause.lock() else { return };
         tracing::warn!(
             duration = ?pause.bound,
-            "grants are paused because the store was not shut down cleanly and may have lost locks; they resume when \
-             those leases have expired"
+            "grants are paused because the store was not shut down cleanly and may have lost locks; grants resume once \
+             the leases of those locks have expired"
         );
         self.end_doubt_after_pause().await;
     }
@@ -65,8 +65,9 @@ impl Service {
                     if !duration.is_zero() {
                         tracing::warn!(
                             ?duration,
-                            "grants are paused so that the locks that the database lost can expire before their keys are \
-                             granted again; to resume sooner, stop their holders and run `ticketlock end-pause`"
+                            "grants are paused so that the locks that the database lost can expire before their keys \
+                             are granted again; to resume sooner, stop the holders of those locks and run `ticketlock \
+                             end-pause`"
                         );
                     }
                     self.end_doubt_after_pause().await;

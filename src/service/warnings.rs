@@ -150,8 +150,8 @@ impl Service {
         }
         if !files.is_empty() {
             sentences.push(format!(
-                "This server failed to reload its {} and is still using what it loaded before. Fix the file contents \
-                 or permissions, then reload the server.",
+                "This server failed to reload its {} and is still using the previously loaded version. Fix the file \
+                 contents or permissions, then reload the server.",
                 files.join(" and its ")
             ));
         }

@@ -48,12 +48,13 @@ pub(crate) enum ApiError {
     #[error("{}", ErrorReason::ShardBusy.description())]
     StoreOverloaded,
     #[error(
-        "the key is being moved to another partition; new lock requests are rejected until its holders have finished"
+        "the key is being moved to another partition; new lock requests are rejected until the current holders have \
+         finished"
     )]
     PrefixMoving,
     #[error(
-        "after possible data loss, the server cannot tell whether this lock was released; retry once its holder renews \
-         it or its lease expires"
+        "after possible data loss, the server cannot tell whether this lock was released; retry after the holder \
+         renews the lock or the lease expires"
     )]
     LockInDoubt,
     #[error("internal server error; this is a bug, see the server log for details")]
@@ -123,7 +124,9 @@ impl ApiError {
         let endpoints = addresses.join(",");
         let message = match endpoints.as_str() {
             "" => {
-                format!("{key:?} belongs to partition {partition}, but no server has partition={partition} in --store")
+                format!(
+                    "{key:?} belongs to partition {partition}, but no server has partition={partition} in its --store URL"
+                )
             }
             _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
         };
@@ -245,8 +248,8 @@ fn describe_pool_refusal(refusal: PoolRefusal) -> String {
              it has no holders or waiters",
         ),
         _ => format!(
-            "the pool's member names and out-of-service reasons would exceed {POOL_TEXT_BYTES_MAX} bytes in total; \
-             shorten them"
+            "the pool's member names and out-of-service reasons would exceed {POOL_TEXT_BYTES_MAX} bytes in total; use \
+             shorter names or reasons"
         ),
     }
 }

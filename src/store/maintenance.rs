@@ -39,27 +39,28 @@ impl MaintenanceTask {
             }
             Self::JournalTrim => {
                 "Deleting old journal entries failed, so the database will eventually fill up. Check that the database \
-                 user may delete them, and that no other transaction locks them."
+                 user may delete them, and that no other transaction holds a lock on those rows."
             }
             Self::ReplicationCheck => {
-                "Checking PostgreSQL's replication failed, so the reported durability may be out of date. Check that \
-                 the server can open new connections and read pg_stat_replication."
+                "Checking PostgreSQL's replication status was not possible, so the reported durability may be out of \
+                 date. Check that the server can open new connections and read pg_stat_replication."
             }
             Self::AuditLog => {
-                "The audit log is not writable, so operator actions such as revoke and backup are rejected. Check its \
-                 permissions and the free disk space. After a failed write, this warning stays until the next action."
+                "The audit log is not writable, so operator actions such as revoke and backup are rejected. Check the \
+                 file's permissions and the free disk space. After a failed write, this warning stays until the next \
+                 operator action."
             }
             Self::PartitionAssignment => {
                 "Reading or updating the partition assignment failed, so prefix moves cannot finish. Check the \
                  database and its user's privileges."
             }
             Self::JobRecordTransfer => {
-                "Copying the job records of a moved prefix failed, so its jobs with once or sequence cannot start. \
-                 Check that this server can read the previous partition's journal."
+                "Copying the job records of a moved prefix failed, so jobs under that prefix cannot start if they use \
+                 the once or sequence option. Check that this server can read the previous partition's journal."
             }
             Self::DefinitionTransfer => {
-                "Copying the freezes and pools of a moved prefix failed, so it may accept no new locks. Check that \
-                 this server can read the previous partition's journal."
+                "Copying the freezes and pools of a moved prefix failed, so new lock requests under that prefix may be \
+                 rejected. Check that this server can read the previous partition's journal."
             }
         }
     }

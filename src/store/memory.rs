@@ -82,7 +82,7 @@ impl MemoryStore {
         let index = usize::try_from(shard).unwrap_or(usize::MAX);
         self.shards
             .get(index)
-            .ok_or_else(|| StoreError::Unavailable(format!("shard {shard} does not exist")))
+            .ok_or_else(|| StoreError::Unavailable(format!("internal error: shard {shard} does not exist")))
     }
 }
 

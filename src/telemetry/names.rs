@@ -101,7 +101,7 @@ metrics! {
          permanent-prefixes.";
     PREFIX_BLOCKING_HOLD = Gauge, "ticketlock_prefix_blocking_hold_seconds", ["prefix"],
         "Age of the oldest held lock that has waiters, per prefix, or 0 if there is none. Includes manual holds. \
-         Ignores waiters blocked by a freeze and keys under permanent-prefixes.";
+         Excludes keys under permanent-prefixes, and ignores waiters that are blocked by a freeze.";
     PREFIX_OLDEST_WAIT = Gauge, "ticketlock_prefix_oldest_wait_seconds", ["prefix"],
         "Age of the oldest queued request per prefix, or 0 if there is none. Excludes frozen keys and keys under \
          permanent-prefixes.";
@@ -121,16 +121,16 @@ metrics! {
         "IDs of successful `once` jobs that were evicted because of ids-per-key-max or job-ids-max. Those jobs can run \
          again.";
     LAST_FAILED_RUN = Gauge, "ticketlock_last_failed_run_timestamp_seconds", [],
-        "Unix time of the latest recorded job run on any key that failed or lost its lock, or 0 if there is none. \
-         Includes runs from before a restart. Excludes keys under permanent-prefixes.";
-    LAST_STOPPED_RUN = Gauge, "ticketlock_last_stopped_run_timestamp_seconds", [],
-        "Unix time of the latest recorded job run on any key that was stopped, or 0 if there is none. Includes runs \
+        "Unix time of the latest recorded job run that failed or lost its lock, or 0 if there is none. Includes runs \
          from before a restart. Excludes keys under permanent-prefixes.";
+    LAST_STOPPED_RUN = Gauge, "ticketlock_last_stopped_run_timestamp_seconds", [],
+        "Unix time of the latest recorded job run that was stopped, or 0 if there is none. Includes runs from before a \
+         restart. Excludes keys under permanent-prefixes.";
     JOB_SUCCESS = Gauge, "ticketlock_job_last_success_timestamp_seconds", ["job_key"],
         "Unix time of each monitored job's last success, or 0 if there is none. Absent on a standby and for keys in \
          other partitions.";
     JOB_FAILURE = Gauge, "ticketlock_job_last_failure_timestamp_seconds", ["job_key"],
-        "Unix time of each monitored job's last retained run that failed or lost its lock, or 0 if there is none.";
+        "Unix time of each monitored job's last run that failed or lost its lock, or 0 if no such run is retained.";
     JOB_OVERDUE = Gauge, "ticketlock_job_overdue", ["job_key"],
         "1 if a monitored job has not succeeded within its allowed interval (see overdue-after), otherwise 0. Absent \
          on a standby and for keys in other partitions.";
@@ -158,7 +158,7 @@ metrics! {
     COMMIT_CHANGES = Histogram(SIZES), "ticketlock_commit_changes", [],
         "Number of changes per commit.";
     STORE_FAILURES = Counter, "ticketlock_store_failures_total", ["kind"],
-        "Failed commits and failed attempts to acquire a shard from the store, by kind: fenced, unavailable, unknown, \
+        "Failed commits and failed attempts to load a shard from the store, by kind: fenced, unavailable, unknown, \
          corrupt.";
     RECOVERY = Histogram(FAST_SECONDS), "ticketlock_recovery_seconds", [],
         "Time that a shard took to become available after a failure or server startup.";
@@ -187,7 +187,7 @@ metrics! {
     STORE_FREE = Gauge, "ticketlock_store_free_bytes", [],
         "Free disk space for the file store. Absent for other stores.";
     STORE_USED = Gauge, "ticketlock_store_used_bytes", [],
-        "Size of the journal entries still needed for current locks and their history. 0 on a standby.";
+        "Size of the journal entries still needed for current locks and their history. Always 0 on a standby.";
     STORE_REPEATED_WRITES = Counter, "ticketlock_store_repeated_writes_total", [],
         "Database writes retried after a timeout or a lost connection.";
     STORE_LOSSES = Counter, "ticketlock_store_losses_total", [],
@@ -203,10 +203,11 @@ metrics! {
     PARTITION_INFO = Gauge, "ticketlock_partition_info", ["partition"],
         "This server's keyspace partition, as a label. Always 1. Absent if the store has no partitions.";
     PARTITION_PREFIXES = Gauge, "ticketlock_partition_prefixes", ["partition", "server"],
-        "Number of prefixes that each keyspace partition owns, labeled with the address of its last active server. \
-         Every active server reports all partitions. Absent on a standby or if the store has no partitions.";
+        "Number of prefixes that each keyspace partition owns, labeled with the address of that partition's last \
+         active server. Every active server reports all partitions. Absent on a standby or if the store has no \
+         partitions.";
     MOVING_PREFIXES = Gauge, "ticketlock_moving_prefixes", [],
-        "Number of prefixes being moved from this partition to another. 0 on a standby.";
+        "Number of prefixes being moved from this partition to another. Always 0 on a standby.";
 }
 
 #[cfg(test)]

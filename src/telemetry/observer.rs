@@ -92,7 +92,7 @@ impl Observer for Telemetry {
         if self.forgetting_log.admits(self.clock.now()) {
             warn!(
                 key,
-                "--job-keys-max reached; evicted this key's record of successful jobs, so they can run again"
+                "--job-keys-max reached; evicted this key's record of successful jobs, so those jobs can run again"
             );
         }
     }
@@ -215,7 +215,8 @@ impl Telemetry {
                 key = &*run.spec.key,
                 once = run.job.once.as_deref(),
                 succeeded = rfc3339(run.unix_seconds),
-                "--ids-per-key-max or --job-ids-max reached; evicted the record of this successful job, so it can run again"
+                "--ids-per-key-max or --job-ids-max reached; evicted the record of this successful job, so the job can \
+                 run again"
             );
         }
     }

@@ -408,7 +408,10 @@ pub(in crate::grpc) fn caller_of<T>(request: &Request<T>) -> Caller {
 fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
     match request.extensions().get() {
         Some(RequestConnection(connection)) => Ok(Arc::clone(connection)),
-        None => Err(Failure::new(ErrorReason::Bug, "the request has no connection")),
+        None => Err(Failure::new(
+            ErrorReason::Bug,
+            "internal error: the request has no connection",
+        )),
     }
 }
 

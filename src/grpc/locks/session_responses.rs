@@ -211,7 +211,8 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
 
 /// Returns the response to a `lock` call whose condition is not met.
 pub(super) fn left_out() -> v1::SessionError {
-    let message = "if_granted: the referenced call was not granted immediately, or is not in this message";
+    let message = "if_granted: this call was left out because the call that it depends on was not granted immediately \
+                   or is not in the same message";
     call_error(ApiError::new(Reason::LeftOut, message))
 }
 

@@ -301,8 +301,9 @@ impl Connection {
     #[inline]
     pub fn identify(&self, request: &mut LockRequest, trust_owners: bool) -> Result<(), Failure> {
         if request.spec.same_owner == SameOwner::Reenter && !self.is_local && !trust_owners {
-            let problem = "REENTER is only allowed for clients on the server's host because anyone could impersonate \
-                           the holder; start the server with --trust-owners to allow it for all clients";
+            let problem = "REENTER is only allowed for clients on the server's host because a remote client could \
+                           impersonate the holder; start the server with --trust-owners to allow REENTER for all \
+                           clients";
             return Err(Failure::field(ErrorReason::PermissionDenied, "same_owner", problem));
         }
         Arc::make_mut(&mut request.spec).client = Some(Arc::clone(&self.address));

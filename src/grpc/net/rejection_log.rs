@@ -66,7 +66,7 @@ fn describe(problem: &CertificateError) -> &'static str {
     match problem {
         CertificateError::UnknownIssuer => "the certificate is not signed by a CA in tls-client-ca",
         CertificateError::BadSignature => {
-            "a signature is invalid; the issuer may only have the same name as a CA in tls-client-ca"
+            "a signature is invalid; the issuer may be a different CA with the same name as one in tls-client-ca"
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "the certificate has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {

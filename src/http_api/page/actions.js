@@ -12,8 +12,9 @@ import { endTime } from "./times.js";
 import { describe } from "./versions.js";
 
 const STOP =
-  "The holder is notified, and ticketlock lock stops its child process.";
-const RESTORE = "To restore it, freeze the same keys again until that time.";
+  "The holder is notified, and if it is a ticketlock lock command, its child process is stopped.";
+const RESTORE =
+  "To restore it, freeze the same keys again with the same end time.";
 /** The number of keys whose waiters the dialog for a thaw names. */
 const QUEUES_SHOWN = 10;
 /** The longest freeze that the server accepts. */
@@ -54,7 +55,7 @@ function promoteWarning({
     : "These requests get the lock afterwards and would overwrite a hotfix";
   return [
     skipped.length > 0 &&
-      `These requests will be cancelled and fail with your reason: ${listText(skipped.map(describe))}.`,
+      `These requests will be cancelled, and their clients will see the reason that you enter: ${listText(skipped.map(describe))}.`,
     names && `${fate}: ${names}.`,
   ]
     .filter(Boolean)
@@ -119,7 +120,7 @@ const HOLD = {
   path: "hold",
   inputs: ["until"],
   effect: () =>
-    "This places a manual hold on the key until the time below, or until you release it. Existing holders and waiters go first.",
+    "This places a manual hold on the key until the time below, or until you release the hold. Existing holders and waiters go first.",
   fields: ({ time }) => ({ duration: time }),
   options: ({ time }) => ["--for", time],
   result({ is_held, until }) {
@@ -172,7 +173,7 @@ export const ACTIONS = {
     effect: ({ owner }) =>
       owner
         ? `This revokes the lock immediately. The next waiter can acquire it while ${owner} is still running. ${STOP}`
-        : "This clears the previous holder's lock delay, so the next waiter can acquire the lock without waiting for it.",
+        : "This clears the previous holder's lock delay, so the next waiter can acquire the lock without waiting for the delay to expire.",
     fields: ({ fencing_token }) => ({ fencing_token }),
     options: ({ fencing_token }) => ["--token", fencing_token],
     result({ owner }, subject) {
@@ -188,7 +189,7 @@ export const ACTIONS = {
     permission: "cancel",
     path: "cancel-ticket",
     effect: ({ owner }) =>
-      `This removes ${owner} from the queue. The request fails with your reason.`,
+      `This removes ${owner} from the queue. The request is cancelled, and its client sees the reason that you enter.`,
     fields: ({ ticket }) => ({ ticket }),
     options: ({ ticket }) => ["--ticket", ticket],
     result: ({ owner }) => owner && `${owner} was removed from the queue.`,
@@ -198,7 +199,7 @@ export const ACTIONS = {
     permission: "promote",
     path: "promote",
     effect: ({ owner }) =>
-      `This moves ${owner} to the front of the queue and lets the request bypass freezes. It still waits for the current holders.`,
+      `This moves ${owner} to the front of the queue and lets the request bypass freezes. The request still waits for the current holders.`,
     warning: promoteWarning,
     // The freeze comes first, so that no other request is granted if the promoted one ends at once.
     before: ({ key, keepsVersion }) =>
@@ -225,13 +226,13 @@ export const ACTIONS = {
     ...HOLD,
     label: "Hold whole pool",
     effect: () =>
-      "This places a manual hold on all members, so no new job gets one until the time below, or until you release them. For a single member, use Reserve.",
+      "This places a manual hold on all members, so no new job is assigned a member until the time below, or until you release the hold. To hold a single member, use Reserve.",
   },
   reserve: {
     ...HOLD,
     label: "Reserve",
     effect: () =>
-      "This reserves one member until the time below, or until you release it. Jobs can still use the others. If no member is free, your request is queued.",
+      "This reserves one member until the time below, or until you release it. Jobs can still use the other members. If no member is free, your request is queued.",
     fields: ({ time }) => ({ duration: time, permits: 1 }),
     options: ({ time }) => ["--permits", "1", "--for", time],
     async complete({ ticket }, { key }) {
@@ -275,7 +276,7 @@ export const ACTIONS = {
     inputs: ["until"],
     keyInput: "Key prefix",
     effect: ({ key, is_exact }) =>
-      `This blocks new grants for ${scopeText(key, is_exact)}. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see your reason.`,
+      `This blocks new grants for ${scopeText(key, is_exact)}. Holders keep their locks, but must wait if they request another frozen key. Waiters keep their queue positions and see the reason that you enter.`,
     lookUp: findFreeze,
     warning: freezeWarning,
     fields: (subject) => ({
@@ -351,7 +352,7 @@ export const ACTIONS = {
     inputs: ["members"],
     keyInput: "Key",
     effect: () =>
-      "Each job is assigned one member per permit. This list replaces any existing members, but current holders keep theirs.",
+      "Each job is assigned one member per permit. This list replaces any existing members, but current holders keep their assigned members.",
     fields: ({ members }) =>
       isCapacity(members)
         ? { capacity: members.trim() }
@@ -378,7 +379,7 @@ export const ACTIONS = {
     permission: "pool",
     path: "set-member",
     effect: ({ member }) =>
-      `This takes ${member} out of service, so it is not assigned to new jobs. Its current holder, if any, keeps it.`,
+      `This takes ${member} out of service, so it is not assigned to new jobs. A job that currently holds the member keeps it.`,
     fields: ({ member }) => ({ member, is_out: true }),
     operands: ({ key, member }) => ["--", key, member],
     result: ({ member }) =>

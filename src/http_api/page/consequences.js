@@ -63,7 +63,7 @@ function coverageNotes(covered) {
     const held = held_key ? shownKey(held_key) : "another lock";
     notes.push(
       warning(
-        `${owner} is holding ${held} while waiting for ${shownKey(key)}. To let it finish, promote that request.`,
+        `${owner} is holding ${held} while waiting for ${shownKey(key)}. To let the job finish, promote its waiting request.`,
       ),
     );
   }
@@ -78,7 +78,7 @@ function coverageTotal({ keys_total, is_total_exact }) {
   if (keys_total > 0)
     return note(`The freeze covers ${counted(keys_total, "known key")}.`);
   return note(
-    "The freeze covers no known keys, but also applies to idle and new ones. Check the spelling: keys are case-sensitive, and commas, spaces and * match literally.",
+    "The freeze covers no known keys, but it also applies to idle and new keys that match. Check the spelling: keys are case-sensitive, and commas, spaces and * match literally.",
   );
 }
 
@@ -122,7 +122,7 @@ export function promoteConsequences({
   return [
     skipped,
     note(
-      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw it once the fix is on the main branch.`,
+      `This key stays frozen until ${endTime(key_freeze.until)}. After a hotfix or rollback, thaw the key once the fix is on the main branch.`,
     ),
     following && note(`These requests wait for the thaw: ${following}.`),
   ];

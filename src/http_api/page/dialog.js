@@ -171,11 +171,11 @@ export function updateAction() {
   $("confirm").hidden = !isAllowed;
   $("operator").hidden = !isAllowed;
   $("operator").textContent =
-    `This action will be attributed to ${visible(identity)} in the audit log and for other users.`;
+    `This action will be attributed to ${visible(identity)} in the audit log and in what other users see.`;
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =
-    `${refusalCause(missing ?? action.permission)} You can also run this command on the server's host, as root or the server's user:`;
+    `${refusalCause(missing ?? action.permission)} You can also run the following command on the server's host, as root or as the user that runs the server:`;
   const command = steps.map(commandLine).join(" &&\n");
   // The time in a command changes every second, and a new text would end the selection of a user who copies it.
   const isSelected = $("command").contains(getSelection().anchorNode);

@@ -123,7 +123,7 @@ impl Shards {
         let index = usize::try_from(number).unwrap_or(usize::MAX);
         match self.all.get(index) {
             Some(shard) => shard,
-            None => unreachable!("there is no shard {number}"),
+            None => unreachable!("internal error: there is no shard {number}"),
         }
     }
 

@@ -186,7 +186,8 @@ impl Shard {
         let HighestSeen { epoch, mark } = state.seen;
         if acquired.epoch <= epoch {
             return Err(StoreError::Corrupt(format!(
-                "the store returned epoch {}, which is not greater than the previous epoch {epoch}",
+                "the store may have lost committed changes: the shard's load counter should have increased, but is {} \
+                 after previously being {epoch}",
                 acquired.epoch
             )));
         }

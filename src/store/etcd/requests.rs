@@ -61,7 +61,7 @@ pub(super) fn check_version(version: &str) -> Result<(), &'static str> {
     match (next(), next(), next()) {
         (3, 4, ..22) => Err("this version can lose data after a crash; upgrade etcd to 3.4.22 or later"),
         (3, 5, ..6) => Err("this version can lose data after a crash; upgrade etcd to 3.5.6 or later"),
-        (..3, ..) | (3, ..4, _) => Err("this version is not supported; upgrade etcd to 3.4.22 or later"),
+        (..3, ..) | (3, ..4, _) => Err("this etcd version is not supported; upgrade etcd to 3.4.22 or later"),
         _ => Ok(()),
     }
 }

@@ -30,8 +30,8 @@ pub(super) fn check_version(dir: &Path) -> Result<(), OpenError> {
 
     if dir.join(DATABASE).exists() {
         tracing::warn!(
-            "ignoring the version 0.1 store {} because the directory also contains a newer store; unless it was \
-             converted, its locks are no longer held. Move the file elsewhere to silence this warning",
+            "ignoring the version 0.1 store {} because the directory also contains a newer store; unless the old store \
+             was converted, its locks are no longer held. Move the file elsewhere to silence this warning",
             old.display()
         );
         return Ok(());
@@ -90,8 +90,8 @@ impl Conversion {
         let driver = FileDriver::open(self.directory, || first_entry.to_vec()).map_err(failed)?;
         if driver.newest_entry().map_err(failed)?.store != header.store {
             let problem = format!(
-                "it already contains a different store, which a later version created and the server uses. To export \
-                 the old locks as a backup, run `ticketlock-migrate {} NEW-BACKUP`",
+                "it already contains a different store, which was created by a later version and is the one that the \
+                 server uses. To export the old locks as a backup, run `ticketlock-migrate {} NEW-BACKUP`",
                 self.old_database.display()
             );
             return Err(io_error(&dir, io::Error::other(problem)));

@@ -120,7 +120,7 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
                 it.message(21, |it| write_further_members(it.number(1, *number), members))
             }
             Extra::PutUnlock(unlock) => it.message(22, |it| write_unlock(it, unlock)),
-            _ => unreachable!("{extra:?} has no record of its own"),
+            _ => unreachable!("internal error: {extra:?} has no record of its own"),
         }
     });
 
@@ -139,7 +139,7 @@ pub fn fuzz_record(mut bytes: &[u8]) {
         assert_eq!(
             decode_change(&mut encoded.as_slice()),
             Ok((shard, change, notes)),
-            "the encoded change differs"
+            "internal error: the decoded change differs from the original"
         );
     }
 }
@@ -295,7 +295,7 @@ fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
         Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
         Cause::Missed(miss) => fields.message(5, |it| write_miss(it, miss)),
         Cause::Paused => fields.number(6, true),
-        _ => unreachable!("{cause:?} has no stored form"),
+        _ => unreachable!("internal error: {cause:?} has no stored form"),
     }
 }
 

@@ -345,7 +345,8 @@ fn log_forgotten(mut forgotten: Vec<(&HoldId, &Promise)>) {
         tracing::warn!(
             holders = forgotten.len() - LOGGED_HOLDERS_MAX,
             duration = ?longest.work_time,
-            "additional forgotten holders are not listed; do not end the grant pause before this duration has passed"
+            "additional forgotten holders are not listed; wait at least the logged duration before you end the grant \
+             pause"
         );
     }
 }
@@ -361,7 +362,8 @@ fn report_loss(inbox: &Inbox, last_lost_entry: u64) {
     inbox.rollbacks.fetch_add(1, Ordering::Relaxed);
     tracing::error!(
         last_lost_entry,
-        "the database has lost entries that it had committed, for example in a failover to a stale replica; recent locks, \
-         job records and operator actions may be missing. Check them, and use synchronous replication"
+        "the database has lost entries that it had committed, for example in a failover to a stale replica; recent \
+         locks, job records and operator actions may be missing. Check which ones are missing, and use synchronous \
+         replication"
     );
 }

@@ -407,7 +407,7 @@ pub(super) async fn load_records(
             if header.id.number != next {
                 let found = header.id.number;
                 return Err(DriverError::Damaged(format!(
-                    "entry {next} is missing; the next one is {found}"
+                    "journal entry {next} is missing; the next one is {found}"
                 )));
             }
             next += 1;

@@ -504,7 +504,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             WriterRequest::Acquire { shard, reply } => {
                 let epoch = self.epochs.get_mut(shard as usize);
                 let (Some(epoch), Some(mut records)) = (epoch, self.live.records(shard)) else {
-                    let error = StoreError::Unavailable(format!("shard {shard} does not exist"));
+                    let error = StoreError::Unavailable(format!("internal error: shard {shard} does not exist"));
                     return drop(reply.send(Err(error)));
                 };
 
@@ -523,7 +523,9 @@ impl<D: JournalDriver> JournalWriter<D> {
             }
             WriterRequest::EndPause { rollbacks, reply } => {
                 if rollbacks != self.inbox.rollbacks.load(Ordering::Relaxed) {
-                    let error = StoreError::Unavailable("the database lost more entries in the meantime".to_owned());
+                    let error = StoreError::Unavailable(
+                        "the database lost more entries before the grant pause could be ended".to_owned(),
+                    );
                     return drop(reply.send(Err(error)));
                 }
                 self.rollbacks.end_pause();

@@ -62,7 +62,7 @@ impl DatabaseUrl {
         // A URL is parsed for each table, and for each attempt to open the store.
         static WARNED: Once = Once::new();
         if let Some(warning) = settings.warning() {
-            WARNED.call_once(|| tracing::warn!("{warning}. If the store already exists, keep the host that has it"));
+            WARNED.call_once(|| tracing::warn!("{warning}. If the store already exists, keep using its current host"));
         }
 
         let partition = partition.unwrap_or_default();

@@ -147,10 +147,13 @@ fn job_with_conditions(spec: &LockSpec, once: Option<&str>, sequence: Option<u64
         return Err(invalid(field, problem));
     }
     if spec.same_owner == SameOwner::Reenter {
-        return Err(invalid(field, "not allowed if same_owner is REENTER; use WAIT"));
+        return Err(invalid(
+            field,
+            "not allowed if same_owner is REENTER; set same_owner to WAIT",
+        ));
     }
     if sequence.is_some() && !spec.newest {
-        return Err(invalid("sequence", "requires newest to be set"));
+        return Err(invalid("sequence", "requires the `newest` option to be set"));
     }
     let mut job = Job::default();
     if let Some(once) = once {

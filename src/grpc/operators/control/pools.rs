@@ -57,7 +57,8 @@ impl OperatorApi {
         let fields = request.get_ref();
         let scope = self.key_scope(&fields.key)?;
         let Some(is_out) = fields.is_out else {
-            let problem = "missing; set true to take the member out of service, or false to return it to service";
+            let problem = "missing; set it to true to take the member out of service, or to false to return it to \
+                           service";
             return Err(control_requests::invalid_pool("is_out", problem));
         };
         let stated = StatedAction {

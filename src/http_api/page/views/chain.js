@@ -197,7 +197,7 @@ function chainCaption({ steps, cycle, is_cycle_guessed }) {
     return {
       title: "Deadlock",
       kind: "bad",
-      text: "The holders are waiting for each other, so none of them can continue. Cancel one of their requests so that its client can release its locks.",
+      text: "The holders are waiting for each other, so none of them can continue. Cancel one of the waiting requests so that the client that sent it can release its locks.",
     };
   if (cycle.length)
     return {

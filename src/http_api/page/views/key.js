@@ -112,11 +112,12 @@ function holdSentence(summary, skipsRequests) {
 
 /** Says whether the length of the current hold is normal for its key, if that is known. */
 function assessment({ usual_hold, is_unusual, is_permanent }, isDeadlock) {
-  if (isDeadlock) return "It is stuck in a deadlock.";
+  if (isDeadlock) return "This key is stuck in a deadlock.";
   if (is_permanent) return "This key is meant to be held permanently.";
   if (!usual_hold) return null;
   const usual = age(seconds(usual_hold));
-  if (is_unusual) return `That is much longer than the usual ${usual}.`;
+  if (is_unusual)
+    return `That is much longer than the usual hold time of ${usual}.`;
   return `That is normal: the usual hold time is ${usual}.`;
 }
 

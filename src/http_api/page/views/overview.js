@@ -125,7 +125,7 @@ function firstSteps({ prefix }) {
 function attention(found, { are_lists_exact }, blockers) {
   const partial =
     !are_lists_exact &&
-    "This list may be incomplete because there are too many keys to check every wait. Use a longer prefix to narrow it.";
+    "This list may be incomplete because there are too many keys to check every wait. Use a longer prefix to check fewer keys.";
   if (!found.length)
     return element(
       "p",

@@ -156,7 +156,7 @@ export function overdueText({ last_success, success_within }) {
   const last = last_success
     ? `The last success was ${timeText(last_success)}`
     : "This job has no recorded success";
-  return `${last}, but one is expected every ${age(seconds(success_within))}.`;
+  return `${last}, but a successful run is expected every ${age(seconds(success_within))}.`;
 }
 
 /** Returns the reason and the end of a request by hand. */
