@@ -125,7 +125,8 @@ impl ApiError {
         let message = match endpoints.as_str() {
             "" => {
                 format!(
-                    "{key:?} belongs to partition {partition}, but no server has partition={partition} in its --store URL"
+                    "{key:?} belongs to partition {partition}, but no server has partition={partition} in its \
+                     --store URL"
                 )
             }
             _ => format!("{key:?} belongs to partition {partition}; use its servers: {endpoints}"),
