@@ -208,7 +208,7 @@ impl Drop for Guard {
 impl SharedClient {
     fn runtime(&self) -> &Runtime {
         let Some(runtime) = &self.runtime else {
-            unreachable!("only the drop takes the runtime");
+            unreachable!("internal error: the client's runtime was used after it was dropped");
         };
         runtime
     }

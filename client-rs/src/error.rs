@@ -305,7 +305,7 @@ impl Error {
 
     /// The server would ignore these options.
     pub(crate) fn too_old_for(options: &str) -> Self {
-        let message = format!("the server is too old for {options}; upgrade it");
+        let message = format!("the server is too old for {options}; upgrade the server");
         Self::from_client(FailureKind::Unimplemented, "UNIMPLEMENTED", message)
     }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // errLeftOut answers a member whose key has to be requested again, after the caller has got all earlier ones.
-var errLeftOut = errors.New("the request was left out of its chain")
+var errLeftOut = errors.New("internal error: a key of a multi-key lock must be requested again")
 
 // chain follows its members until each of them is an ordinary ticket, or has ended.
 type chain struct {

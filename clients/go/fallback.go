@@ -33,7 +33,7 @@ func fallbackEndpoint() string {
 
 func describeUnusedServer() string {
 	if strings.TrimSpace(os.Getenv("TICKETLOCK_INVITATION")) != "" {
-		return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env"
+		return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env"
 	}
 	for _, folder := range foldersOfJoin() {
 		if file := filepath.Join(folder, "client.env"); namesOtherServer(file) {

@@ -123,7 +123,7 @@ func headerProblem(name, value string, hasToken bool) string {
 	case reservedHeader.MatchString(name):
 		return "is reserved for gRPC or HTTP/2; remove it"
 	case name == "authorization" && hasToken:
-		return "cannot be combined with an access token; remove one of them"
+		return "cannot be combined with an access token; remove the header or the token"
 	case !printable.MatchString(value):
 		return "has an invalid value; use one line of printable ASCII"
 	}

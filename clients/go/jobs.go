@@ -50,7 +50,7 @@ func (o *LockOptions) completeJob() error {
 		option = "Once"
 		o.Once = &id
 		if id == "" || len(id) > onceBytesMax || !utf8.ValidString(id) || strings.IndexFunc(id, unicode.IsControl) >= 0 {
-			const expected = "an ID of 1 to 128 bytes of UTF-8 without control characters, such as a date"
+			const expected = "an ID (such as a date) of 1 to 128 bytes of UTF-8 without control characters"
 			return invalidJob(field, fmt.Sprintf("Once: expected %s, got %q", expected, id))
 		}
 		if strings.Contains(id, "$(") || strings.Contains(id, "%F") {

@@ -185,7 +185,7 @@ func (o *LockOptions) complete(keys ...string) error {
 	}
 	if o.PoolMember {
 		if o.Shared || o.Permits > 1 || o.Capacity != 0 || o.dependsOnRuns() {
-			return invalid("permits", "PoolMember", "cannot be combined with Shared, Permits, Capacity, Once or Sequence; remove them")
+			return invalid("permits", "PoolMember", "cannot be combined with Shared, Permits, Capacity, Once or Sequence; remove those options")
 		}
 		o.Permits = 1
 	}

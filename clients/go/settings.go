@@ -246,7 +246,7 @@ func cleanToken(text, setting string) (string, error) {
 	// Tokens are ASCII, so UTF-16 only adds a byte order mark and zeros.
 	token := wrapping.ReplaceAllString(strings.ReplaceAll(text, "\x00", ""), "")
 	if !printable.MatchString(token) {
-		const problem = ": the access token contains line breaks or invalid characters; use the one that `ticketlock join` saves"
+		const problem = ": the access token contains line breaks or invalid characters; use the token that `ticketlock join` saves"
 		return "", errors.New(setting + problem)
 	}
 	return token, nil

@@ -359,7 +359,7 @@ func (t *ticket) refusal(refused *pb.Refused) error {
 // failure returns the error of a lock call for its caller.
 func (t *ticket) failure(event *pb.SessionError) *Error {
 	if event.Reason == "INVALID_MODE" && t.options.dependsOnRuns() {
-		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for once and sequence; upgrade it"}
+		return &Error{Reason: "UNIMPLEMENTED", Message: "the server is too old for the once and sequence options; upgrade the server"}
 	}
 	return fromEvent(event)
 }

@@ -48,7 +48,7 @@ impl Client {
         by: &str,
     ) -> Result<Frozen, Error> {
         if no_replace {
-            self.check_control_option(scope.text(), "a freeze that must not replace an existing one")
+            self.check_control_option(scope.text(), "the no_replace option (--no-replace)")
                 .await?;
         }
 
@@ -81,7 +81,7 @@ impl Client {
         match self.send_freeze(scope, request).await {
             // Only a server that does not know `at_least` asks for that field.
             Err(error) if error.metadata("field") == Some("duration") => {
-                Err(Error::too_old_for("a freeze that must not shorten an existing one"))
+                Err(Error::too_old_for("the at_least option (--at-least)"))
             }
             result => result,
         }
@@ -275,7 +275,7 @@ impl Client {
         by: &str,
     ) -> Result<Option<Promoted>, Error> {
         if skip_overtaken {
-            self.check_control_option(key, "skipping the overtaken tickets").await?;
+            self.check_control_option(key, "the skip_overtaken option").await?;
         }
 
         let request = v1::PromoteRequest {

@@ -118,7 +118,7 @@ impl Client {
         let call = |channel, request| async move { LockServiceClient::new(channel).get_history(request).await };
         let answer: v1::GetHistoryResponse = self.query(&key_or_prefix, request, call).await?;
         if has_filter && !answer.knows_runs {
-            return Err(Error::too_old_for("filtering the history by failures or runs"));
+            return Err(Error::too_old_for("the only_failures and only_runs history filters"));
         }
         Ok(History {
             events: answer.events.into_iter().map(convert::events::past_event).collect(),

@@ -486,7 +486,7 @@ impl ClientBuilder {
     fn choose_encryption(&mut self) -> Result<(), Error> {
         if let Some(config) = self.tls_config.take() {
             if self.tls.has_files() {
-                return Err(conflict("tls_config", "certificate files in tls"));
+                return Err(conflict("tls_config", "the tls option's certificate files"));
             }
             self.transport.tls = Arc::new(Encryption::from_config(config));
             return Ok(());

@@ -224,7 +224,7 @@ impl Client {
     /// [`LockBuilder::run`] for those options.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.options.depends_on_runs() {
-            let problem = "once and sequence require the job's outcome, which `with_lock` does not report; \
+            let problem = "the once and sequence options require the job's outcome, which `with_lock` does not report; \
                            use `run`, or await the lock and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }

@@ -480,7 +480,7 @@ impl Connections {
     /// Lets the search continue with the active server that a standby has named. Adds that server if it is new.
     fn on_standby(&self, search: &mut Search, standby: usize, active_url: &str) {
         let detail = match active_url {
-            "" => ", and no server is active; their store may be unavailable",
+            "" => ", and no server is active; the servers' store may be unavailable",
             _ => "",
         };
         search.add_failure(standby, Problem::retryable(format!("this is a standby server{detail}")));

@@ -37,8 +37,8 @@ pub(crate) fn warn_of_unused_server(uses_environment: bool) {
 
 fn describe_unused_server() -> Option<String> {
     if variable("TICKETLOCK_INVITATION").is_some() {
-        let text =
-            "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
+        let text = "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` \
+                    and load the resulting client.env";
         return Some(text.to_owned());
     }
 

@@ -221,12 +221,13 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     let message = if lacks_token || !error.reason().is_empty() {
         error.to_string()
     } else if has_responded {
-        format!("not a Ticketlock server, or a proxy cannot reach it: {error}")
+        format!("either this endpoint is not a Ticketlock server, or a proxy cannot reach the server: {error}")
     } else if !server.url.starts_with(HTTPS) {
         format!(
-            "not a Ticketlock server, or the server or a proxy closed the connection: {error}. Check the port (8476 by \
-             default), and that any proxy can reach the server. If the server uses TLS, use an https:// endpoint; for \
-             the CLI on the server's host, set TICKETLOCK_CONFIG to the client.toml from `ticketlock init`"
+            "either this endpoint is not a Ticketlock server, or the server or a proxy closed the connection: {error}. \
+             Check the port (8476 by default), and that any proxy can reach the server. \
+             If the server uses TLS, use an https:// endpoint; \
+             for the CLI on the server's host, set TICKETLOCK_CONFIG to the client.toml from `ticketlock init`"
         )
     } else if let Some(problem) = transport.tls.find_expired() {
         format!("{error}. {problem}")

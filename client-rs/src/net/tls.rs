@@ -161,7 +161,7 @@ fn add_ca_file(trust: &mut ServerTrust, path: &Path) -> io::Result<()> {
     }
     if !has_usable {
         return Err(io::Error::other(format!(
-            "{}: invalid content; expected a PEM file with certificates, but all of its certificates are corrupt",
+            "{}: invalid content; expected a PEM file with certificates, but every certificate in the file is corrupt",
             shown_path(path)
         )));
     }
@@ -268,7 +268,7 @@ impl Encryption {
         if self.own.is_some() {
             "Add the server's CA certificate to your TLS configuration"
         } else if self.files.ca_file.is_none() && !self.files.ca_certificates.is_empty() {
-            "The server's CA is not the configured one; if that came from an invitation, ask for a new invitation"
+            "The server's CA differs from the configured CA; if you use an invitation, ask for a new invitation"
         } else {
             "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` and load its client.env"
         }

@@ -97,7 +97,7 @@ pub(crate) fn header(token: &str) -> Result<HeaderValue, Error> {
     let mut value = HeaderValue::from_str(&format!("Bearer {}", unwrapped(token))).map_err(|_| {
         Error::Argument(
             "the access token contains line breaks or invalid characters; \
-             use the one that `ticketlock join` saves"
+             use the token that `ticketlock join` saves"
                 .to_owned(),
         )
     })?;

@@ -440,7 +440,7 @@ impl<C: LockObserver> SessionState<C> {
         let Some(entry) = self.locks.get_mut(&id) else { return };
         // A server that does not know jobs refuses the mode in which they are requested.
         let error = match error.reason() {
-            "INVALID_MODE" if entry.options.depends_on_runs() => Error::too_old_for("once and sequence"),
+            "INVALID_MODE" if entry.options.depends_on_runs() => Error::too_old_for("the once and sequence options"),
             _ => error,
         };
         entry.report_error(error);

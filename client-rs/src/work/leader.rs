@@ -120,7 +120,7 @@ fn check_options(request: &LockBuilder) -> Result<(), Error> {
     let problem = if request.options.wait.is_some() {
         "wait: leader election waits indefinitely; remove the option, and use `until` to stop waiting"
     } else if request.options.timeout.is_some() {
-        "timeout: leader election runs indefinitely; remove the option, and use `until` to stop it"
+        "timeout: leader election runs indefinitely; remove the option, and use `until` to stop the election"
     } else if request.options.has_chosen_id {
         "request_id: leader election needs a new ID for each request; remove the option"
     } else {

@@ -33,7 +33,7 @@ export function fallbackEndpoint(): string {
 
 function describeUnusedServer(): string | undefined {
   if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
+    return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env";
   }
   for (const folder of FOLDERS_OF_JOIN) {
     try {

@@ -116,7 +116,7 @@ export function addHeaders(
     }
     if (name === "authorization" && token.isSet) {
       throw new TypeError(
-        `${setting} cannot be combined with an access token; remove one of them`,
+        `${setting} cannot be combined with an access token; remove the header or the token`,
       );
     }
     if (metadata.get(name).length > 0) {

@@ -73,7 +73,7 @@ function checked(name: string, value: Value): Value {
     : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
   if (!/^[\w.-]+$/.test(name) || !isValid) {
     throw new TypeError(
-      `metadata "${name}": expected a valid header name with a printable ASCII value, or with a Buffer if the name ends in -bin`,
+      `metadata "${name}": expected a valid header name and a printable ASCII value; if the name ends in -bin, the value must be a Buffer`,
     );
   }
   return Buffer.isBuffer(value) ? value : String(value);

@@ -314,7 +314,7 @@ export function toKey(value: unknown): string {
   if (type !== "string" && !warnedKeyTypes.has(type)) {
     warnedKeyTypes.add(type);
     process.emitWarning(
-      `key: this ${type} was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
+      `key: the ${type} that you passed was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
       { code: "TICKETLOCK_KEY_TYPE" },
     );
   }

@@ -692,7 +692,7 @@ export class Session {
     ) {
       error = new TicketlockError(
         "UNIMPLEMENTED",
-        "the server is too old for once and sequence; upgrade it",
+        "the server is too old for the once and sequence options; upgrade the server",
       );
     }
     const isRefusal = !(error instanceof Unavailable);

@@ -306,7 +306,7 @@ export function cleanToken(text: string, setting: string): string {
     );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the access token contains line breaks or invalid characters; use the one that \`ticketlock join\` saves`,
+      `${setting}: the access token contains line breaks or invalid characters; use the token that \`ticketlock join\` saves`,
     );
   }
   return token;

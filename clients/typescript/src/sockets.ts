@@ -184,7 +184,7 @@ export class Dialer {
 
   private checkNeeded(): void {
     if (this.way || this.isClosed) {
-      throw new Error("the connection is no longer needed");
+      throw new Error("the connection attempt is no longer needed");
     }
   }
 

@@ -449,7 +449,11 @@ export class Transport {
         let response: Response;
         try {
           if (data[start] !== 0 || next - start > WINDOW_BYTES) {
-            throw new RangeError("the message is compressed or too long");
+            throw new RangeError(
+              data[start] !== 0
+                ? "the gRPC message is compressed, which this client does not support"
+                : `the gRPC message exceeds the size limit of ${WINDOW_BYTES} bytes`,
+            );
           } else if (next > data.length) {
             break;
           }

@@ -41,7 +41,7 @@ export class Reader {
       }
       factor *= 128;
     }
-    throw new RangeError("the message is incomplete");
+    throw new RangeError("the protobuf message is incomplete");
   }
 
   /** Reads a length, and returns the position at which its value ends. */
@@ -49,7 +49,7 @@ export class Reader {
     const length = this.integer();
     const end = this.position + length;
     if (end > this.bytes.length) {
-      throw new RangeError("the message is incomplete");
+      throw new RangeError("the protobuf message is incomplete");
     }
     return end;
   }

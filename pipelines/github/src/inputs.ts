@@ -48,7 +48,7 @@ export function readInputs(): Inputs {
   if (inputs.takesMember && isJob) {
     throw invalid(
       "pool-member",
-      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove those inputs",
+      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove `sequence` and `once`",
     );
   }
   return inputs;
@@ -93,7 +93,7 @@ function endpoint(invited: Invitation | undefined): string {
   if (!invited) {
     return required(
       "endpoint",
-      "a URL such as https://HOST:8476, or set `invitation`, which is also empty",
+      "the server's URL (such as https://HOST:8476) unless you use the `invitation` input, which is also empty",
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
@@ -117,7 +117,7 @@ function certificates(): string | undefined {
   } catch {
     throw invalid(
       "ca",
-      "invalid certificate; set it to the contents of the PEM file, including line breaks",
+      "invalid certificate; set this input to the contents of the PEM file, including line breaks",
     );
   }
   return text;

@@ -104,7 +104,7 @@ async function abandonment({ runner, steps }: Order): Promise<Ending> {
     process.on("SIGTERM", () => resolve("the job was terminated"));
     setInterval(() => {
       if (runner && !isAlive(runner)) {
-        resolve("the runner died");
+        resolve("the runner process died");
       }
     }, RUNNER_POLL_MS);
   });

@@ -126,8 +126,8 @@ class Callers:
             if claim.reason and claim.is_relied_on():
                 return LockLost(
                     claim.reason.reason,
-                    f"{claim.reason._message}; exit its `with` block or unlock it "
-                    f"before locking {key} again",
+                    f"{claim.reason._message}; exit its `with` block "
+                    f"or call `unlock` before locking {key} again",
                 )
         return None
 

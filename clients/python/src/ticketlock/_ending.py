@@ -159,8 +159,8 @@ def _check_confirmation(ending: Ending) -> None:
         if not release.is_confirmed:
             unconfirmed = WorkUnconfirmed(
                 "UNCONFIRMED",
-                "callback finished, but no server acknowledged its success for lock "
-                f"{release.key}; the job may run again",
+                f"callback for lock {release.key} finished, "
+                "but no server acknowledged its success; the job may run again",
             )
             unconfirmed.value = ending.value
             raise unconfirmed from release.problem

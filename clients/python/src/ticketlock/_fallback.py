@@ -38,7 +38,7 @@ def _describe_unused_server() -> str | None:
     if os.environ.get("TICKETLOCK_INVITATION", "").strip():
         return (
             "TICKETLOCK_INVITATION points to another server; "
-            "pass it to `ticketlock join` and load its client.env"
+            "pass the invitation to `ticketlock join` and load the resulting client.env"
         )
     for folder in _folders_of_join():
         file = f"{folder}/client.env"

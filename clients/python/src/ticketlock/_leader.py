@@ -30,8 +30,8 @@ class Candidate:
         for name in ("wait_timeout", "timeout"):
             if _options.limit(name, options.get(name)) < math.inf:
                 raise ValueError(
-                    f"{name}: leader election waits indefinitely; remove the option, "
-                    "and cancel the call to stop waiting, or use `run`"
+                    f"{name}: leader election waits indefinitely; remove the option "
+                    "and cancel the call to stop waiting, or use `run` instead"
                 )
         self._key = _options.text("key", key)
         self._pause_seconds = 0.0

@@ -184,7 +184,7 @@ class Claim:
         if self.is_inherited():
             raise RuntimeError(
                 f"lock {self.options.key} belongs to the parent process; "
-                "acquire it after the fork, or use `detach`"
+                "acquire the lock after the fork, or use `detach`"
             )
 
     def is_closed(self) -> bool:
@@ -326,7 +326,7 @@ class Claim:
             if is_job_success:
                 error = RuntimeError(
                     f"lock {key} still has other reentrant claims, "
-                    "so its job is recorded as failed; unlock them first"
+                    "so its job is recorded as failed; unlock those claims first"
                 )
             self.end(error=error)
 
@@ -371,7 +371,7 @@ class Claim:
             done(
                 RuntimeError(
                     f"lock {self.options.key} has other reentrant claims; "
-                    "unlock them before `detach`"
+                    "unlock them before calling `detach`"
                 )
             )
         else:

@@ -417,7 +417,7 @@ def _once(value: object) -> str | None:
         )
     if not value:
         raise ValueError(
-            "once: the ID is empty; pass the job ID, or None to run it every time"
+            "once: the ID is empty; pass the job ID, or None to run the job every time"
         )
     once = text("once", value)
     if "$(" in once or "%F" in once:

@@ -564,7 +564,8 @@ class Requests:
         if error.reason == "INVALID_MODE" and ticket.request.mode == _api.EXCLUSIVE_JOB:
             error = Error(
                 "UNIMPLEMENTED",
-                "the server is too old for once and sequence; upgrade it",
+                "the server is too old for the once and sequence options; "
+                "upgrade the server",
             )
         if ticket.phase is GRANTED:
             ticket.phase = WAITING

@@ -316,7 +316,7 @@ def clean_token(text: str, setting: str) -> str:
     if not (token.isascii() and token.isprintable()):
         raise ValueError(
             f"{setting}: the access token contains line breaks or invalid characters; "
-            "use the one that `ticketlock join` saves"
+            "use the token that `ticketlock join` saves"
         )
     return token
 

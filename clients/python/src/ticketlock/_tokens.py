@@ -186,7 +186,7 @@ def _token_of(result: object) -> str:
         result = result.decode("latin-1")
     if not isinstance(result, str):
         raise ValueError(
-            f"token_function: expected a string to be returned, got {kind}"
+            f"token_function: expected the function to return a string, got {kind}"
         )
     token = clean_token(result, "token_function")
     if not token:

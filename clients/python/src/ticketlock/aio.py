@@ -638,7 +638,7 @@ class Request(Awaitable["Lock"]):
     async def __aenter__(self) -> Lock:
         if self._is_used:
             raise RuntimeError(
-                "this lock request was already used; call `lock` again for a new one"
+                "this lock request was already used; call `lock` for a new request"
             )
         here = asyncio.get_running_loop()
         self._is_used = True

@@ -319,7 +319,7 @@ class Client:
                 raise TypeError(
                     f"locked: {function!r} is a generator function, "
                     "so its body would run after the lock is released; "
-                    "use `with client.lock(key)` inside it"
+                    "use `with client.lock(key)` inside the function"
                 )
             if not inspect.iscoroutinefunction(function):
                 return cast(_Function, functools.wraps(function)(call))

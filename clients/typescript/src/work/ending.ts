@@ -100,7 +100,7 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
   const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
   if (isJob && unconfirmed) {
     const { cause } = unconfirmed;
-    const text = `callback finished, but no server acknowledged its success; the job may run again: ${messageOf(cause)}`;
+    const text = `callback finished, but no server acknowledged its success (${messageOf(cause)}); the job may run again`;
     throw new WorkUnconfirmed("UNCONFIRMED", text, { cause, value });
   }
   return value;

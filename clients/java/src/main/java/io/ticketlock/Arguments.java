@@ -54,8 +54,8 @@ final class Arguments {
             && id.chars().noneMatch(Character::isISOControl);
     if (bytes == 0 || bytes > ONCE_BYTES_MAX || !isText) {
       throw new IllegalArgumentException(
-          "once: expected an ID of 1 to 128 bytes of UTF-8 without control characters, such as a"
-              + " date, got \""
+          "once: expected an ID (such as a date) of 1 to 128 bytes of UTF-8 without control"
+              + " characters, got \""
               + id
               + "\"");
     }

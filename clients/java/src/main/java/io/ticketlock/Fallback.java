@@ -35,8 +35,8 @@ final class Fallback {
 
   private static String describeUnusedServer() {
     if (!ClientOptions.variable("TICKETLOCK_INVITATION").isEmpty()) {
-      return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and"
-          + " load its client.env";
+      return "TICKETLOCK_INVITATION points to another server; pass the invitation to"
+          + " `ticketlock join` and load the resulting client.env";
     }
     for (String folder : foldersOfJoin()) {
       File file = new File(folder, "client.env");

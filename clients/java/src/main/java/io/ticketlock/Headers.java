@@ -74,7 +74,8 @@ final class Headers {
       throw refusal(name, "invalid value; use one line of printable ASCII");
     }
     if (hasToken && name.equals(AUTHORIZATION.name())) {
-      throw refusal(name, "cannot be combined with an access token; remove one of them");
+      throw refusal(
+          name, "cannot be combined with an access token; remove the header or the token");
     }
   }
 

@@ -34,7 +34,7 @@ final class Resolver {
       String problem) {
     static Answer found(List<InetAddress> addresses, boolean mayBeCached) {
       return new Answer(
-          addresses, mayBeCached, List.of(), "the result may be from the JVM's DNS cache");
+          addresses, mayBeCached, List.of(), "the addresses may be from the JVM's DNS cache");
     }
 
     static Answer failed(Exception error) {

@@ -325,7 +325,8 @@ final class Ticket {
     boolean isTooOld = error.reason().equals("INVALID_MODE") && Messages.dependsOnRuns(terms);
     return isTooOld
         ? new TicketlockException(
-            "UNIMPLEMENTED", "the server is too old for once and sequence; upgrade it")
+            "UNIMPLEMENTED",
+            "the server is too old for the once and sequence options; upgrade the server")
         : error;
   }
 

@@ -89,7 +89,7 @@ final class Token {
     if (!token.matches("[ -~]*")) {
       throw new IllegalArgumentException(
           setting
-              + ": the access token contains line breaks or invalid characters; use the one that"
+              + ": the access token contains line breaks or invalid characters; use the token that"
               + " `ticketlock join` saves");
     }
     return token;

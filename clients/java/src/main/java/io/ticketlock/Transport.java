@@ -190,7 +190,7 @@ final class Transport {
    */
   void closeAfterCalls() {
     isSessionClosed = true;
-    stream.cancel("the client replaced the stream", null);
+    stream.cancel("the client cancelled its session stream", null);
     channel.shutdown();
     if (secondChannel != null) {
       secondChannel.shutdown();

@@ -16,9 +16,9 @@ public final class WorkUnconfirmedException extends TicketlockException {
   WorkUnconfirmedException(String key, Object value) {
     super(
         "UNCONFIRMED",
-        "callback finished, but no server acknowledged its success for lock "
+        "callback for lock "
             + key
-            + "; the job may run again");
+            + " finished, but no server acknowledged its success; the job may run again");
     this.value = value;
   }
 
