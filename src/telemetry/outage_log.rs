@@ -29,7 +29,7 @@ struct Interval {
     started: Time,
     /// The rejections since then that are not in the log yet.
     count: u64,
-    /// The message of the first of them.
+    /// The message of the latest of them.
     problem: String,
 }
 
@@ -57,9 +57,7 @@ impl RefusalSummary {
             intervals.insert(reason, interval);
             return Logging::AsFirst;
         };
-        if interval.count == 0 {
-            problem.clone_into(&mut interval.problem);
-        }
+        problem.clone_into(&mut interval.problem);
         interval.count += 1;
         Logging::InSummary
     }

@@ -101,7 +101,9 @@ class MigrationTest(unittest.TestCase):
         stored_locks.check(store, HERE / "0.2")
         with Server(PRESENT, f"file:{store}") as server:
             self.refused("is in use", MIGRATE, store)
-            if not any("ignoring the version 0.1 store" in line for line in server.seen):
+            if not any(
+                "ignoring the version 0.1 store" in line for line in server.seen
+            ):
                 server.expect("ignoring the version 0.1 store")
 
     def test_a_damaged_store_is_not_converted(self) -> None:

@@ -29,14 +29,14 @@ var Reader = class {
       }
       factor *= 128;
     }
-    throw new RangeError("the message is incomplete");
+    throw new RangeError("the protobuf message is incomplete");
   }
   /** Reads a length, and returns the position at which its value ends. */
   end() {
     const length = this.integer();
     const end = this.position + length;
     if (end > this.bytes.length) {
-      throw new RangeError("the message is incomplete");
+      throw new RangeError("the protobuf message is incomplete");
     }
     return end;
   }
@@ -1024,7 +1024,7 @@ function fallbackEndpoint() {
 }
 function describeUnusedServer() {
   if (process.env.TICKETLOCK_INVITATION?.trim()) {
-    return "TICKETLOCK_INVITATION points to another server; pass it to `ticketlock join` and load its client.env";
+    return "TICKETLOCK_INVITATION points to another server; pass the invitation to `ticketlock join` and load the resulting client.env";
   }
   for (const folder of FOLDERS_OF_JOIN) {
     try {
@@ -1261,7 +1261,7 @@ function cleanToken(text2, setting) {
   );
   if (/[^ -~]/.test(token)) {
     throw new TypeError(
-      `${setting}: the access token contains line breaks or invalid characters; use the one that \`ticketlock join\` saves`
+      `${setting}: the access token contains line breaks or invalid characters; use the token that \`ticketlock join\` saves`
     );
   }
   return token;
@@ -1610,7 +1610,7 @@ var Dialer = class {
   }
   checkNeeded() {
     if (this.way || this.isClosed) {
-      throw new Error("the connection is no longer needed");
+      throw new Error("the connection attempt is no longer needed");
     }
   }
   async tunnel() {
@@ -2059,7 +2059,9 @@ var Transport = class {
         let response;
         try {
           if (data[start] !== 0 || next - start > WINDOW_BYTES) {
-            throw new RangeError("the message is compressed or too long");
+            throw new RangeError(
+              data[start] !== 0 ? "the gRPC message is compressed, which this client does not support" : `the gRPC message exceeds the size limit of ${WINDOW_BYTES} bytes`
+            );
           } else if (next > data.length) {
             break;
           }
@@ -2972,7 +2974,7 @@ function toKey(value) {
   if (type !== "string" && !warnedKeyTypes.has(type)) {
     warnedKeyTypes.add(type);
     process.emitWarning(
-      `key: this ${type} was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
+      `key: the ${type} that you passed was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
       { code: "TICKETLOCK_KEY_TYPE" }
     );
   }
@@ -3571,7 +3573,7 @@ var Lock = class {
   /** @internal Ends the wait for a release with `Unavailable`. The release continues in the background. */
   stopAwaitingRelease() {
     if (this.state === "releasing" && this.releasing) {
-      const text2 = `no server has acknowledged the release of ${this.key} yet`;
+      const text2 = `no server acknowledged the release of ${this.key} yet`;
       this.settleRelease(new Unavailable("UNAVAILABLE", text2));
       this.leaveInBackground();
     }
@@ -3953,7 +3955,7 @@ function conclude({ result, stop, releases, isJob: isJob2 }) {
   const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
   if (isJob2 && unconfirmed) {
     const { cause } = unconfirmed;
-    const text2 = `callback finished, but no server acknowledged its success; the job may run again: ${messageOf(cause)}`;
+    const text2 = `callback finished, but no server acknowledged its success (${messageOf(cause)}); the job may run again`;
     throw new WorkUnconfirmed("UNCONFIRMED", text2, { cause, value });
   }
   return value;
@@ -5127,7 +5129,7 @@ function addHeaders(metadata, headers, token) {
     }
     if (name === "authorization" && token.isSet) {
       throw new TypeError(
-        `${setting} cannot be combined with an access token; remove one of them`
+        `${setting} cannot be combined with an access token; remove the header or the token`
       );
     }
     if (metadata.get(name).length > 0) {
@@ -5351,7 +5353,7 @@ function checked(name, value) {
   const isValid = /-bin$/i.test(name) ? Buffer.isBuffer(value) : !Buffer.isBuffer(value) && /^[ -~]*$/.test(value);
   if (!/^[\w.-]+$/.test(name) || !isValid) {
     throw new TypeError(
-      `metadata "${name}": expected a valid header name with a printable ASCII value, or with a Buffer if the name ends in -bin`
+      `metadata "${name}": expected a valid header name and a printable ASCII value; if the name ends in -bin, the value must be a Buffer`
     );
   }
   return Buffer.isBuffer(value) ? value : String(value);
@@ -6406,7 +6408,7 @@ var Session = class {
     if (error.reason === "INVALID_MODE" && ticket.request.message.mode === "EXCLUSIVE_JOB") {
       error = new TicketlockError(
         "UNIMPLEMENTED",
-        "the server is too old for once and sequence; upgrade it"
+        "the server is too old for the once and sequence options; upgrade the server"
       );
     }
     const isRefusal = !(error instanceof Unavailable);
@@ -7307,7 +7309,7 @@ async function abandonment({ runner, steps }) {
     process.on("SIGTERM", () => resolve2("the job was terminated"));
     setInterval(() => {
       if (runner && !isAlive(runner)) {
-        resolve2("the runner died");
+        resolve2("the runner process died");
       }
     }, RUNNER_POLL_MS);
   });

@@ -165,7 +165,7 @@ function readInputs() {
   if (inputs.takesMember && isJob) {
     throw invalid(
       "pool-member",
-      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove those inputs"
+      "cannot be combined with `sequence` or `once`, which require an exclusive lock; remove `sequence` and `once`"
     );
   }
   return inputs;
@@ -204,7 +204,7 @@ function endpoint(invited) {
   if (!invited) {
     return required(
       "endpoint",
-      "a URL such as https://HOST:8476, or set `invitation`, which is also empty"
+      "the server's URL (such as https://HOST:8476) unless you use the `invitation` input, which is also empty"
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");
@@ -227,7 +227,7 @@ function certificates() {
   } catch {
     throw invalid(
       "ca",
-      "invalid certificate; set it to the contents of the PEM file, including line breaks"
+      "invalid certificate; set this input to the contents of the PEM file, including line breaks"
     );
   }
   return text;

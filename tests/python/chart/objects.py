@@ -110,7 +110,10 @@ class ObjectsTest(unittest.TestCase):
             ({"env": [{"name": "A", "value": 1}]}, "env.*value.*string"),
             ({"volume": {"size": "1GB"}}, "volume.size"),
             ({"replicas": 2}, "database.url is required when replicas"),
-            ({**SEVERAL, "volume": {"restoring": True}}, "volume.restoring cannot be combined"),
+            (
+                {**SEVERAL, "volume": {"restoring": True}},
+                "volume.restoring cannot be combined",
+            ),
             ({"database": {"ca": {"secret": "a"}}}, "database.url is required"),
             (
                 {"database": {"url": "mysql://u:hunter2@db"}},

@@ -263,7 +263,9 @@ def a_container_restart_gives_the_address_to_another_store(scene: Scene) -> None
         holder.probe("new", url(scene.name))
     wait_for("a result", lambda: holder.events("new", "failed", "granted", "unlocked"))
     assert holder.events("new", "failed"), "a new client has locked on the other store"
-    assert re.search(f"(DNS resolution of|lookup) {scene.name}", "\n".join(holder.output))
+    assert re.search(
+        f"(DNS resolution of|lookup) {scene.name}", "\n".join(holder.output)
+    )
     assert not holders(stranger, "held"), "the other store has granted the lock"
 
     moved = scene.serve(scene.other_address)

@@ -26,7 +26,9 @@ class BusyClients:
         self.servers = servers
         self.grants = 0
         self.stopped = threading.Event()
-        self.threads = [threading.Thread(target=self.work, args=[it]) for it in range(CLIENTS)]
+        self.threads = [
+            threading.Thread(target=self.work, args=[it]) for it in range(CLIENTS)
+        ]
 
     def work(self, number):
         request = {"key": f"key{number}", "owner": f"worker{number}", "ttl": "5s"}
@@ -39,7 +41,11 @@ class BusyClients:
                 if "granted" in response:
                     self.grants += 1
                     token = response["granted"]["fencing_token"]
-                    post(server, "unlock", {"key": request["key"], "fencing_token": token})
+                    post(
+                        server,
+                        "unlock",
+                        {"key": request["key"], "fencing_token": token},
+                    )
             if "title" in response:
                 turn += 1
 
@@ -109,7 +115,9 @@ class IncidentLogTest(TestCase):
 
     def test_a_database_outage(self):
         self.stop_database()
-        wait_for("the step-down", lambda: not metric(self.servers[0], "ticketlock_active"))
+        wait_for(
+            "the step-down", lambda: not metric(self.servers[0], "ticketlock_active")
+        )
         pause(3)
         self.start_database()
         lines = self.check_logs(

@@ -322,7 +322,9 @@ class ProductionTest(HostsTest):
         output = self.machines[standby].run(
             "ticketlock freeze other/ --for 1h --reason test"
         )
-        self.assertRegex(output, f"is a standby; connecting to .*{active}.* with the access token")
+        self.assertRegex(
+            output, f"is a standby; connecting to .*{active}.* with the access token"
+        )
         self.assertNotIn("standby", self.machines[active].run("ticketlock thaw other/"))
 
     def renew_certificates(self) -> None:

@@ -61,7 +61,9 @@ class JoinTest(unittest.TestCase):
         self.site.run("invite", "--remove", "jobs")
         self.site.server.stop()
         self.enterContext(Child(*self.site.server.command)).expect("listening grpc=")
-        self.assertIn("may have been revoked", self.user.run("join", stdin=line, status=69))
+        self.assertIn(
+            "may have been revoked", self.user.run("join", stdin=line, status=69)
+        )
         self.assertFalse(self.user.folder.exists())
 
     def test_variables_that_were_saved_on_windows(self) -> None:
@@ -144,7 +146,8 @@ class JoinTest(unittest.TestCase):
         self.user.run("join", stdin=self.site.invitation)
         os.chown(self.user.folder / "client.token", 0, 0)
         self.assertIn(
-            "use sudo, or configure this user with `ticketlock join`", self.user.run("ls", status=64)
+            "use sudo, or configure this user with `ticketlock join`",
+            self.user.run("ls", status=64),
         )
         refusal = self.user.run(
             "invite", "--list", f"--dir={self.site.folder}", status=1

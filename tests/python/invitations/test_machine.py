@@ -159,7 +159,10 @@ class MachineTest(unittest.TestCase):
 
     def test_a_join_that_would_have_no_effect_fails(self) -> None:
         join = "join --user www-data"
-        self.assertIn("does not exist on this host", self.run_as("root", "join --user ../x", status=64))
+        self.assertIn(
+            "does not exist on this host",
+            self.run_as("root", "join --user ../x", status=64),
+        )
         self.assertIn("use sudo", self.run_as("ticketlock", join, status=1))
         self.folder.chmod(0o750)
         self.assertIn("cannot access directory", self.run_as("root", join, status=1))

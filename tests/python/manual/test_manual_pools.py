@@ -159,7 +159,9 @@ class PoolsPageTest(ManualTest):
                 longer = self.output_of("ticketlock freezes")
 
                 of_colleague = self.output_of(shorter, OPERATOR="bob")
-                self.assertRegex(of_colleague, r"kept the existing freeze .*release 4\.2")
+                self.assertRegex(
+                    of_colleague, r"kept the existing freeze .*release 4\.2"
+                )
                 self.assertEqual(self.output_of("ticketlock freezes"), longer)
                 self.output_of(THAW)
 

@@ -45,7 +45,10 @@ class CronTest(UserFilesTest):
         expected = [".1:8476", "exit 69"]
         expected += [".1:8476", f"{host_file} sets no endpoint;", "exit 69"]
         expected += [".2:1", "exit 69"]
-        expected += [".1:8476", f"{user_file} sets no endpoint but takes precedence over {host_file}"]
+        expected += [
+            ".1:8476",
+            f"{user_file} sets no endpoint but takes precedence over {host_file}",
+        ]
         expected += ["exit 69", ".1:8476", "own.toml sets no endpoint;", "exit 69"]
         for part, line in zip(expected, self.run_isolated(EMPTY_FILES), strict=True):
             self.assertIn(part, line)
