@@ -189,7 +189,13 @@ impl Service {
 
     fn standby_warning(&self) -> Option<Warning> {
         let store = self.store();
-        let reason = store.problem().or(store.condition().write_obstacle)?;
+        let condition = store.condition();
+        if let Some(reason) = condition.full_reason {
+            let message = format!("No server can become active because {reason}. Free up space in the database.");
+            return Some(Warning::new(WarningKind::CannotTakeOver, message));
+        }
+
+        let reason = store.problem().or(condition.write_obstacle)?;
         Some(Warning {
             kind: WarningKind::CannotTakeOver,
             message: "This standby cannot take over because it cannot use its database.".to_owned(),

@@ -221,7 +221,7 @@ impl Telemetry {
         tracing::info!(client, identity, call, reason, count, problem, "request refused");
     }
 
-    /// Logs the rejections that are still waiting for their summary. Call this before the server exits.
+    /// Logs the rejections that are still waiting for their summary, without waiting for the end of the interval.
     pub(crate) fn flush_log(&self) {
         self.refusal_summary.flush(self.clock.now(), true);
     }

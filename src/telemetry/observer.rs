@@ -129,6 +129,8 @@ impl Observer for Telemetry {
     fn became_active(&self) {
         self.recorder.counter(&names::TAKEOVERS, &[]).increment(1);
         self.shard_outage.clear();
+        // A later summary would read as if this server were a standby again.
+        self.flush_log();
     }
 
     fn panicked(&self, shard: u32, message: &str) {

@@ -62,11 +62,11 @@ impl RefusalSummary {
         Logging::InSummary
     }
 
-    /// Logs the intervals that are complete, or all of them if the server is about to exit.
-    pub(super) fn flush(&self, now: Time, is_exiting: bool) {
+    /// Logs the intervals that are complete, or all of them if `is_forced`.
+    pub(super) fn flush(&self, now: Time, is_forced: bool) {
         self.intervals.lock().retain(|reason, interval| {
             let duration = now.since(interval.started);
-            if duration < SUMMARY_INTERVAL && !is_exiting {
+            if duration < SUMMARY_INTERVAL && !is_forced {
                 return true;
             }
 

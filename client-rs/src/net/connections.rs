@@ -466,7 +466,7 @@ impl Connections {
                         self.expect_store(info.store_id.clone());
                         known.id = info.store_id;
                     }
-                    self.on_standby(search, index, &info.active_server);
+                    self.on_standby(search, index, &info);
                 }
                 Ok(answer) => match self.state().switch_to(search.generation, index, answer) {
                     Ok(()) => return true,
@@ -478,10 +478,13 @@ impl Connections {
     }
 
     /// Lets the search continue with the active server that a standby has named. Adds that server if it is new.
-    fn on_standby(&self, search: &mut Search, standby: usize, active_url: &str) {
-        let detail = match active_url {
-            "" => ", and no server is active; the servers' store may be unavailable",
-            _ => "",
+    fn on_standby(&self, search: &mut Search, standby: usize, info: &v1::GetServerInfoResponse) {
+        let active_url = info.active_server.as_str();
+        let obstacle = info.warnings.iter().find(|warning| warning.kind == "cannot_take_over");
+        let detail = match (active_url, obstacle) {
+            ("", Some(warning)) => format!(", and no server is active. {}", warning.message.trim_end_matches('.')),
+            ("", None) => ", and no server is active; the servers' store may be unavailable".to_owned(),
+            _ => String::new(),
         };
         search.add_failure(standby, Problem::retryable(format!("this is a standby server{detail}")));
         search.has_standby = true;

@@ -88,7 +88,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Tells operators why this server takes over after the entry `newest`.
     fn take_over_cause(&self, newest: &EntryHeader) -> &'static str {
         if self.rollbacks.is_take_over_urgent(newest.id) {
-            "the database lost committed changes"
+            "the database recovered, but without some committed changes"
         } else if self.resumable.is_some() {
             "the database recovered, and no other server took over"
         } else if newest.address.is_empty() {
@@ -106,7 +106,9 @@ impl<D: JournalDriver> JournalWriter<D> {
     pub(super) fn report_full_database(&self) {
         let reason = self.driver.full_reason();
         if self.inbox.set_full_reason(Some(reason)) {
-            tracing::error!("{reason}; no server can grant or renew locks until space is freed");
+            tracing::error!(
+                "{reason}; no server can grant or renew locks until you free up space (for etcd: compact, defragment and disarm the alarm)"
+            );
         }
     }
 

@@ -6,6 +6,8 @@ current_etcd.py has the tests for versions in which only root may compact.
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+from processes import binary
+from support.commands import run
 from support.pauses import wait_for
 
 from faults.etcd_scene import MIB, EtcdScene
@@ -65,6 +67,8 @@ class FullClusterTest(EtcdScene):
                 lambda it=server: QUOTA in json.dumps(post(it, "try-lock", request)),
             )
             self.assertEqual(post(server, "try-lock", request)["title"], "NOT_ACTIVE")
+        show = ["show", "k", f"--endpoint=http://{servers[0].grpc}"]
+        self.assertIn(QUOTA, run(binary("TICKETLOCK_BIN"), *show, status=69).stderr)
         reserve = self.etcdctl("get", "--keys-only", "ticketlock/reserve/3")
         self.assertIn("reserve", reserve.stdout)
 
