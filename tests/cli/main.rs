@@ -22,6 +22,7 @@ mod members;
 mod mistakes;
 mod options;
 mod overdue;
+mod parsed_texts;
 mod pasted_files;
 mod periods;
 mod permissions;
