@@ -104,7 +104,7 @@ fn a_pause_is_shown_and_outlasts_restarts_with_other_settings() {
             &["lock", "key", "--no-wait", "true"],
         ] {
             let text = printed(&server, args);
-            assert!(text.contains("a crash may have made"), "{args:?}: {text}");
+            assert!(text.contains("the server may have lost"), "{args:?}: {text}");
         }
         end(server, signal);
     }
@@ -132,7 +132,7 @@ fn a_list_and_a_backup_warn_of_forgotten_holders() {
     let warns = |args: &[&str]| {
         let output = server.run(args);
         assert_eq!(exit_code(&output), 0, "{args:?}");
-        String::from_utf8_lossy(&output.stderr).contains("can lack holders")
+        String::from_utf8_lossy(&output.stderr).contains("may be missing")
     };
     assert!(warns(&["ls"]));
     assert!(warns(&["backup", &path("during")]));
@@ -254,5 +254,5 @@ fn other_stores_refuse_the_setting() {
         .output()
         .expect("the command starts");
     assert_eq!(exit_code(&output), 78);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("only the file store"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("only supported by the file store"));
 }

@@ -64,7 +64,7 @@ fn a_slow_clean_up_names_its_process() {
 
     let mut lines = job.lines.by_ref().map_while(Result::ok);
     let report = lines
-        .find(|line| line.contains("--tree waits up to"))
+        .find(|line| line.contains("--tree is waiting up to"))
         .expect("a report");
     let (_, pid) = report.rsplit_once("pid ").expect("a process");
     let pid = Pid::from_raw(pid.parse().expect("a number")).expect("an id");

@@ -39,14 +39,14 @@ fn a_change_without_effect_names_its_cause_and_the_choices() {
     reserve(&server, "ann");
     reserve(&server, "bob");
     let state = show(&server, "k");
-    let held = format!("--ticket {} of ann", state["holders"][0]["ticket"]);
-    let waiting = format!("--ticket {} of bob", state["waiters"][0]["ticket"]);
+    let held = format!("--ticket {} for ann", state["holders"][0]["ticket"]);
+    let waiting = format!("--ticket {} for bob", state["waiters"][0]["ticket"]);
 
     for action in ["extend --for 1h", "release"] {
         let refusal = |target: &str| check(&server, &format!("{action} {target} --reason r --owner joe"), 75);
-        assert_has(&refusal("typo"), &["nobody holds this key"]);
-        assert_has(&refusal("k"), &["several holds", &held, &waiting]);
-        assert_has(&refusal("k --ticket 12"), &["the ticket 12", &held, &waiting]);
+        assert_has(&refusal("typo"), &["this key has no manual hold"]);
+        assert_has(&refusal("k"), &["multiple manual holds", &held, &waiting]);
+        assert_has(&refusal("k --ticket 12"), &["has ticket 12", &held, &waiting]);
     }
 }
 
@@ -62,7 +62,7 @@ fn a_change_of_a_colleagues_reservation_is_reported_and_recorded() {
         let before = show(&server, "k")["holders"][0].take();
         let until = before["metadata"]["until"].as_str().expect("an end");
         let output = check(&server, &format!("{action} --reason mine --owner bob"), 0);
-        assert_has(&output, &["the reservation of ann", until]);
+        assert_has(&output, &["ann's reservation", until]);
 
         paste(&server, &output, way_back);
         let after = show(&server, "k")["holders"][0].take();
@@ -121,11 +121,11 @@ fn an_identity_finds_its_reservation_from_another_host() {
     assert!(!messages_of("ann", "extend k --for 2h --reason more --owner laptop").contains("warning"));
     assert_has(
         &messages_of("ann", "release k --reason done --owner desk"),
-        &["of ann/laptop"],
+        &["ann/laptop's"],
     );
 
     let without_inspect = messages_of("blind", "release k --reason done");
-    assert_has(&without_inspect, &["of another operator"]);
+    assert_has(&without_inspect, &["another operator's"]);
     assert!(!without_inspect.contains("secret"), "{without_inspect}");
 }
 

@@ -166,7 +166,7 @@ async fn the_configuration_can_change_while_the_server_runs() {
     held.message().await.expect("no error").expect("granted");
 
     write("key-bytes-max = 2\nshards = 64");
-    let applied = server.reload("read again");
+    let applied = server.reload("configuration reloaded");
     assert!(
         applied.contains("key-bytes-max") && !applied.contains("shards"),
         "{applied}"

@@ -24,10 +24,10 @@ fn a_freeze_names_its_keys_and_likely_mistakes() {
     check(&server, "lock deploy/web true", 0);
     check(&server, "lock deploy/webhooks true", 0);
     for (prefix, cause) in [
-        ("Deploy/", "lower case"),
-        ("deploy/a,deploy/b", "comma"),
-        ("deploy/ web", "space"),
-        ("deploy/*/prod", "wildcards"),
+        ("Deploy/", "case-sensitive"),
+        ("deploy/a,deploy/b", "Commas"),
+        ("deploy/ web", "Spaces"),
+        ("deploy/*/prod", "Wildcards"),
     ] {
         assert_has(&freeze(&server, prefix), &["0 known keys", "warning", cause]);
     }
@@ -37,7 +37,7 @@ fn a_freeze_names_its_keys_and_likely_mistakes() {
     );
     assert_has(
         &freeze(&server, "leader/"),
-        &["warning: this also covers the leaders in leader/"],
+        &["warning: the freeze also covers leader elections under leader/"],
     );
     assert!(!freeze(&server, "deploy/").contains("warning"));
     let idle = freeze(&server, "accounts/");
@@ -60,7 +60,7 @@ fn a_replaced_freeze_is_named_or_kept() {
     assert_eq!(show(&server, "deploy/web")["freeze"]["by"], "ann");
     assert_has(
         &check(&server, incident, 0),
-        &["replaces an earlier freeze", "frozen by ann", "release"],
+        &["replaced an existing freeze", "frozen by ann", "release"],
     );
     check(&server, "freeze other/ --for 5m --reason incident --no-replace", 0);
 }
@@ -111,11 +111,11 @@ fn the_end_of_a_freeze_is_in_the_local_time_zone() {
     let printed = until(&format!("{day} 18:00"), "table").stdout;
     assert_has(&String::from_utf8_lossy(&printed), &[&format!("{day} 18:0"), " JST)"]);
     for (end, problem) in [
-        ("2020-01-01", "has passed"),
-        ("00:00", "has passed"),
+        ("2020-01-01", "is in the past"),
+        ("00:00", "is in the past"),
         ("2999-01-01", "more than 30 days"),
-        ("2999-02-30", "expected a date"),
-        ("monday", "expected a date"),
+        ("2999-02-30", "expected a valid date"),
+        ("monday", "expected a valid date"),
     ] {
         let output = until(end, "table");
         assert_eq!(exit_code(&output), 64, "{output:?}");
@@ -138,7 +138,7 @@ fn a_silent_job_and_the_list_mention_a_freeze() {
         &check(&server, "thaw jobs/", 0),
         &[
             "2 waiting requests for 2 keys",
-            "jobs/mail: these go on now",
+            "jobs/mail: these requests will proceed now",
             "once=today",
         ],
     );
@@ -158,7 +158,7 @@ fn a_job_that_stops_halfway_is_named_with_its_way_out() {
     );
     assert_has(&freeze(&server, "deploy/"), &["still held: deploy/web"]);
     job.go_on();
-    let own = job.message_with("this job keeps deploy/web");
+    let own = job.message_with("this job is holding deploy/web");
     let ticket = &show(&server, "deploy/db")["waiters"][0]["ticket"];
     let way_out = format!("ticketlock promote deploy/db --ticket {ticket} --reason REASON");
     let hotfix = Running::waiting(&server, "deploy/web --owner hotfix", "echo fixed");
@@ -170,7 +170,7 @@ fn a_job_that_stops_halfway_is_named_with_its_way_out() {
         assert_has(
             &text,
             &[
-                "ci keeps deploy/web while it waits for the frozen key deploy/db",
+                "ci is holding deploy/web while waiting for the frozen key deploy/db",
                 &way_out,
             ],
         );
@@ -195,7 +195,7 @@ fn the_hotfix_is_the_last_deployment() {
     assert_has(
         &promoted,
         &[
-            "has the lock now",
+            "now holds the lock",
             "cancelled 2 overtaken requests: a (ticket",
             ", b (ticket",
         ],
@@ -226,11 +226,11 @@ fn a_promotion_names_what_follows_and_offers_to_freeze_the_key() {
     assert_has(&check(&server, &skip, 0), &["later (ticket", way_out]);
     assert_eq!(older.finish().code, 75);
 
-    assert!(!check(&server, "thaw deploy/", 0).contains("go on"));
+    assert!(!check(&server, "thaw deploy/", 0).contains("proceed"));
     assert_has(&check(&server, "thaw deploy/web", 75), &[way_out]);
     assert_has(
         &check(&server, "thaw --key deploy/web", 0),
-        &["as soon as no holder blocks them", "later (ticket", "sequence=7"],
+        &["once no holder blocks them", "later (ticket", "sequence=7"],
     );
 }
 
@@ -240,7 +240,7 @@ fn a_waiter_is_selected_by_an_unambiguous_owner() {
     freeze(&server, "k");
     assert_has(
         &check(&server, "cancel k --waiter ann --reason r", 75),
-        &["no client waits"],
+        &["the queue is empty"],
     );
     let [_first, _second, exact] =
         ["ci/ann", "ops/ann", "ann"].map(|owner| Running::waiting(&server, &format!("k --owner {owner}"), "true"));
@@ -261,6 +261,6 @@ fn a_waiter_is_selected_by_an_unambiguous_owner() {
     check(&server, "cancel k --waiter ci/ann --reason r", 0);
     assert_has(
         &check(&server, "promote k --waiter ann --reason r", 0),
-        &["of ops/ann has the lock now"],
+        &["(ops/ann) now holds the lock"],
     );
 }

@@ -45,7 +45,7 @@ fn a_backup_has_the_missed_jobs() {
         &check(&restored, "history job", 0),
         &["\ntimed out ", "once=monday", "sequence=7", "cause=busy"],
     );
-    assert_has(&check(&restored, "history other", 0), &["older entries may be gone"]);
+    assert_has(&check(&restored, "history other", 0), &["older entries may be missing"]);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn only_a_command_that_a_revoke_has_stopped_is_revoked() {
 #[test]
 fn a_warning_needs_a_forgotten_entry_in_the_selected_time() {
     let server = ServerProcess::start();
-    let warns = |options: &str| check(&server, &format!("history {options}"), 0).contains("may be gone");
+    let warns = |options: &str| check(&server, &format!("history {options}"), 0).contains("may be missing");
     assert!(!warns("job") && !warns("--failed"));
 
     for _ in 0..11 {

@@ -136,8 +136,8 @@ fn a_job_waits_for_its_sidecar() {
         );
         tokio::io::copy_bidirectional(&mut near, &mut far).await
     });
-    let mut job = LockJob::start(&server, &[&endpoint, "--wait=60s", "echo", "done"], "HTTP 404");
-    for text in ["HTTP 503", "Unimplemented", "done"] {
+    let mut job = LockJob::start(&server, &[&endpoint, "--wait=60s", "echo", "done"], "HTTP status 404");
+    for text in ["HTTP status 503", "Unimplemented", "done"] {
         job.expect(text);
     }
 }

@@ -30,7 +30,7 @@ fn options_replace_the_rules_of_expired_invitations() {
             let printed = site.run("invite ann --prefix reports/", 0);
             assert_eq!(site.invite("ann").rights, [REPORTS]);
             assert_eq!(site.invite("bob").rights, [REPORTS]);
-            assert_has(&printed, &["replace its rule for keys that start with \"b/\""]);
+            assert_has(&printed, &["replace its previous rule for keys that start with \"b/\""]);
             assert!(!printed.contains("warning"), "{printed}");
         }
     }
@@ -55,9 +55,9 @@ fn rules_that_a_person_has_written_or_changed_stay_with_a_warning() {
     assert_has(
         &site.run("invite ann --prefix reports/", 0),
         &[
-            "keeps its rights for keys that start with \"a/\"",
-            "keeps its rights for keys that start with \"own/\"",
-            "every identity has rights for all keys: check",
+            "keeps its permissions for keys that start with \"a/\"",
+            "keeps its permissions for keys that start with \"own/\"",
+            "every identity has permissions for all keys: check",
         ],
     );
     assert!(!site.invite("ann").rights.concat().contains("b/"));
@@ -70,7 +70,7 @@ fn a_valid_invitation_keeps_its_wider_rights() {
     assert!(!site.run("invite web --prefix reports/", 0).contains("warning"));
 
     let narrower = site.run("invite web --prefix reports/daily/", 0);
-    assert_has(&narrower, &["warning: beyond these options", "--dir=", "--remove web"]);
+    assert_has(&narrower, &["warning: in addition to the permissions you specified", "--dir=", "--remove web"]);
     assert_eq!(site.invite("web").rights, [REPORTS]);
 }
 
@@ -81,9 +81,9 @@ fn rights_that_outlast_their_invitation_are_reported() {
     let (id, _) = lasting.split_at(8);
 
     let shorter = site.run("invite ci --operator --expires 2999-01-01", 0);
-    assert_has(&shorter, &["longer than --expires", id, "--remove ci"]);
+    assert_has(&shorter, &["keeps these permissions after the --expires date", id, "--remove ci"]);
     let removal = site.run(&format!("invite --remove {id}"), 0);
-    assert_has(&removal, &["keep all rights", "deploy/", "--remove ci"]);
+    assert_has(&removal, &["keep all permissions", "deploy/", "--remove ci"]);
     assert!(
         !site
             .run("invite ci --operator --expires 2999-01-01", 0)

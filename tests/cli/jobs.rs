@@ -83,7 +83,7 @@ fn successes_survive_a_kill_and_a_backup() {
     for server in [server, ServerProcess::start_with(&restored, "127.0.0.1:0")] {
         check(&server, "lock job --once monday false", 0);
         check(&server, "lock job --once tuesday false", 0);
-        assert!(check(&server, "lock deploy --newest --sequence 11 true", 75).contains("sequence 12 has succeeded"));
+        assert!(check(&server, "lock deploy --newest --sequence 11 true", 75).contains("sequence number 12 has succeeded"));
         assert!(check(&server, "history job", 0).contains("once=monday"));
     }
 }
@@ -117,15 +117,15 @@ fn the_history_selects_entries_and_names_its_gaps() {
         [keys(""), keys(" --prefix a/2"), keys(" --failed")],
         ["a/2 a/1", "a/2", "a/1"]
     );
-    assert!(check(&server, "history --limit 1", 0).contains("there are older entries"));
+    assert!(check(&server, "history --limit 1", 0).contains("older entries are not shown"));
     assert!(!check(&server, "history a/2", 0).contains("older"));
     (0..3).for_each(|_| drop(check(&server, "lock a/2 true", 0)));
-    assert!(check(&server, "history a/2", 0).contains("older runs may be gone"));
+    assert!(check(&server, "history a/2", 0).contains("older runs may be missing"));
     for key in ["b/1", "b/2", "b/3"] {
         check(&server, &format!("lock {key} --once monday true"), 0);
     }
     assert_eq!(keys(" --runs"), "b/3 b/2 a/2 a/2 a/2 a/1");
-    assert!(check(&server, "history b/1", 0).contains("older runs may be gone"));
+    assert!(check(&server, "history b/1", 0).contains("older runs may be missing"));
     assert_eq!(metric(&server, "ticketlock_forgotten_job_keys_total"), 1.0);
 }
 
@@ -162,15 +162,15 @@ fn a_script_without_variables_is_told_that_it_waits_for_its_caller() {
     let mut outer = server.command(&["lock", "job", "--", "env", "-i", &binary()]);
     let output = outer.args(inner.split(' ')).output().expect("the process runs");
     assert_eq!(exit_code(&output), 75, "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("may wait for itself"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("may be waiting for itself"));
 }
 
 #[test]
 fn wrong_options_are_explained() {
     let (server, long) = (ServerProcess::start(), format!("--once={}", "x".repeat(129)));
     for (options, problem) in [
-        ("--once=", "the id is empty"),
-        (&long, "once: 129 bytes"),
+        ("--once=", "the job ID is empty"),
+        (&long, "once: expected 1 to 128 bytes, got 129"),
         ("--once=a --shared", "--shared"),
         ("--newest --sequence=9007199254740992", "2^53"),
     ] {

@@ -314,11 +314,11 @@ fn wrong_usage_has_its_own_exit_codes() {
     };
     check(
         &["serve", "--store", "redis://localhost"],
-        "the redis store is not available",
+        "redis is not supported as a store",
     );
     check(&["serve", "--store", "file:"], "file:DIR");
     check(&["serve", "--shards", "33"], "power of two from 1 to 1024");
-    check(&["serve", "--keepalive-timeout", "0s"], "longer than 0");
+    check(&["serve", "--keepalive-timeout", "0s"], "greater than 0");
     check(&["lock", "k"], "CMD");
     check(&["lock", "k", "--ttl", "soon", "--", "true"], "30s");
     check(
@@ -340,7 +340,7 @@ fn each_failure_has_its_exit_code() {
         assert!(stderr.contains(message), "{args:?}: {stderr}");
     };
     let long = "k".repeat(513);
-    check(&["lock", &long, "--", "true"], 64, "must have 1 to 512 bytes");
+    check(&["lock", &long, "--", "true"], 64, "expected 1 to 512 bytes");
     check(&["lock", "k", "--ttl", "25h", "--", "true"], 64, "ttl");
     check(
         &["lock", "k", "--endpoint", "ftp://127.0.0.1:1", "--", "true"],
@@ -404,7 +404,7 @@ fn a_stopped_server_does_not_hang_the_command() {
     });
     std::thread::scope(|scope| {
         scope.spawn(|| run(&["lock", "k", "--wait", "1s", "--", "true"], &server.endpoint));
-        run(&["lock", "k", "--no-wait", "--", "true"], "no answer in time");
+        run(&["lock", "k", "--no-wait", "--", "true"], "did not respond in time");
     });
     kill_process(pid, Signal::CONT).expect("the process runs");
     kill_process(pid_of(&holder), Signal::TERM).expect("the process runs");

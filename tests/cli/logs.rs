@@ -259,8 +259,8 @@ fn a_server_can_wait_for_its_database() {
 fn the_log_names_the_web_page() {
     let mut server = LoggingServer::start("memory:");
     let page = format!("{}/", server.process.endpoint);
-    assert_eq!(server.wait_for("web page")["url"], page);
+    assert_eq!(server.wait_for("web UI available")["url"], page);
 
     let mut server = LoggingServer::start_with("memory:", &["--advertise=https://locks.test:8476"]);
-    assert_eq!(server.wait_for("web page")["url"], "https://locks.test:8476/");
+    assert_eq!(server.wait_for("web UI available")["url"], "https://locks.test:8476/");
 }

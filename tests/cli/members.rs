@@ -33,7 +33,7 @@ fn a_lock_without_permits_gets_a_warning() {
     let server = ServerProcess::start();
     check(&server, "pool set lab --members a", 0);
     for line in ["lock lab true", "lock lab --shared true"] {
-        assert_has(&check(&server, line, 0), &["warning: lab has a pool", "--permits 1"]);
+        assert_has(&check(&server, line, 0), &["warning: lab is a pool", "--permits 1"]);
     }
     for line in [
         "lock lab --exclusive true",

@@ -53,7 +53,7 @@ fn a_missing_key_gets_a_warning() {
     for key in ["sh", "/bin/sh"] {
         let output = server.run(&["lock", "--wait", "1m", "--", key, "printenv", "TICKETLOCK_KEY"]);
         assert_eq!(output.stdout, format!("{key}\n").as_bytes());
-        assert!(messages(&output).contains("warning: no key"), "{output:?}");
+        assert!(messages(&output).contains("warning: there is no key"), "{output:?}");
     }
 
     for line in [

@@ -56,7 +56,7 @@ fn waiting_clients_see_the_holder_and_who_removed_them() {
     assert!(line.contains(&held) && line.contains("you are next"), "{line}");
     let late = server.run(&["lock", "k", "--wait", "3s", "--", "true"]);
     assert!(
-        text(&late.stderr).contains(&format!("the wait timeout has passed ({held}")),
+        text(&late.stderr).contains(&format!("the wait timed out ({held}")),
         "{late:?}"
     );
 
@@ -255,7 +255,7 @@ fn only_the_newest_deployment_waits() {
     let (mut newer, _stderr, _) = start(&server, &["lock", "k", "--newest", "--owner", "bob", "--", "true"]);
     assert_eq!(older.wait().expect("the command ends").code(), Some(75));
     let output = read_rest(stderr);
-    assert!(output.contains("a newer request took its place (bob)"), "{output}");
+    assert!(output.contains("superseded by another request (bob)"), "{output}");
     assert_eq!(exit_code(&server.run(&["unlock", "k", "--token", token.trim()])), 0);
     assert!(patient.wait().expect("the command ends").success() && newer.wait().expect("the command ends").success());
 }
@@ -312,7 +312,7 @@ fn watch_continues_after_a_restart() {
     until(&["holding", "k holders="]);
     let shown = text(&server.run(&["show", "k"]).stdout);
     assert!(
-        shown.contains("has not been heard from since the server restarted"),
+        shown.contains("has not reconnected since the server restarted"),
         "{shown}"
     );
     let force = [
@@ -410,7 +410,7 @@ fn options_of_flock_work() {
         ("--verbose k echo hi", 0, "hi"),
         ("/var/lock/my.lock ls -d /", 0, "/"),
         ("-- -key echo hi", 0, "hi"),
-        ("k 'echo hi'", 127, "to run a text with a shell, use -c"),
+        ("k 'echo hi'", 127, "to run a shell command, use -c"),
         ("9", 64, "<CMD>"),
         ("-u k", 64, "unexpected argument '-u'"),
     ];
@@ -460,8 +460,8 @@ fn why_explains_a_wait_across_keys() {
         lines[0].starts_with("a: held by ann") && lines[0].ends_with("; waiting: dora, eve"),
         "{why}"
     );
-    assert!(lines[1].starts_with("  ann waits for b: held by bob"), "{why}");
-    assert!(lines[2].starts_with("    bob waits for c: held by carl"), "{why}");
+    assert!(lines[1].starts_with("  ann is waiting for b: held by bob"), "{why}");
+    assert!(lines[2].starts_with("    bob is waiting for c: held by carl"), "{why}");
 
     let (mut deadlock, _stderr, _) = start(&server, &["lock", "a", "--owner", "carl", "--", "true"]);
     let why = wait_until("the cycle has lasted", || {
@@ -469,10 +469,10 @@ fn why_explains_a_wait_across_keys() {
         why.contains("each other").then_some(why)
     });
     assert!(
-        why.contains("the holders of b, c, a may wait for each other. This is a guess") && !why.contains("Stop one"),
+        why.contains("the holders of b, c, a may be waiting for each other. This is a guess") && !why.contains("Stop one"),
         "{why}"
     );
-    assert!(why.contains("check their programs"), "{why}");
+    assert!(why.contains("check their applications"), "{why}");
     for child in children
         .iter_mut()
         .map(|(child, _)| child)
@@ -491,7 +491,7 @@ fn errors_name_the_invalid_value() {
     let new_token = format!("new-token ann --access {} --expires", access.display());
     let lines = [
         ("unlock k --token null", "invalid value 'null' for '--token <TOKEN>'"),
-        ("drain --endpoint http://a:1,http://b:1", "specify one server"),
+        ("drain --endpoint http://a:1,http://b:1", "specify a single endpoint"),
         ("ls --ca=", "a value is required for '--ca <FILE>'"),
         (
             "lock k --metadata a=1 --metadata b true",

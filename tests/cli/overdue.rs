@@ -58,11 +58,11 @@ fn check_times_and_reload(store: &str) {
 
     for (key, line) in [
         ("late", "overdue: no success since 2"),
-        ("never", "overdue: no success is recorded; it must succeed every 1s"),
-        ("daily", "monitored: it must succeed every 1day 1h"),
-        ("window=5m", "monitored: it must succeed every 1day 1h"),
-        ("shard=3", "monitored: it must succeed every 2h"),
-        ("weekly", "monitored: it must succeed every 8days"),
+        ("never", "overdue: no success is recorded; the job must succeed every 1s"),
+        ("daily", "monitored: the job must succeed every 1day 1h"),
+        ("window=5m", "monitored: the job must succeed every 1day 1h"),
+        ("shard=3", "monitored: the job must succeed every 2h"),
+        ("weekly", "monitored: the job must succeed every 8days"),
     ] {
         let shown = server.run(&["show", key]);
         assert!(String::from_utf8_lossy(&shown.stdout).contains(line), "{shown:?}");
@@ -126,14 +126,14 @@ fn useless_entries_are_refused() {
     let folder = tempfile::tempdir().expect("a directory");
     for (entry, problem) in [
         ("=8d", "empty"),
-        ("jobs/=8d", "whole key"),
+        ("jobs/=8d", "exact key"),
         ("job", "with a unit"),
         ("shard=3", "with a unit"),
         ("job=8x", "not a valid duration"),
         ("job=5M", "minutes or months"),
-        ("job=1h,job=2h", "two different times"),
-        ("job=0s", "1s to"),
-        ("job=9999y", "1s to"),
+        ("job=1h,job=2h", "two different durations"),
+        ("job=0s", "between 1s and"),
+        ("job=9999y", "between 1s and"),
     ] {
         let output = serve(folder.path(), &[entry])
             .arg("--check-config")

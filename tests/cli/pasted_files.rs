@@ -75,7 +75,7 @@ fn invisible_characters_in_quotes_are_named() {
     // A key can contain any character, so this is only a warning.
     site.write("access.toml", &rule.replace("jobs/", "jobs/\u{200b}"));
     let warning = output_of(&mut check_config(&site), 0);
-    assert_has(&warning, &["line 2: the identity or prefix", "U+200B"]);
+    assert_has(&warning, &["line 2: this rule's identity or prefix", "U+200B"]);
 
     site.write("access.toml", rule);
     assert!(!output_of(&mut check_config(&site), 0).contains("U+"));

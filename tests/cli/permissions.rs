@@ -54,7 +54,7 @@ impl GuardedServer {
 fn an_unknown_token_may_be_new() {
     let server = GuardedServer::start("admin.sock");
     let refusal = server.check(Some("another"), "show jobs/a", 69);
-    assert!(refusal.contains("a new one can take 5 s to work"), "{refusal}");
+    assert!(refusal.contains("a new one can take 5 s to become valid"), "{refusal}");
 }
 
 /// Goal: the server's user reads all keys, without an access token or with one for other keys, but takes no lock.
@@ -101,7 +101,7 @@ fn a_refused_list_names_the_allowed_prefixes() {
     for (query, advice) in [
         ("ls", "ticketlock ls jobs/"),
         ("ls night", "ticketlock ls 'night shift/'"),
-        ("history --runs", "Try it with: --prefix jobs/"),
+        ("history --runs", "Retry with --prefix jobs/"),
         ("freezes", "ticketlock freezes jobs/"),
         ("pool ls", "ticketlock pool ls jobs/"),
     ] {
@@ -135,5 +135,5 @@ fn a_holder_without_access_is_told_the_cause_of_its_loss() {
     let output = holder.wait_with_output().expect("it ends");
     assert_eq!(exit_code(&output), 76, "{output:?}");
     let messages = String::from_utf8_lossy(&output.stderr);
-    assert!(messages.contains("the token is unknown or has expired"), "{messages}");
+    assert!(messages.contains("the access token is unknown or has expired"), "{messages}");
 }

@@ -182,12 +182,12 @@ fn a_hotfix_passes_a_freeze() {
     );
     finish(running);
     first_line(&mut hotfix);
-    assert!(check(&server, "show deploy/web", 0).contains("bob has promoted hotfix: outage"));
+    assert!(check(&server, "show deploy/web", 0).contains("bob promoted hotfix: outage"));
     finish(hotfix);
     wait_for_state(&server, "deploy/web", 0, 2);
     let mut messages = BufReader::new(first.stderr.as_mut().expect("a pipe")).lines();
     assert!(
-        messages.any(|it| it.is_ok_and(|it| it.contains("frozen by ann") && it.contains("bob has promoted hotfix")))
+        messages.any(|it| it.is_ok_and(|it| it.contains("frozen by ann") && it.contains("bob promoted hotfix")))
     );
     assert!(check(&server, "thaw deploy/web", 75).contains("deploy/: still frozen"));
     check(&server, "thaw deploy/", 0);
@@ -227,7 +227,7 @@ fn reservations_keep_their_members_across_a_restart() {
     let first = check(&server, "hold staging --permits 2 --for 1h --reason demo", 0);
     assert_has(&first, &["reserved a,b until"]);
     let second = check(&server, "hold staging --permits 2 --for 1h --reason training", 0);
-    assert_has(&second, &["waits in the queue"]);
+    assert_has(&second, &["the request is queued"]);
 
     let server = server.kill_and_restart(&store);
     assert_eq!(check(&server, "pool show staging", 0).matches(": demo").count(), 2);
@@ -269,19 +269,19 @@ fn mistakes_are_named() {
         ("pool show devices", 0, "3 members, 3 free"),
         ("pool set devices --members a,,b", 64, "members: missing"),
         ("pool set devices --members a,b,a", 64, "\"a\" is listed twice"),
-        ("pool set devices --members=", 64, "either the members or a capacity"),
-        ("pool set devices --capacity 10001", 64, "the limit is 10000"),
-        ("pool take-out devices d --reason x", 75, "no pool with the member"),
+        ("pool set devices --members=", 64, "either members or a capacity"),
+        ("pool set devices --capacity 10001", 64, "expected at most 10000"),
+        ("pool take-out devices d --reason x", 75, "no pool member named"),
         ("pool take-out devices a", 64, "--reason"),
-        ("pool show other", 75, "unknown pool"),
-        ("pool remove other", 75, "unknown pool"),
-        ("pool put-back other a", 75, "unknown pool"),
+        ("pool show other", 75, "no such pool"),
+        ("pool remove other", 75, "no such pool"),
+        ("pool put-back other a", 75, "no such pool"),
         ("lock other --permits 1 true", 64, "unknown pool"),
-        ("hold other --permits 1 --for 1h --reason x", 64, "unknown pool"),
-        ("hold devices --permits 4 --for 1h --reason x", 64, "size of 3"),
-        ("lock devices --permits 4 true", 64, "the capacity 3"),
+        ("hold other --permits 1 --for 1h --reason x", 64, "no such pool"),
+        ("hold devices --permits 4 --for 1h --reason x", 64, "at most 3 (the pool's size)"),
+        ("lock devices --permits 4 true", 64, "has capacity 3"),
         ("lock old --permits 1 --capacity 3 true", 64, "ticketlock pool set"),
-        ("freeze deploy/* --for 1h --reason x", 64, "a * only matches a *"),
+        ("freeze deploy/* --for 1h --reason x", 64, "wildcards are not supported"),
         ("freeze  --for 1h --reason x", 64, "--all"),
         ("freeze deploy/ --for 31d --reason x", 64, "duration"),
         ("hold deploy/* --for 1h --reason x", 0, "ticketlock freeze deploy/ "),

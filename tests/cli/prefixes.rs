@@ -100,7 +100,7 @@ fn wrong_lists_are_refused() {
         (teams(100), ""),
         (teams(101), "the limit is 100"),
         ("a/,other".to_owned(), "all remaining keys"),
-        ("a/*".to_owned(), "needs no `*`"),
+        ("a/*".to_owned(), "remove the `*`"),
     ] {
         let mut serve = serve_command(&["--store=memory:", "--check-config", "--monitored-prefixes", &list]);
         let output = serve.output().expect("it runs");

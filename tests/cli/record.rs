@@ -27,7 +27,7 @@ fn unlocking_a_running_job_is_no_success() {
     let token = &show(&server, "job")["holders"][0]["fencing_token"];
     assert_has(
         &check(&server, &format!("unlock job --token {token}"), 0),
-        &["counts as failed"],
+        &["recorded as a failure"],
     );
     assert_eq!(job.finish().code, 76);
     assert_eq!(check(&server, "lock job --once today echo ran", 0), "ran\n");
@@ -39,7 +39,7 @@ fn a_job_that_was_told_to_stop_is_no_success() {
     let expect_unfinished = |job: Running, key: &str| {
         let finished = job.finish();
         assert_eq!(finished.code, 76, "{key}: {finished:?}");
-        assert_has(&finished.messages, &["after it was told to stop"]);
+        assert_has(&finished.messages, &["after a termination signal"]);
         let run = latest(&server, key);
         assert_eq!(run["outcome"]["status"], "FAILURE", "{run}");
         assert_eq!(run["stopped"], false);
@@ -110,15 +110,15 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
     let server = ServerProcess::start();
     check(&server, "lock it's --owner ann --newest --sequence 9999 true", 0);
     let skipped = check(&server, "lock it's --owner bob --newest --sequence 43 true", 75);
-    assert_has(&skipped, &["the higher sequence 9999 has succeeded, run by ann at 2"]);
+    assert_has(&skipped, &["the higher sequence number 9999 has succeeded (run by ann at 2"]);
     for view in ["show", "why", "history"] {
         let text = check(&server, &format!("{view} it's"), 0);
         assert_has(
             &text,
             &[
                 "highest success: sequence 9999 by ann",
-                "If it is wrong: ticketlock forget",
-                "skipped or replaced: 1 request, the latest: sequence 43 by bob",
+                "If that number is wrong, lower it: ticketlock forget",
+                "skipped or replaced: 1 request; latest: sequence 43 by bob",
             ],
         );
         assert!(!text.contains("older"), "{text}");
@@ -133,14 +133,14 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
     assert_eq!(skip["winner"]["sequence"], 9999);
     assert_has(
         &check(&server, "forget it's --lower-to 9999 --reason r", 75),
-        &["no success has a higher number"],
+        &["no successful run has a higher sequence number"],
     );
 
     paste(&server, &skipped.replace("NUMBER", "43"), "forget");
     assert_eq!(show(&server, "it's")["jobs"]["highest"]["sequence"], 43);
     assert_has(
         &check(&server, "history it's --runs", 0),
-        &["lowered the sequence from 9999 to 43"],
+        &["lowered the sequence number from 9999 to 43"],
     );
     check(&server, "lock it's --newest --sequence 42 true", 75);
     assert_eq!(check(&server, "lock it's --newest --sequence 43 echo ran", 0), "ran\n");
@@ -206,10 +206,10 @@ fn show_tells_an_unknown_key_from_an_idle_one() {
 
     assert_has(
         &check(&server, "show jbo", 0),
-        &["jbo: free\n", "does not know this key"],
+        &["jbo: free\n", "has no record of this key"],
     );
     for line in ["show job", "show lab"] {
-        assert!(!check(&server, line, 0).contains("does not know"), "{line}");
+        assert!(!check(&server, line, 0).contains("has no record"), "{line}");
     }
 }
 
@@ -224,7 +224,7 @@ fn a_success_can_be_forgotten() {
     );
     assert_has(
         &check(&server, "forget job --once other --reason r", 75),
-        &["no success with the id \"other\""],
+        &["no recorded success for job ID \"other\""],
     );
     assert_has(
         &check(&server, "forget jbo --once other --reason r", 75),

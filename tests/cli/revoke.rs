@@ -52,7 +52,7 @@ fn a_holder_can_finish_its_work_before_the_deadline() {
     let mut stderr = holder.stderr.take().expect("piped");
     stderr.read_to_string(&mut messages).expect("text");
     assert!(
-        messages.contains("asks for the lock within 1m: a new release"),
+        messages.contains("requested release of the lock within 1m: a new release"),
         "{messages}"
     );
     assert!(messages.contains("saved"), "{messages}");

@@ -168,7 +168,7 @@ fn the_same_key_and_subject_are_not_enough() {
     let server = TlsServer::start(&certified);
     server.write("reissued.pem", &certified.reissued(&HOSTS));
     let error = output_of(&mut server.health(&[("TICKETLOCK_CA", "reissued.pem")]), 69);
-    assert_has(&error, &["CaUsedAsEndEntity", "pass exactly that certificate"]);
+    assert_has(&error, &["CaUsedAsEndEntity", "to that exact certificate"]);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn the_system_trust_store_is_not_enough() {
 
     for variables in [[system].as_slice(), &[system, extra]] {
         let error = output_of(&mut server.health(variables), 69);
-        assert_has(&error, &["CaUsedAsEndEntity", "pass exactly that certificate"]);
+        assert_has(&error, &["CaUsedAsEndEntity", "to that exact certificate"]);
         // The certificate is still trusted as an issuer.
         output_of(&mut issued.health(variables), 0);
     }

@@ -112,13 +112,13 @@ fn existing_settings_are_kept() {
     site.write("ticketlock.toml", own);
     assert_has(
         &site.run("init locks.example.com", 0),
-        &["keeps its own value of listen"],
+        &["keeping the existing listen setting"],
     );
     assert_has(&site.read("ticketlock.toml"), &[own, "locks.example.com:9000\"\r\n"]);
 
     site.write("ticketlock.toml", "tls_cert = \"other.pem\"");
     let earlier = site.contents();
-    assert_has(&site.run("init locks.example.com", 1), &["tls-cert names another file"]);
+    assert_has(&site.run("init locks.example.com", 1), &["tls-cert points to a file other than"]);
     assert_eq!(site.contents(), earlier);
 }
 
@@ -132,9 +132,9 @@ fn the_authority_is_limited_to_its_names() {
             others.extend(["192.0.2.2", "2001:db8::2"]);
         }
         for other in others {
-            assert_has(&site.run(&format!("init --renew {other}"), 1), &["it is limited"]);
+            assert_has(&site.run(&format!("init --renew {other}"), 1), &["it is restricted"]);
         }
-        assert_has(&site.run("init example.com", 1), &["it is limited"]);
+        assert_has(&site.run("init example.com", 1), &["it is restricted"]);
         assert_eq!(site.contents(), earlier);
     }
 }
@@ -142,7 +142,7 @@ fn the_authority_is_limited_to_its_names() {
 #[test]
 fn an_authority_for_an_address_says_that_it_signs_for_all() {
     let site = Site(tempfile::tempdir().expect("a folder"));
-    assert_has(&site.run("init 192.0.2.1", 0), &["can sign for any IP address"]);
+    assert_has(&site.run("init 192.0.2.1", 0), &["can issue certificates for any IP address"]);
     site.run("init --renew 2001:db8::2", 0);
 }
 
@@ -161,8 +161,9 @@ fn only_a_new_standby_requires_a_database() {
     assert_has(
         &check(&[], 78),
         &[
-            "require-database: a standby needs the database",
-            "Set the store to its URL (",
+            "require-database: the store is not a database. A standby must share the active server's database",
+            "Set the store (",
+            ") to that database's URL",
         ],
     );
     check(&["--store=memory:"], 78);
@@ -186,7 +187,7 @@ fn a_standby_can_be_added_later() {
 
     let mut remove = site.command("invite --remove ann");
     remove.env("TICKETLOCK_STORE", "postgres://ann@127.0.0.1/locks");
-    assert_has(&output_of(&mut remove, 0), &["access.toml to each other server"]);
+    assert_has(&output_of(&mut remove, 0), &["access.toml to every other server"]);
 }
 
 #[test]
@@ -197,7 +198,7 @@ fn a_standby_is_warned_of_a_store_of_its_own() {
     fs::remove_file(site.path("ticketlock.toml")).expect("a file");
     assert_has(
         &site.run("init b.example.com", 0),
-        &["do not exclude those of a.example.com"],
+        &["does not share a store with a.example.com"],
     );
     site.write("ticketlock.toml", "store = 'postgres://ann@127.0.0.1/locks'");
     assert!(!site.run("init b.example.com", 0).contains("warning"));
@@ -220,8 +221,8 @@ fn a_lost_line_can_be_removed() {
     let site = Site::new("localhost");
     let closed = test_support::programs::closed_output();
     let message = output_of(site.command("invite ann --operator").stdout(closed), 1);
-    let (_, advice) = message.split_once("end it with ").expect("advice");
-    let (option, _) = advice.split_once(',').expect("an option");
+    let (_, advice) = message.split_once("revoke it with ").expect("advice");
+    let (option, _) = advice.split_once(" and ").expect("an option");
     site.run(&format!("invite {option}"), 0);
 }
 
@@ -279,7 +280,7 @@ fn changes_keep_comments_and_report_new_rights() {
     let first = hash(&site.invite("ann").token);
     assert_has(
         &site.run("invite ann --prefix a/", 0),
-        &["gain keys that start with \"a/\": acquire\n"],
+        &["gain permissions for keys that start with \"a/\": acquire\n"],
     );
     assert!(!site.run("invite ann --prefix a/b", 0).contains(" gain "));
 
@@ -297,8 +298,8 @@ fn changes_keep_comments_and_report_new_rights() {
     assert_eq!(site.read("access.toml"), earlier);
 
     let (id, _) = first.split_at(8);
-    assert_has(&site.run(&format!("invite --remove {id}"), 0), &["1 invitation of"]);
-    assert_has(&site.run("invite --remove ann", 0), &["2 invitations of"]);
+    assert_has(&site.run(&format!("invite --remove {id}"), 0), &["1 invitation for"]);
+    assert_has(&site.run("invite --remove ann", 0), &["2 invitations for"]);
     assert_eq!(
         site.read("access.toml").trim_end(),
         "\u{feff}# One\r\n# Two\r\n# Three\r\n# Four"
@@ -317,7 +318,9 @@ fn a_line_survives_mail_but_no_damage() {
         let changed = format!("{start}{}{rest}", if replaced == "A" { "B" } else { "A" });
         for damaged in [start, end, &changed] {
             let error = Invitation::parse(damaged).err().expect("an error");
-            assert_has(&error.to_string(), &["cut"]);
+            let message = error.to_string();
+            let causes = ["its start is missing", "is truncated", "part of it is missing"];
+            assert!(causes.iter().any(|cause| message.contains(cause)), "{message}");
         }
     }
 
@@ -348,7 +351,7 @@ fn the_variable_is_enough_and_stays_secret() {
     let elsewhere = format!("ls --endpoint http://{address}");
     invitation.expires = Some(1);
     for (text, problem) in [
-        (line.as_str(), "another endpoint"),
+        (line.as_str(), "a different endpoint"),
         ("", "is empty"),
         (&invitation.to_line(), "has expired"),
     ] {
@@ -368,7 +371,7 @@ fn a_certificate_can_come_from_elsewhere() {
     site.invite(&format!("ann --operator --ca {}", other.path("ca.pem").display()));
 
     Certified::self_signed(&["127.0.0.1"]).write(site.path("server.pem"), site.path("server.key"));
-    assert_has(&site.run("init --renew", 1), &["was not made by `init`"]);
+    assert_has(&site.run("init --renew", 1), &["was not issued by `init`"]);
     let line = site.invite("ann").to_line();
     let _server = site.serve(&address);
     run_invited(&line, "lock a -- true", 0);

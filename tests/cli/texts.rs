@@ -40,7 +40,7 @@ fn printed_commands_keep_the_key() {
     ] {
         stdout(&server, &["lock", "--min-hold=1h", "--", key, "true"]);
         let shown = stdout(&server, &["show", "--", key]);
-        let command = shown.split_once("To unblock it now: ").expect("a command").1;
+        let command = shown.split_once("To unblock the key now: ").expect("a command").1;
         assert!(!shown.contains(CONTROLS), "{shown:?}");
         let mut shell = isolated("/bin/sh");
         shell.args(["-c", command]).current_dir(dir.path()).stdin(Stdio::null());
@@ -154,7 +154,7 @@ fn show_has_the_deadline_of_a_revoke() {
     );
     let shown = stdout(&server, &["show", "k"]);
     assert!(
-        shown.contains("bob was asked by ann to release the lock, and loses it in "),
+        shown.contains("bob was asked by ann to release the lock, which will be revoked in "),
         "{shown}"
     );
     let revoke = revokes()[0].take();

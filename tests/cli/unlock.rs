@@ -120,5 +120,5 @@ async fn a_late_unlock_says_that_the_holder_has_disconnected() {
     check(&server, "lock job true", 0);
 
     let output = check(&server, &format!("unlock job --token {}", guard.fencing_token()), 76);
-    assert!(output.contains("its holder has disconnected"), "{output}");
+    assert!(output.contains("its holder disconnected"), "{output}");
 }

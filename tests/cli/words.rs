@@ -126,12 +126,12 @@ fn a_lower_number_is_skipped_and_not_replaced() {
     let _running = Running::holding(&server, "k --newest --sequence 5 --owner ann", JOB);
     assert_has(
         &check(&server, "lock k --newest --sequence 4 true", 75),
-        &["skipped, because the higher sequence 5 is running, requested by ann"],
+        &["skipped because a job with the higher sequence number 5 is running (requested by ann"],
     );
     let _waiting = Running::waiting(&server, "k --newest --sequence 7 --owner bob", "true");
     assert_has(
         &check(&server, "lock k --newest --sequence 6 true", 75),
-        &["skipped, because the higher sequence 7 is waiting, requested by bob"],
+        &["skipped because a job with the higher sequence number 7 is waiting (requested by bob"],
     );
     let history = records(&server, "history k");
     assert_eq!(history.len(), 2, "{history:#?}");
@@ -147,7 +147,7 @@ fn since_leaves_out_older_entries() {
     for since in ["1h", "2001-02-03", "2001-02-03T04:05+01:00", "100000years"] {
         assert_eq!(records(&server, &format!("history k --since {since}")).len(), 3);
     }
-    assert_has(&check(&server, "history k --since 1h --limit 1", 0), &["raise --limit"]);
+    assert_has(&check(&server, "history k --since 1h --limit 1", 0), &["increase --limit"]);
     wait_until("the next second begins", || {
         records(&server, "history k --since 0s").is_empty()
     });
