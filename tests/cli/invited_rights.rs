@@ -70,7 +70,14 @@ fn a_valid_invitation_keeps_its_wider_rights() {
     assert!(!site.run("invite web --prefix reports/", 0).contains("warning"));
 
     let narrower = site.run("invite web --prefix reports/daily/", 0);
-    assert_has(&narrower, &["warning: in addition to the permissions you specified", "--dir=", "--remove web"]);
+    assert_has(
+        &narrower,
+        &[
+            "warning: in addition to the permissions you specified",
+            "--dir=",
+            "--remove web",
+        ],
+    );
     assert_eq!(site.invite("web").rights, [REPORTS]);
 }
 
@@ -81,7 +88,10 @@ fn rights_that_outlast_their_invitation_are_reported() {
     let (id, _) = lasting.split_at(8);
 
     let shorter = site.run("invite ci --operator --expires 2999-01-01", 0);
-    assert_has(&shorter, &["keeps these permissions after the --expires date", id, "--remove ci"]);
+    assert_has(
+        &shorter,
+        &["keeps these permissions after the --expires date", id, "--remove ci"],
+    );
     let removal = site.run(&format!("invite --remove {id}"), 0);
     assert_has(&removal, &["keep all permissions", "deploy/", "--remove ci"]);
     assert!(

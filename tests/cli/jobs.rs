@@ -83,7 +83,9 @@ fn successes_survive_a_kill_and_a_backup() {
     for server in [server, ServerProcess::start_with(&restored, "127.0.0.1:0")] {
         check(&server, "lock job --once monday false", 0);
         check(&server, "lock job --once tuesday false", 0);
-        assert!(check(&server, "lock deploy --newest --sequence 11 true", 75).contains("sequence number 12 has succeeded"));
+        assert!(
+            check(&server, "lock deploy --newest --sequence 11 true", 75).contains("sequence number 12 has succeeded")
+        );
         assert!(check(&server, "history job", 0).contains("once=monday"));
     }
 }

@@ -469,7 +469,8 @@ fn why_explains_a_wait_across_keys() {
         why.contains("each other").then_some(why)
     });
     assert!(
-        why.contains("the holders of b, c, a may be waiting for each other. This is a guess") && !why.contains("Stop one"),
+        why.contains("the holders of b, c, a may be waiting for each other. This is a guess")
+            && !why.contains("Stop one"),
         "{why}"
     );
     assert!(why.contains("check their applications"), "{why}");

@@ -58,7 +58,10 @@ fn check_times_and_reload(store: &str) {
 
     for (key, line) in [
         ("late", "overdue: no success since 2"),
-        ("never", "overdue: no success is recorded; the job must succeed every 1s"),
+        (
+            "never",
+            "overdue: no success is recorded; the job must succeed every 1s",
+        ),
         ("daily", "monitored: the job must succeed every 1day 1h"),
         ("window=5m", "monitored: the job must succeed every 1day 1h"),
         ("shard=3", "monitored: the job must succeed every 2h"),

@@ -135,5 +135,8 @@ fn a_holder_without_access_is_told_the_cause_of_its_loss() {
     let output = holder.wait_with_output().expect("it ends");
     assert_eq!(exit_code(&output), 76, "{output:?}");
     let messages = String::from_utf8_lossy(&output.stderr);
-    assert!(messages.contains("the access token is unknown or has expired"), "{messages}");
+    assert!(
+        messages.contains("the access token is unknown or has expired"),
+        "{messages}"
+    );
 }

@@ -186,9 +186,7 @@ fn a_hotfix_passes_a_freeze() {
     finish(hotfix);
     wait_for_state(&server, "deploy/web", 0, 2);
     let mut messages = BufReader::new(first.stderr.as_mut().expect("a pipe")).lines();
-    assert!(
-        messages.any(|it| it.is_ok_and(|it| it.contains("frozen by ann") && it.contains("bob promoted hotfix")))
-    );
+    assert!(messages.any(|it| it.is_ok_and(|it| it.contains("frozen by ann") && it.contains("bob promoted hotfix"))));
     assert!(check(&server, "thaw deploy/web", 75).contains("deploy/: still frozen"));
     check(&server, "thaw deploy/", 0);
     assert_eq!(
@@ -278,7 +276,11 @@ fn mistakes_are_named() {
         ("pool put-back other a", 75, "no such pool"),
         ("lock other --permits 1 true", 64, "unknown pool"),
         ("hold other --permits 1 --for 1h --reason x", 64, "no such pool"),
-        ("hold devices --permits 4 --for 1h --reason x", 64, "at most 3 (the pool's size)"),
+        (
+            "hold devices --permits 4 --for 1h --reason x",
+            64,
+            "at most 3 (the pool's size)",
+        ),
         ("lock devices --permits 4 true", 64, "has capacity 3"),
         ("lock old --permits 1 --capacity 3 true", 64, "ticketlock pool set"),
         ("freeze deploy/* --for 1h --reason x", 64, "wildcards are not supported"),

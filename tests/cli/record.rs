@@ -110,7 +110,10 @@ fn a_wrong_number_is_shown_and_can_be_lowered() {
     let server = ServerProcess::start();
     check(&server, "lock it's --owner ann --newest --sequence 9999 true", 0);
     let skipped = check(&server, "lock it's --owner bob --newest --sequence 43 true", 75);
-    assert_has(&skipped, &["the higher sequence number 9999 has succeeded (run by ann at 2"]);
+    assert_has(
+        &skipped,
+        &["the higher sequence number 9999 has succeeded (run by ann at 2"],
+    );
     for view in ["show", "why", "history"] {
         let text = check(&server, &format!("{view} it's"), 0);
         assert_has(

@@ -118,7 +118,10 @@ fn existing_settings_are_kept() {
 
     site.write("ticketlock.toml", "tls_cert = \"other.pem\"");
     let earlier = site.contents();
-    assert_has(&site.run("init locks.example.com", 1), &["tls-cert points to a file other than"]);
+    assert_has(
+        &site.run("init locks.example.com", 1),
+        &["tls-cert points to a file other than"],
+    );
     assert_eq!(site.contents(), earlier);
 }
 
@@ -142,7 +145,10 @@ fn the_authority_is_limited_to_its_names() {
 #[test]
 fn an_authority_for_an_address_says_that_it_signs_for_all() {
     let site = Site(tempfile::tempdir().expect("a folder"));
-    assert_has(&site.run("init 192.0.2.1", 0), &["can issue certificates for any IP address"]);
+    assert_has(
+        &site.run("init 192.0.2.1", 0),
+        &["can issue certificates for any IP address"],
+    );
     site.run("init --renew 2001:db8::2", 0);
 }
 

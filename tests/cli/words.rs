@@ -147,7 +147,10 @@ fn since_leaves_out_older_entries() {
     for since in ["1h", "2001-02-03", "2001-02-03T04:05+01:00", "100000years"] {
         assert_eq!(records(&server, &format!("history k --since {since}")).len(), 3);
     }
-    assert_has(&check(&server, "history k --since 1h --limit 1", 0), &["increase --limit"]);
+    assert_has(
+        &check(&server, "history k --since 1h --limit 1", 0),
+        &["increase --limit"],
+    );
     wait_until("the next second begins", || {
         records(&server, "history k --since 0s").is_empty()
     });

@@ -464,7 +464,7 @@ impl Connections {
                         && known.url == server.url
                     {
                         self.expect_store(info.store_id.clone());
-                        known.id = info.store_id;
+                        known.id.clone_from(&info.store_id);
                     }
                     self.on_standby(search, index, &info);
                 }
