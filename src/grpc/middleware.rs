@@ -287,9 +287,9 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
     };
     let message = match (reason, status.message()) {
         (ErrorReason::Unimplemented, "") if rpc.is_for_operators() => {
-            "this operation requires the active server's admin socket; run the command on that host as the server's \
-             user. From other hosts, force-unlock, revoke and cancel require an access token with the corresponding \
-             permission"
+            "this operation requires the active server's admin socket; run the command on that server's host as the \
+             server's user. To run force-unlock, revoke or cancel from another host, use an access token with the \
+             corresponding permission"
         }
         (ErrorReason::Unimplemented, "") => "this server does not support this RPC",
         (_, message) => message,

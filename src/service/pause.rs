@@ -65,9 +65,8 @@ impl Service {
                     if !duration.is_zero() {
                         tracing::warn!(
                             ?duration,
-                            "grants are paused so that the locks that the database lost can expire before their keys \
-                             are granted again; to resume sooner, stop the holders of those locks and run `ticketlock \
-                             end-pause`"
+                            "grants are paused because the database lost locks that may still be in use; to resume \
+                             before their leases expire, stop the holders of those locks and run `ticketlock end-pause`"
                         );
                     }
                     self.end_doubt_after_pause().await;

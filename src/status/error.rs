@@ -245,8 +245,8 @@ fn describe_standby(active_address: &str, full_reason: Option<&str>) -> String {
 fn describe_pool_refusal(refusal: PoolRefusal) -> String {
     match refusal {
         PoolRefusal::InUse => String::from(
-            "the pool is in use, so it cannot be removed or switched between named members and a capacity; retry when \
-             it has no holders or waiters",
+            "the pool is in use, so it cannot be removed or converted between named members and a numeric capacity; \
+             retry when it has no holders or waiters",
         ),
         _ => format!(
             "the pool's member names and out-of-service reasons would exceed {POOL_TEXT_BYTES_MAX} bytes in total; use \

@@ -62,7 +62,7 @@ impl CredentialCheck {
         let login = login.unwrap_or_else(|_| Err(format!("no response within {LOGIN_TIMEOUT:?}")));
         login.map_err(|error| format!("failed to log in after a credential file changed: {error}"))?;
         if !self.credentials.password.is_accepted() {
-            return Err("the database rejected the password in password_file; using the previous one".to_owned());
+            return Err("the database rejected the password in password_file; using the previous password".to_owned());
         }
         self.verified.store(changes, Ordering::Relaxed);
         Ok(())

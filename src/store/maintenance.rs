@@ -34,8 +34,8 @@ impl MaintenanceTask {
         match self {
             Self::EtcdCompaction => {
                 "Compacting etcd failed, and all locking stops once etcd reaches its space quota. Preferably, enable \
-                 etcd's auto-compaction and add compact=off to the store URL; the quota must then exceed the write rate \
-                 times the retention. Otherwise, grant the etcd user the root role."
+                 etcd's auto-compaction and add compact=off to the store URL; the quota must then exceed the write \
+                 rate multiplied by the retention period. Alternatively, grant the etcd user the root role."
             }
             Self::JournalTrim => {
                 "Deleting old journal entries failed, so the database will eventually fill up. Check that the database \

@@ -257,7 +257,7 @@ impl<Tag: RecordTag> ShardRecords<Tag> {
         let earlier = match (inserted_number, record) {
             (Some(number), record) => self.extras.insert(number, Tagged { record, tag }),
             (None, Extra::Delete(number)) => self.extras.remove(&number),
-            (None, extra) => unreachable!("internal error: {extra:?} has no record of its own"),
+            (None, extra) => unreachable!("internal error: cannot store {extra:?} as a separate record"),
         };
         if let Some(earlier) = &earlier
             && let Some(counter) = self.counter_of(&earlier.record)

@@ -141,7 +141,7 @@ pub struct AcquiredShard {
 /// Reports the result of a commit. If it is dropped, the result counts as unknown.
 ///
 /// A store may call it at once or later, and from any thread.
-#[must_use = "dropping it reports an unknown result"]
+#[must_use = "call `report` on this callback; otherwise the server cannot tell whether the commit succeeded"]
 pub struct CommitCallback(Option<ReportFn>);
 
 type ReportFn = Box<dyn FnOnce(Result<(), StoreError>) -> Option<WakeFn> + Send>;
@@ -178,7 +178,7 @@ impl CommitCallback {
     }
 
     /// Lets a store report several results before their receiver runs, so that it sends their events together.
-    #[must_use = "the receiver has to be woken after the last result"]
+    #[must_use = "call the returned function after reporting the last commit result, to wake the receiving task"]
     pub(crate) fn report_without_wake(mut self, result: Result<(), StoreError>) -> Option<WakeFn> {
         let report = self.0.take()?;
         report(result)
@@ -221,7 +221,7 @@ impl CommitLimits {
 pub enum StoreError {
     /// The shard was acquired again, by another server or this one. Nothing was written, and further commits with this
     /// epoch will be refused.
-    #[error("write rejected: the shard was reopened, by another server or this one")]
+    #[error("write rejected: this server or another server has reloaded the shard from the store")]
     Fenced,
     /// This server is not the active one. Nothing was written.
     #[error("this server is not active")]

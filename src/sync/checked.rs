@@ -57,7 +57,7 @@ impl<T> Deref for MutexGuard<'_, T> {
     fn deref(&self) -> &T {
         match &self.0 {
             Some(guard) => guard,
-            None => unreachable!("the guard is used while its condition variable waits"),
+            None => unreachable!("internal error: mutex guard used during a condition variable wait"),
         }
     }
 }
@@ -66,7 +66,7 @@ impl<T> DerefMut for MutexGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
         match &mut self.0 {
             Some(guard) => guard,
-            None => unreachable!("the guard is used while its condition variable waits"),
+            None => unreachable!("internal error: mutex guard used during a condition variable wait"),
         }
     }
 }

@@ -120,7 +120,7 @@ pub(in crate::grpc) fn forget(request: &v1::ForgetRequest) -> Result<Forget, Api
         (None, Some(number)) => Ok(Forget::Above(sequence_number("lower_to", number)?)),
         (None, None) => Err(invalid(
             "once",
-            "missing; specify the ID of the job that may run again, or set lower_to",
+            "missing; specify the ID of the job that should be allowed to run again, or set lower_to",
         )),
         (Some(_), Some(_)) => Err(invalid("lower_to", "cannot be combined with once; use two calls")),
     }

@@ -211,8 +211,8 @@ pub fn welcome(service: &Service, limits: &Limits) -> v1::Welcome {
 
 /// Returns the response to a `lock` call whose condition is not met.
 pub(super) fn left_out() -> v1::SessionError {
-    let message = "if_granted: this call was left out because the call that it depends on was not granted immediately \
-                   or is not in the same message";
+    let message = "if_granted: this call was left out because it depends on a lock request that was not granted \
+        immediately or is not in the same message";
     call_error(ApiError::new(Reason::LeftOut, message))
 }
 

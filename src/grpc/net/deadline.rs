@@ -59,7 +59,7 @@ impl Deadline {
     }
 
     fn status(&self) -> Status {
-        let text = "the deadline of the call has passed; use wait_timeout to limit only the wait for a lock";
+        let text = "the call's deadline expired; to limit only the time spent waiting for a lock, use wait_timeout";
         self.telemetry
             .failure_status(Failure::new(ErrorReason::DeadlineExceeded, text))
     }

@@ -34,7 +34,8 @@ impl RejectionLog {
     pub(super) fn record(&self, error: &io::Error, client: impl Display, now: Time) {
         let reason = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(rustls::Error::NoCertificatesPresented) => {
-                "the client sent no certificate; it has none, or none that matches tls-client-ca and a supported key type"
+                "the client sent no certificate; it needs one that is signed by a CA in tls-client-ca and uses a \
+                 supported key type"
             }
             Some(rustls::Error::InvalidCertificate(problem)) => describe(problem),
             _ => return,
@@ -70,7 +71,7 @@ fn describe(problem: &CertificateError) -> &'static str {
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "the certificate has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the certificate is not valid yet; check the clocks"
+            "the certificate is not valid yet; check the clocks of this server and the issuing host"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "the certificate's extended key usage does not include clientAuth"

@@ -187,7 +187,7 @@ async fn revoke_now(service: Service, audit_log: Arc<AuditLog>, due: PendingRevo
         tracing::error!(
             key = &*force.key,
             error = error.to_string(),
-            "failed to revoke a lock after asking its holder to release it; retrying"
+            "failed to revoke a lock whose holder had been asked to release it; retrying"
         );
     }
     result.is_ok()

@@ -51,7 +51,7 @@ function promoteWarning({
   const following = others.filter((waiter) => !skipped.includes(waiter));
   const names = listText(following.map(describe), following.length + unlisted);
   const fate = keepsVersion
-    ? "These requests wait until you thaw this key"
+    ? "The following requests will wait until you thaw this key"
     : "These requests get the lock afterwards and would overwrite a hotfix";
   return [
     skipped.length > 0 &&
@@ -120,13 +120,13 @@ const HOLD = {
   path: "hold",
   inputs: ["until"],
   effect: () =>
-    "This places a manual hold on the key until the time below, or until you release the hold. Existing holders and waiters go first.",
+    "This places a manual hold on the key until the time below, or until you release the hold. Your request queues behind existing holders and waiters.",
   fields: ({ time }) => ({ duration: time }),
   options: ({ time }) => ["--for", time],
   result({ is_held, until }) {
     const status = is_held
       ? "The lock is held"
-      : "The request is queued. Once granted, it holds the lock";
+      : "The request is queued. Once it is granted, you will hold the lock";
     return `${status} until ${endTime(until)}.`;
   },
 };
@@ -244,7 +244,7 @@ export const ACTIONS = {
     result({ is_held, member, until }) {
       const status = is_held
         ? `You reserved ${member?.name ?? "a member"}`
-        : "The request is queued. Once granted, it reserves a member";
+        : "The request is queued. Once it is granted, a member will be reserved for you";
       return `${status} until ${endTime(until)}.`;
     },
   },

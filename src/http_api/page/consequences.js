@@ -78,7 +78,7 @@ function coverageTotal({ keys_total, is_total_exact }) {
   if (keys_total > 0)
     return note(`The freeze covers ${counted(keys_total, "known key")}.`);
   return note(
-    "The freeze covers no known keys, but it also applies to idle and new keys that match. Check the spelling: keys are case-sensitive, and commas, spaces and * match literally.",
+    "The freeze covers no known keys, so check the spelling: keys are case-sensitive, and commas, spaces and * match literally. The freeze still applies to any matching key that is used later.",
   );
 }
 

@@ -171,7 +171,7 @@ export function updateAction() {
   $("confirm").hidden = !isAllowed;
   $("operator").hidden = !isAllowed;
   $("operator").textContent =
-    `This action will be attributed to ${visible(identity)} in the audit log and in what other users see.`;
+    `This action will be attributed to ${visible(identity)} in the audit log and wherever other users see the action.`;
   $("instead").hidden = isAllowed;
   $("action-sign-in").hidden = isAllowed || !has_access_file;
   $("refusal").textContent =

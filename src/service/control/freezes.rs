@@ -275,8 +275,8 @@ fn already_frozen(freeze: &Freeze) -> ApiError {
 
 fn too_many_freezes() -> ApiError {
     let message = format!(
-        "too many freezes: the limit is {FREEZES_MAX}, and you already have at least {DEFINITIONS_ASSURED}; thaw some \
-         of yours, or replace them with one freeze of a common prefix"
+        "too many freezes: the limit is {FREEZES_MAX} in total, and you have used up your guaranteed quota of \
+         {DEFINITIONS_ASSURED}; thaw some of your freezes, or replace them with one freeze of a common prefix"
     );
     ApiError::new(Reason::TooManyDefinitions, message)
 }

@@ -148,8 +148,8 @@ impl Service {
         if !has_room && !has_few {
             let message = format!(
                 "too many pools or members: the limit is {POOLS_MAX} pools and {MEMBERS_TOTAL_MAX} members in total, \
-                 and you would have more than {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; remove or shrink \
-                 some pools"
+                 and you would exceed your guaranteed quota of {DEFINITIONS_ASSURED} pools or {MEMBERS_MAX} members; \
+                 remove or shrink some pools"
             );
             return Err(ApiError::new(Reason::TooManyDefinitions, message));
         }

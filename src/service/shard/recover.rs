@@ -186,8 +186,8 @@ impl Shard {
         let HighestSeen { epoch, mark } = state.seen;
         if acquired.epoch <= epoch {
             return Err(StoreError::Corrupt(format!(
-                "the store may have lost committed changes: the shard's load counter should have increased, but is {} \
-                 after previously being {epoch}",
+                "the store may have lost committed changes: a counter that increases each time the shard is loaded is \
+                 now {}, but had already reached {epoch}",
                 acquired.epoch
             )));
         }
@@ -372,7 +372,7 @@ fn time_left_by_wall_clock(spec: &LockSpec) -> Option<Duration> {
             key,
             owner,
             seconds,
-            "manual hold recovered; its remaining time is capped by its end time on the system clock"
+            "manual hold recovered; it will expire no later than its end time, as measured by the system clock"
         );
     }
     Some(left)

@@ -26,7 +26,7 @@ pub(crate) enum LockUpdate {
 
 /// The events of one lock. The stream ends after the last event or an error. If it is dropped before, the ticket is
 /// detached.
-#[must_use = "the ticket is detached if the stream is dropped"]
+#[must_use = "dropping a `LockStream` disconnects the client from its lock request"]
 pub struct LockStream {
     session: Session,
     unread: VecDeque<Result<LockUpdate, ApiError>>,

@@ -38,8 +38,8 @@ impl Background {
         }
 
         let witness = Witness::open(database).inspect_err(|error| {
-            tracing::warn!(%error, "cannot use /dev/shm to tell a process crash from a power loss; with --sync \
-                 background, grants will be paused after either");
+            tracing::warn!(%error, "cannot use /dev/shm to distinguish a process crash from a power loss; with --sync \
+                background, grants will be paused after both kinds of failure");
         });
         let witness = witness.ok();
         let is_complete = witness.as_ref().is_some_and(|witness| witness.confirms(newest));

@@ -90,8 +90,8 @@ impl Conversion {
         let driver = FileDriver::open(self.directory, || first_entry.to_vec()).map_err(failed)?;
         if driver.newest_entry().map_err(failed)?.store != header.store {
             let problem = format!(
-                "it already contains a different store, which was created by a later version and is the one that the \
-                 server uses. To export the old locks as a backup, run `ticketlock-migrate {} NEW-BACKUP`",
+                "it already contains a different store from a later version, and the server uses that store. To export \
+                 the old locks as a backup, run `ticketlock-migrate {} NEW-BACKUP`",
                 self.old_database.display()
             );
             return Err(io_error(&dir, io::Error::other(problem)));

@@ -108,7 +108,7 @@ impl<J: Journals> Database<J> {
         let names = self.0.names().await?;
         if names.iter().all(|name| name == DEFAULT_PARTITION) {
             return Err(refusal(
-                "the database is not partitioned, so there is no assignment to recreate".to_owned(),
+                "the database is not partitioned, so there is no partition assignment to recreate".to_owned(),
             ));
         }
 
@@ -284,7 +284,7 @@ impl<J: Journals> Database<J> {
             None => Ok(()),
             Some(prefix) => Err(refusal(format!(
                 "prefix {prefix:?} belongs to this partition in the backup, but to another one in the database. \
-                 Before you start a server, restore all partitions into an empty database or with a different \
+                 Restore all partitions before you start a server, using either an empty database or a different \
                  prefix= in the store URL"
             ))),
         }
@@ -440,8 +440,9 @@ fn adopt_extras(assignment: &mut Assignment, journals: &[(&str, &LiveRecords)]) 
         let prefix = Arc::clone(&scope.prefix);
         if !kept.contains(&(kind, scope)) {
             return Err(refusal(format!(
-                "{kind} {prefix:?} would be lost because partition {name}, which stores it, would no longer own its \
-                 keys. Assign its prefix with `ticketlock partitions --recreate PREFIX={name}`"
+                "{kind} {prefix:?} would be lost because it is stored in partition {name}, which would no longer own \
+                 the matching keys. Keep the prefix in that partition with `ticketlock partitions --recreate \
+                 PREFIX={name}`"
             )));
         }
     }

@@ -120,7 +120,7 @@ fn encode_extra(shard: u32, extra: &Extra, entry: &mut Vec<u8>) -> usize {
                 it.message(21, |it| write_further_members(it.number(1, *number), members))
             }
             Extra::PutUnlock(unlock) => it.message(22, |it| write_unlock(it, unlock)),
-            _ => unreachable!("internal error: {extra:?} has no record of its own"),
+            _ => unreachable!("internal error: cannot encode {extra:?} as a separate journal record"),
         }
     });
 
@@ -295,7 +295,7 @@ fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {
         Cause::Frozen(freeze) => fields.message(4, |it| write_freeze(it, freeze)),
         Cause::Missed(miss) => fields.message(5, |it| write_miss(it, miss)),
         Cause::Paused => fields.number(6, true),
-        _ => unreachable!("internal error: {cause:?} has no stored form"),
+        _ => unreachable!("internal error: cannot encode {cause:?} for the journal"),
     }
 }
 
@@ -483,7 +483,7 @@ fn write_outcome_fields<'a>(fields: &'a mut Fields, outcome: &Outcome) -> &'a mu
 /// Returns the code under which a table stores a value.
 fn code_of<T: PartialEq>(codes: &[(u32, T)], value: &T) -> u32 {
     let found = codes.iter().find(|(_, known)| known == value);
-    let (code, _) = found.expect("each value has a code");
+    let (code, _) = found.expect("internal error: cannot encode an enum value for the journal");
     *code
 }
 

@@ -169,7 +169,8 @@ impl UnsyncedMark {
         if mark.format != MARK_FORMAT {
             let found = mark.format;
             let problem = format!(
-                "a newer version did not shut down cleanly and left a recovery marker in unsupported format {found}"
+                "a newer version of Ticketlock did not shut down cleanly and left a recovery marker in unsupported \
+                 format {found}"
             );
             return Err(Unreadable::newer(problem));
         }

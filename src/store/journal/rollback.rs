@@ -136,8 +136,8 @@ impl Rollbacks {
             None if before.id.number < self.reached => {
                 report_loss(&self.inbox, self.reached);
                 tracing::warn!(
-                    "cannot list the holders of lost locks because this server was a standby; locks with leases longer \
-                     than the grant pause can get a second holder"
+                    "cannot list the holders of lost locks because this server was a standby; a lost lock whose lease \
+                     outlasts the grant pause may be granted to a second holder"
                 );
                 Some(now.after(STANDBY_PAUSE))
             }

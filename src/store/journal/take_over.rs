@@ -88,7 +88,7 @@ impl<D: JournalDriver> JournalWriter<D> {
     /// Tells operators why this server takes over after the entry `newest`.
     fn take_over_cause(&self, newest: &EntryHeader) -> &'static str {
         if self.rollbacks.is_take_over_urgent(newest.id) {
-            "the database recovered, but without some committed changes"
+            "the database recovered, but lost some committed changes"
         } else if self.resumable.is_some() {
             "the database recovered, and no other server took over"
         } else if newest.address.is_empty() {

@@ -524,7 +524,7 @@ impl<D: JournalDriver> JournalWriter<D> {
             WriterRequest::EndPause { rollbacks, reply } => {
                 if rollbacks != self.inbox.rollbacks.load(Ordering::Relaxed) {
                     let error = StoreError::Unavailable(
-                        "the database lost more entries before the grant pause could be ended".to_owned(),
+                        "cannot end the grant pause because the database has just lost more journal entries".to_owned(),
                     );
                     return drop(reply.send(Err(error)));
                 }

@@ -202,7 +202,7 @@ function chainCaption({ steps, cycle, is_cycle_guessed }) {
   if (cycle.length)
     return {
       title: "Possible deadlock",
-      text: "This is a guess. Clients with the same owner can be independent, and other semaphore holders can release permits. In either case, the waits resolve on their own.",
+      text: "This is a guess. There is no deadlock if the clients that share an owner name are independent, or if other semaphore holders release their permits.",
     };
   const hasGuess = steps.some((step) => step.is_guessed);
   return {

@@ -125,7 +125,7 @@ function firstSteps({ prefix }) {
 function attention(found, { are_lists_exact }, blockers) {
   const partial =
     !are_lists_exact &&
-    "This list may be incomplete because there are too many keys to check every wait. Use a longer prefix to check fewer keys.";
+    "This list may be incomplete because there are too many keys for the server to check them all. Filter by a longer prefix to narrow the search.";
   if (!found.length)
     return element(
       "p",
