@@ -330,8 +330,8 @@ impl Failure {
             // Released servers only tell by these words that a call had no access token.
             // Parsed text: it must match the end of the server's message exactly.
             "PERMISSION_DENIED" if self.message.ends_with("clients without a token are anonymous") => Some(
-                "Set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env; \
-                 in code, you can also use `token_file`",
+                "Set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting \
+                 client.env; in code, you can also use `token_file`",
             ),
             _ => None,
         }

@@ -65,6 +65,6 @@ impl Random for OsRandom {
         // Invariant: request ids are random. Otherwise an id could name the request of another client, so the only
         // option is to panic.
         #[expect(clippy::expect_used, reason = "see the invariant above")]
-        getrandom::fill(bytes).expect("the operating system provides random numbers");
+        getrandom::fill(bytes).expect("failed to get random numbers from the operating system");
     }
 }

@@ -37,7 +37,7 @@ func describeUnusedServer() string {
 	}
 	for _, folder := range foldersOfJoin() {
 		if file := filepath.Join(folder, "client.env"); namesOtherServer(file) {
-			return file + " points to another server; load its environment variables"
+			return file + " points to another server; load that file into the environment"
 		}
 	}
 	return ""

@@ -61,7 +61,7 @@ func (o *LockOptions) completeJob() error {
 	if o.dependsOnRuns() && (o.Shared || o.Permits != 0) {
 		return invalidJob(field, option+": requires an exclusive lock; remove Shared, Permits and Capacity")
 	} else if o.isJob() && o.Reentrant {
-		return invalidJob(field, option+": has no effect on a reentrant acquisition, which does not reach the server; remove Reentrant")
+		return invalidJob(field, option+": has no effect because the client handles a reentrant acquisition locally; remove Reentrant")
 	}
 	return nil
 }

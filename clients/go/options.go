@@ -190,7 +190,7 @@ func (o *LockOptions) complete(keys ...string) error {
 		o.Permits = 1
 	}
 	if o.Shared && (o.Permits != 0 || o.Capacity != 0) {
-		return errors.New("Shared cannot be combined with Permits or Capacity; remove one of them")
+		return errors.New("Shared cannot be combined with Permits or Capacity; remove either Shared or the semaphore options")
 	} else if o.Capacity != 0 && o.Permits == 0 {
 		o.Permits = 1
 	}

@@ -85,7 +85,8 @@ func (s *settings) safeEndpoints(list string, needsTLS bool) string {
 	for _, text := range splitEndpoints(list) {
 		endpoint, err := s.parse(text)
 		if err == nil && needsTLS && !isTLS(endpoint) {
-			err = fmt.Errorf("endpoint %q: cannot follow a partition redirect from TLS to plaintext; advertise https addresses", text)
+			err = fmt.Errorf("endpoint %q: cannot follow a partition redirect from TLS to plaintext; "+
+				"configure the servers to advertise https addresses", text)
 		}
 		if err != nil {
 			log.Printf("ticketlock: ignoring a partition redirect: %v", err)

@@ -28,8 +28,8 @@ func withHandshakeRemedy(err error) error {
 	case errors.As(err, &tls.RecordHeaderError{}):
 		remedy = "if the server does not use TLS, use an http:// endpoint"
 	case errors.As(err, &x509.UnknownAuthorityError{}), errors.As(err, &x509.SystemRootsError{}):
-		remedy = "set CA (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, " +
-			"or run `ticketlock join` and load its client.env"
+		remedy = "set CA (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, " +
+			"or run `ticketlock join` and load the resulting client.env"
 	case isOutsideValidity && refusal.Cert != nil && time.Now().Before(refusal.Cert.NotBefore):
 		remedy = "check the clocks of this host and the server"
 	case isOutsideValidity:
@@ -46,7 +46,8 @@ func withTokenRemedy(reason, message string) string {
 		return message + "; check the access token, or get a new one with `ticketlock invite` and `ticketlock join`"
 	}
 	if reason == "PERMISSION_DENIED" && strings.HasSuffix(message, anonymousSuffix) {
-		return message + "; set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env"
+		return message + "; set TICKETLOCK_TOKEN_FILE to an access token file, " +
+			"or run `ticketlock join` and load the resulting client.env"
 	}
 	return message
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // errSessionFull answers a request that the session has dropped before it was sent.
-var errSessionFull = errors.New("the request was not sent because the session is full")
+var errSessionFull = errors.New("the request was not sent because the session has reached its limit of lock requests")
 
 func (s *session) lock(t *ticket) {
 	s.requested++

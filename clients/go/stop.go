@@ -74,7 +74,8 @@ func (r *run) onLost(key string, loss error) {
 	r.noteStop(stoppedByLoss, loss)
 	if _, isWorking := r.client.working[r]; isWorking && r.overrun == nil {
 		r.overrun = time.AfterFunc(overrunPatience, func() {
-			const format = "ticketlock: callback still running %s after losing lock %s; it should return when its context is cancelled"
+			const format = "ticketlock: callback still running %s after losing lock %s; " +
+				"the callback should return when its context is cancelled"
 			log.Printf(format, overrunPatience, key)
 		})
 	}

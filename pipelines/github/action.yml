@@ -29,8 +29,8 @@ inputs:
     required: true
   sequence:
     description: >-
-      This deployment's sequence number. The job is skipped if one with a higher number is waiting, is running or has succeeded. Use
-      `commit` for the checkout's commit count, or `none` to disable ordering.
+      This deployment's sequence number. The job is skipped if a job with the same key and a higher number is waiting, is running or has
+      succeeded. Use `commit` for the checkout's commit count, or `none` to disable ordering.
     default: none
   once:
     description: A job ID, such as the date. The job is skipped if one with the same key and ID has already succeeded.

@@ -49,7 +49,7 @@ impl ClientState {
         if boot_id != info.boot_id {
             let named = self.connections.url();
             return Err(failed(format!(
-                "this admin socket belongs to a different server than {named}, so nothing was changed"
+                "nothing was changed because this admin socket does not belong to the server at {named}"
             )));
         }
         Ok(channel)

@@ -224,12 +224,13 @@ impl Client {
     /// [`LockBuilder::run`] for those options.
     pub async fn with_lock<T>(&self, lock: LockBuilder, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T, Error> {
         if lock.options.depends_on_runs() {
-            let problem = "the once and sequence options require the job's outcome, which `with_lock` does not report; \
+            let problem = "the once and sequence options cannot be used with `with_lock`, which reports no outcome; \
                            use `run`, or await the lock and call `guard.unlock(Outcome::success())`";
             return Err(Error::Argument(problem.to_owned()));
         }
         if lock.options.timeout.is_some() {
-            let problem = "timeout: `with_lock` cannot cancel its callback; use `run`, or limit the wait with `wait`";
+            let problem = "timeout: not supported by `with_lock`, which cannot cancel its callback; \
+                           use `run`, or set the `wait` option to limit only the wait for the lock";
             return Err(Error::Argument(problem.to_owned()));
         }
 

@@ -70,7 +70,7 @@ impl ClientState {
         if self.connections.url().starts_with(HTTPS) && !urls.iter().all(|url| url.starts_with(HTTPS)) {
             let text = format!(
                 "endpoint {endpoints:?}: cannot follow a partition redirect from TLS to plaintext; \
-                 advertise https addresses"
+                 configure the servers to advertise https addresses"
             );
             return Err(Error::Argument(text));
         }

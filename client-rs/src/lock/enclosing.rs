@@ -64,7 +64,7 @@ impl Enclosing {
             tracing::warn!(
                 key = request.key,
                 "this task is waiting for lock {}, which it already holds; use `same_owner(SameOwner::Reenter)` \
-                 on the client that holds it",
+                 on the client that holds the lock",
                 request.key
             );
         }

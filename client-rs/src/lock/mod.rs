@@ -57,14 +57,14 @@ fn check_options(inner: &ClientState, options: &LockOptions) -> Result<(), Error
 
 /// A lock request that waits in the key's FIFO queue. Pass a callback to [`run`](Self::run) or [`lead`](Self::lead), or
 /// await the builder to get a [`Guard`]. Dropping the future cancels the request.
-#[must_use = "the lock is not requested until this is awaited"]
+#[must_use = "the lock request is not sent until you `.await` it"]
 pub struct LockBuilder {
     pub(crate) inner: Arc<ClientState>,
     pub(crate) options: Arc<LockOptions>,
 }
 
 /// A lock request that fails instead of queuing. Await it to get a [`Guard`].
-#[must_use = "the lock is not requested until this is awaited"]
+#[must_use = "the lock request is not sent until you `.await` it"]
 pub struct TryLockBuilder {
     inner: Arc<ClientState>,
     options: Arc<LockOptions>,

@@ -503,7 +503,8 @@ impl Connections {
                 .is_some_and(|server| server.url.starts_with(HTTPS));
             if is_encrypted && added.is_exposed() && !self.transport.headers.is_empty() {
                 let message = format!(
-                    "endpoint \"{}\": the headers would be sent unencrypted; advertise https addresses",
+                    "endpoint \"{}\": the headers would be sent unencrypted; \
+                     configure the servers to advertise https addresses",
                     added.url
                 );
                 search.add_failure(standby, Problem::retryable(message));

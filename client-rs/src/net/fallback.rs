@@ -25,7 +25,7 @@ pub(crate) fn warn_of_unused_server(uses_environment: bool) {
     let cause = if uses_environment {
         "TICKETLOCK_ENDPOINT is not set"
     } else {
-        "the application calls neither `endpoint` nor `use_environment`"
+        "neither `endpoint` nor `use_environment` was called on the client builder"
     };
     let warning = format!("{cause}, so the client uses {ENDPOINT}, although {unused}");
     tracing::warn!("{warning}");
@@ -51,7 +51,7 @@ fn describe_unused_server() -> Option<String> {
     let mut files = folders_of_join.iter().flatten().map(|folder| folder.join("client.env"));
     let file = files.find(|file| names_other_server(file))?;
     Some(format!(
-        "{} points to another server; load its environment variables",
+        "{} points to another server; load that file into the environment",
         file.display()
     ))
 }

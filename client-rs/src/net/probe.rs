@@ -225,9 +225,9 @@ fn explain_failure(status: Status, server: &KnownServer, transport: &TransportOp
     } else if !server.url.starts_with(HTTPS) {
         format!(
             "either this endpoint is not a Ticketlock server, or the server or a proxy closed the connection: {error}. \
-             Check the port (8476 by default), and that any proxy can reach the server. \
-             If the server uses TLS, use an https:// endpoint; \
-             for the CLI on the server's host, set TICKETLOCK_CONFIG to the client.toml from `ticketlock init`"
+             Check the port (8476 by default). If you use a proxy, check that it can reach the server. \
+             If the server uses TLS, use an https:// endpoint. \
+             For the CLI on the server's host, set TICKETLOCK_CONFIG to the client.toml from `ticketlock init`"
         )
     } else if let Some(problem) = transport.tls.find_expired() {
         format!("{error}. {problem}")

@@ -270,7 +270,8 @@ impl Encryption {
         } else if self.files.ca_file.is_none() && !self.files.ca_certificates.is_empty() {
             "The server's CA differs from the configured CA; if you use an invitation, ask for a new invitation"
         } else {
-            "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` and load its client.env"
+            "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` \
+             and load the resulting client.env"
         }
     }
 

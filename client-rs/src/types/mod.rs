@@ -179,7 +179,7 @@ impl fmt::Display for LostReason {
             Self::NotAcked => f.write_str("the grant was not acknowledged in time"),
             Self::StoreChanged => f.write_str("the server now uses a different store"),
             Self::Unconfirmed => f.write_str("the lease could not be renewed in time"),
-            Self::Superseded => f.write_str("another process resumed the same request"),
+            Self::Superseded => f.write_str("another process took over the lock by using the same request ID"),
             Self::Unlocked => f.write_str("another process released it"),
             Self::Closed => f.write_str("the client was closed, or its runtime shut down"),
             Self::Unknown => f.write_str("unknown reason"),

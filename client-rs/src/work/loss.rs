@@ -47,7 +47,7 @@ async fn warn_later(key: String, may_warn: Arc<AtomicBool>) {
     if may_warn.swap(false, Ordering::Relaxed) {
         tracing::warn!(
             key,
-            "callback still running 5s after losing lock {key}; it should return when `Stop` fires"
+            "callback still running 5s after losing lock {key}; the callback should return when `Stop` fires"
         );
     }
 }

@@ -31,7 +31,7 @@ type RunFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, RunError<E, T>>> + 
 ///
 /// If a callback starts a nested run and drops it, as `select!` or `try_join!` may do, the outer locks stay held until
 /// the nested run exits, for at most one additional lease period. Tasks that the callback spawns are independent of it.
-#[must_use = "the lock is not requested until this is awaited"]
+#[must_use = "the lock request is not sent until you `.await` it"]
 pub struct Run<T, E> {
     client: Arc<ClientState>,
     task: Box<dyn FnOnce(Caller) -> RunFuture<T, E> + Send>,
@@ -97,7 +97,7 @@ impl<T: Send + 'static, E: Send + 'static> Run<T, E> {
     /// If the callback panics, or if the runtime in which the run has started is shut down.
     pub async fn until(self, end: impl IntoFuture) -> Result<T, RunError<E, T>> {
         let Ok(runtime) = Handle::try_current() else {
-            let problem = "no Tokio runtime to spawn the callback on; await the call inside a Tokio runtime";
+            let problem = "cannot spawn the callback outside a Tokio runtime; await the call inside one";
             return Err(RunError::NotBegun(Error::Argument(problem.to_owned())));
         };
         let mut end = pin!(end.into_future().map(drop));

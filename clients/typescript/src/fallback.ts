@@ -39,7 +39,7 @@ function describeUnusedServer(): string | undefined {
     try {
       const file = `${folder()}/client.env`;
       if (namesOtherServer(file)) {
-        return `${file} points to another server; load its environment variables`;
+        return `${file} points to another server; load that file into the environment`;
       }
     } catch {
       // The client works without this file.

@@ -83,7 +83,7 @@ export function ownTlsSource(
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
     throw new TypeError(
-      `tls: ${code ?? "invalid configuration"}; expected options for tls.connect`,
+      `tls: ${code ?? "invalid configuration"}; expected valid options for Node's tls.connect()`,
     );
   }
   return () => settings;

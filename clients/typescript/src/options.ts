@@ -146,7 +146,7 @@ export function toRequest(
   const hasPermits = permits !== undefined || capacity !== undefined;
   if (isShared && hasPermits) {
     throw new TypeError(
-      "shared cannot be combined with permits or capacity; remove one of them",
+      "shared cannot be combined with permits or capacity; remove either shared or the semaphore options",
     );
   }
   const once = toOnce(options.once);
@@ -166,7 +166,7 @@ export function toRequest(
   }
   if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(
-      `${condition ?? "recordRun"}: has no effect on a reentrant acquisition, which does not reach the server; remove \`reentrant\``,
+      `${condition ?? "recordRun"}: has no effect because the client handles a reentrant acquisition locally; remove \`reentrant\``,
     );
   }
   const { signal, onQueued, onWaitDetails, onContended } = options;

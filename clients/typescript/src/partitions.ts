@@ -81,7 +81,7 @@ export class Partitions {
         !urls.every(isEncrypted)
       ) {
         throw new TypeError(
-          "cannot follow a partition redirect from TLS to plaintext; advertise https addresses",
+          "cannot follow a partition redirect from TLS to plaintext; configure the servers to advertise https addresses",
         );
       }
       partition = this.at(urls);

@@ -26,7 +26,7 @@ export function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, or run `ticketlock join` and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or run `ticketlock join` and load the resulting client.env";
     default:
       return undefined;
   }
@@ -41,7 +41,7 @@ export function tokenRemedy(
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message.endsWith(ANONYMOUS)) {
-    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env";
+    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting client.env";
   }
   return undefined;
 }

@@ -119,7 +119,7 @@ async function release(lock: Lock, end: JobEnd): Promise<Release> {
   try {
     if (!end.haveStepsEnded) {
       lock.checkHeld();
-      const text = `${lock.key} stays locked until its lease expires because a step may still be running`;
+      const text = `${lock.key} stays locked until its lease expires; the lock was not released because a step may still be running`;
       return { hasFailed: false, text };
     }
     await lock.unlock({ success: end.isSuccess, note: end.note });
@@ -128,7 +128,7 @@ async function release(lock: Lock, end: JobEnd): Promise<Release> {
     const { message } = error as Error;
     const text =
       error instanceof LockLost
-        ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message})`
+        ? `the lock was lost, so another job may have run at the same time; check which version is deployed (${message})`
         : `no server acknowledged this job's outcome; rerun the job (${message})`;
     return { hasFailed: true, text };
   }

@@ -43,7 +43,9 @@ def _describe_unused_server() -> str | None:
     for folder in _folders_of_join():
         file = f"{folder}/client.env"
         if _names_other_server(file):
-            return f"{file} points to another server; load its environment variables"
+            return (
+                f"{file} points to another server; load that file into the environment"
+            )
     return None
 
 

@@ -184,7 +184,7 @@ class Claim:
         if self.is_inherited():
             raise RuntimeError(
                 f"lock {self.options.key} belongs to the parent process; "
-                "acquire the lock after the fork, or use `detach`"
+                "acquire the lock after the fork, or call `detach` in the parent"
             )
 
     def is_closed(self) -> bool:

@@ -212,8 +212,8 @@ class Terms:
             )
         if self.is_job and self.reentrant:
             raise ValueError(
-                f"{condition or 'record_run'}: has no effect on a reentrant "
-                "acquisition, which does not reach the server; remove `reentrant`"
+                f"{condition or 'record_run'}: has no effect because the client "
+                "handles a reentrant acquisition locally; remove `reentrant`"
             )
 
         self.encoded: bytes = _api.LockRequest(
@@ -397,7 +397,8 @@ def _mode(shared: bool, permits: int | None, capacity: int | None) -> Mode:
         capacity = count("capacity", capacity, 32)
     if shared:
         raise ValueError(
-            "shared cannot be combined with permits or capacity; remove one of them"
+            "shared cannot be combined with permits or capacity; "
+            "remove either shared or the semaphore options"
         )
     return Mode("LOCK_MODE_PERMITS", permits, capacity)
 

@@ -51,7 +51,8 @@ class Partitions:
                 if source.scheme == "https" and endpoint.scheme != "https":
                     raise ValueError(
                         f"endpoint {url!r}: cannot follow a partition redirect from "
-                        "TLS to plaintext; advertise https addresses"
+                        "TLS to plaintext; configure the servers to "
+                        "advertise https addresses"
                     )
                 endpoints.append(endpoint)
             except ValueError as problem:

@@ -33,8 +33,9 @@ def for_handshake(error: ssl.SSLError) -> str | None:
         return "run `ticketlock init --renew` on the server, or check this host's clock"
     if code in _UNKNOWN_AUTHORITY:
         return (
-            "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your "
-            "TLS configuration, or run `ticketlock join` and load its client.env"
+            "set ca (TICKETLOCK_CA) to the server's CA certificate, "
+            "add that certificate to your TLS configuration, "
+            "or run `ticketlock join` and load the resulting client.env"
         )
     return None
 
@@ -49,6 +50,6 @@ def with_token_remedy(reason: str, message: str) -> str:
     if reason == "PERMISSION_DENIED" and message.endswith(_ANONYMOUS):
         return (
             f"{message}; set TICKETLOCK_TOKEN_FILE to an access token file, "
-            "or run `ticketlock join` and load its client.env"
+            "or run `ticketlock join` and load the resulting client.env"
         )
     return message

@@ -90,7 +90,8 @@ class Settings:
         if "authorization" in self._headers and self._has_token():
             raise ValueError(
                 "headers: 'authorization' cannot be combined with an access token; "
-                "remove the header, or the token and its environment variables"
+                "either remove the header, or remove the token from both the options "
+                "and the environment"
             )
         self._is_cert_optional = not cert and not cert_key
         # The files are read again later, when the program may have another working

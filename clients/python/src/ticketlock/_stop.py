@@ -151,7 +151,7 @@ class Stop:
         if not self.is_over:
             _log.warning(
                 "callback still running %gs after losing lock %s; "
-                "it should return when `stop` is set",
+                "the callback should return when `stop` is set",
                 _WARNING_SECONDS,
                 key,
             )

@@ -501,7 +501,8 @@ class Client:
             if not inspect.iscoroutinefunction(function):
                 raise TypeError(
                     f"locked: {function!r} is not a coroutine function; "
-                    "use `async def`, or `ticketlock.Client`"
+                    "define it with `async def`, or use the blocking "
+                    "`ticketlock.Client`"
                 )
 
             @functools.wraps(function)
@@ -788,7 +789,8 @@ class Lock(BaseLock):
         ):
             raise RuntimeError(
                 f"lock {self.key} belongs to another event loop; "
-                "use it only on that loop, or use `ticketlock.Client`"
+                "use the lock only on the loop that acquired it, "
+                "or switch to the blocking `ticketlock.Client`"
             )
         # A claim that has ended answers without its loop, which may not run any more.
         sessions = None if claim.has_ended else claim.sessions

@@ -80,7 +80,7 @@ export class Stop implements Guard, Wait {
 
 function warnOfOverrun(key: string): void {
   process.emitWarning(
-    `callback still running ${OVERRUN_MS / 1000}s after losing lock ${key}; it should return when its signal is aborted`,
+    `callback still running ${OVERRUN_MS / 1000}s after losing lock ${key}; the callback should return when its signal is aborted`,
     { code: "TICKETLOCK_WORK_GOES_ON" },
   );
 }

@@ -41,7 +41,7 @@ final class Fallback {
     for (String folder : foldersOfJoin()) {
       File file = new File(folder, "client.env");
       if (namesOtherServer(file)) {
-        return file + " points to another server; load its environment variables";
+        return file + " points to another server; load that file into the environment";
       }
     }
     return "";

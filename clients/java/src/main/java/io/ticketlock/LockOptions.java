@@ -267,7 +267,7 @@ public final class LockOptions {
     if (Messages.isJob(terms) && isReentrant) {
       throw new IllegalArgumentException(
           name
-              + ": has no effect on a reentrant acquisition, which does not reach the server; use"
+              + ": has no effect because the client handles a reentrant acquisition locally; use"
               + " lock() without reentrant()");
     }
     return this;

@@ -77,8 +77,8 @@ final class Partitions {
           throw new IllegalArgumentException(
               "endpoint \""
                   + url
-                  + "\": cannot follow a partition redirect from TLS to plaintext; advertise https"
-                  + " addresses");
+                  + "\": cannot follow a partition redirect from TLS to plaintext; configure the"
+                  + " servers to advertise https addresses");
         }
         endpoints.add(endpoint);
       } catch (IllegalArgumentException problem) {

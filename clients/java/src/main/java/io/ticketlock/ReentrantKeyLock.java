@@ -117,7 +117,7 @@ public final class ReentrantKeyLock implements java.util.concurrent.locks.Lock {
   /** Always throws {@link UnsupportedOperationException}: Ticketlock has no condition variables. */
   @Override
   public Condition newCondition() {
-    throw new UnsupportedOperationException("Ticketlock locks do not support conditions");
+    throw new UnsupportedOperationException("Ticketlock does not support newCondition()");
   }
 
   /** Returns whether the current thread acquired the lock and is guaranteed to still hold it. */

@@ -33,7 +33,7 @@ final class Remedies {
     if (reason.equals("PERMISSION_DENIED") && message.endsWith(ANONYMOUS)) {
       return message
           + "; set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join`"
-          + " and load its client.env";
+          + " and load the resulting client.env";
     }
     return message;
   }
@@ -81,8 +81,8 @@ final class Remedies {
       return "run `ticketlock init --renew` on the server, or check this host's clock";
     }
     if (isUnknownAuthority(cause)) {
-      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS"
-          + " configuration, or run `ticketlock join` and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your"
+          + " TLS configuration, or run `ticketlock join` and load the resulting client.env";
     }
     return null;
   }

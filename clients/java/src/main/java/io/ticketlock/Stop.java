@@ -136,7 +136,7 @@ final class Stop implements Claim.Listener {
   private void warnIfWorking(String key) {
     if (interrupter.isWorking()) {
       String text =
-          "callback still running %ds after losing lock %s; it should return when"
+          "callback still running %ds after losing lock %s; the callback should return when"
               + " isStopRequested() is true";
       Settings.LOG.log(System.Logger.Level.WARNING, text.formatted(WARNING_SECONDS, key));
     }

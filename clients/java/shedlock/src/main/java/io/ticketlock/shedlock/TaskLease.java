@@ -186,7 +186,7 @@ final class TaskLease {
       wasLost.complete(!(renewUntilRelease() && release()));
     } catch (TicketlockException | IllegalStateException | InterruptedException error) {
       warn(
-          "can no longer renew or release its lock, which will be released when its lease expires: "
+          "can no longer renew or release its lock, which stays held until the lease expires: "
               + error.getMessage());
     } finally {
       wasLost.complete(false);
