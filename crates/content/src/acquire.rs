@@ -44,7 +44,7 @@ impl ContentRequest {
 
 /// Configures a pull or an update, and opens a [`Writer`] for it.
 #[derive(Debug)]
-#[must_use = "the operation does not start before `open` is called"]
+#[must_use = "the operation does not start until you call `open`"]
 pub struct WriterBuilder {
     node: Node,
     request: ContentRequest,

@@ -149,7 +149,7 @@ impl RefCountStorage for FileStorage {
         let path = self.path(resource_id);
         match read_record(&path)? {
             Some(record) if record.resource_id != resource_id => {
-                Err(corrupt(&path, "the record belongs to a different resource"))
+                Err(corrupt(&path, "the reference count record belongs to a different resource"))
             }
             Some(record) => Ok(record.nodes.into_iter().collect()),
             None => Ok(ReferenceCount::new()),
@@ -252,13 +252,13 @@ fn corrupt(path: &Path, problem: &str) -> StorageError {
 /// Parses and verifies the file content. The error describes the damage.
 fn parse(text: &str) -> Result<Record, &'static str> {
     let lines = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
-    let (digest, body) = lines.ok_or("expected two lines")?;
+    let (digest, body) = lines.ok_or("expected two lines: a checksum and a JSON record")?;
     if Digest::of(body.as_bytes()).to_string() != digest {
         return Err("checksum mismatch: the first line is not the digest of the second");
     }
     let record: Record = serde_json::from_str(body).map_err(|_| "the second line is not a valid JSON record")?;
     if record.format != FORMAT_VERSION {
-        return Err("unsupported format version");
+        return Err("the record has an unsupported format version");
     }
     Ok(record)
 }

@@ -76,7 +76,7 @@ impl Directory {
         moved.map_err(|error| {
             let partial = self.partial.display();
             let blobs = self.blobs.display();
-            let problem = format!("an error moving a file from {partial} to {blobs}: {error}");
+            let problem = format!("an error while moving a file from {partial} to {blobs}: {error}");
             Error::argument("directory", problem, "writable subdirectories on the same file system")
         })
     }

@@ -72,7 +72,7 @@ impl fmt::Display for Skipped {
         match self {
             Self::Referenced(reason) => write!(f, "{reason}"),
             Self::ReferencedMeanwhile(reason) => write!(f, "{reason} by the time this node acquired the lock"),
-            Self::HandedOver => f.write_str("the previous lock holder wrote the content, which was verified"),
+            Self::HandedOver => f.write_str("the previous lock holder wrote the content, and this node verified it"),
             Self::Found => f.write_str("the content already exists and was verified"),
             Self::Uncounted(reason) => write!(f, "{reason} (the maximum), so no reference was added for this node"),
         }
@@ -81,7 +81,7 @@ impl fmt::Display for Skipped {
 
 /// The result of [`Node::lock`], except for errors.
 #[derive(Debug)]
-#[must_use = "dropping it releases the lock"]
+#[must_use = "dropping a `LockResult` releases its lock, if one was acquired"]
 pub enum LockResult {
     /// The lock is held, and the operation has to be performed.
     Acquired(Guard),

@@ -36,7 +36,7 @@ pub enum Error {
     /// record was lost, restore it together with its content; never create a new one.
     #[error(
         "{resource}: the content has no fencing token record; restore the content together with its record, or \
-         adopt the content if it was never guarded"
+         adopt the content if it has never been protected by fencing"
     )]
     NoRecord {
         /// The path or name of the resource.
@@ -45,7 +45,7 @@ pub enum Error {
     /// The record of fencing tokens does not have the format of this crate, or a fence column contains NULL.
     #[error(
         "{resource}: the fencing token record is unreadable; for a file, restore the file together with its record; \
-         for a row that was never guarded, change the fence column from NULL to 0"
+         for a row that has never been fenced, change the fence column from NULL to 0"
     )]
     Corrupt {
         /// The path or name of the resource.

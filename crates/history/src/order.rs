@@ -143,7 +143,7 @@ pub fn token_growth(key: &KeyHistory) -> Vec<Violation> {
             found.push(key.violation(Property::TokenGrowth, hold.granted_at, text));
         } else if hold.granted_at < latest_request.at {
             let text = format!(
-                "token {} was granted before the request that got the lower token {} was sent (at {})",
+                "token {} was granted before a client sent the request that got the lower token {} (sent at {})",
                 hold.token,
                 latest_request.token,
                 seconds(latest_request.at)

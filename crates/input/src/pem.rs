@@ -111,7 +111,7 @@ fn sections<T: PemObject>(path: &Path, kind: &str) -> io::Result<Sections<T>> {
         }
         let damaged = |problem| {
             let number = found.len() + 1;
-            let problem = format!("{} {number} {problem}; copy it again", kind.to_lowercase());
+            let problem = format!("{} {number} {problem}; copy the file again", kind.to_lowercase());
             invalid(path, &problem)
         };
         let (body, _) = rest
@@ -152,13 +152,13 @@ fn is_comment(line: &str) -> bool {
 fn explain(bytes: &[u8], text: &str, kind: &str) -> &'static str {
     let is_der = bytes.starts_with(b"0") && str::from_utf8(bytes).is_err();
     match kind {
-        KEY if is_der => "the file is binary DER or PKCS #12; convert it with `openssl pkey -in FILE -out NEW`",
-        _ if is_der => "the file is binary DER or PKCS #12; convert it with `openssl x509 -in FILE -out NEW`",
+        KEY if is_der => "the file is binary DER or PKCS #12; convert it to PEM with `openssl pkey -in FILE -out NEW`",
+        _ if is_der => "the file is binary DER or PKCS #12; convert it to PEM with `openssl x509 -in FILE -out NEW`",
         KEY if text.contains("ENCRYPTED") => "the key is encrypted; decrypt it with `openssl pkey -in FILE -out NEW`",
-        KEY if text.contains("BEGIN OPENSSH") => "this is an SSH key",
+        KEY if text.contains("BEGIN OPENSSH") => "this is an SSH key, not a TLS private key",
         _ if text.contains("CERTIFICATE REQUEST") => "this is a certificate signing request; have a CA sign it",
-        KEY if text.contains(CERTIFICATE) => "it contains a certificate, so the files may be swapped",
-        CERTIFICATE if text.contains(KEY) => "it contains a private key, so the files may be swapped",
+        KEY if text.contains(CERTIFICATE) => "it contains a certificate; the key and certificate files may be swapped",
+        CERTIFICATE if text.contains(KEY) => "it contains a private key; the key and certificate files may be swapped",
         _ if text.contains("BEGIN PUBLIC KEY") => "this is a public key",
         _ if text.trim().is_empty() => "the file is empty",
         _ if text.starts_with("LS0tLS1") => "the whole file is Base64-encoded; decode it with `base64 -d`",

@@ -38,7 +38,7 @@ fn main() -> anyhow::Result<()> {
             convert_backup(source, &new)?,
             format!("restore {} NEW-DIR", new.display()),
         ),
-        (true, Some(_)) => bail!("{name} is a directory, which is converted in place; omit the second argument"),
+        (true, Some(_)) => bail!("{name} is a directory and is converted in place; omit the second argument"),
         (false, None) => bail!("{name} is a file. To convert a backup, run: ticketlock-migrate {name} NEW-BACKUP"),
     };
     let tickets = store.tickets;

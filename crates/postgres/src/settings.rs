@@ -29,7 +29,7 @@ const REFUSED: [(&str, &str); 6] = [
         "use PGPASSWORD, or password_file=FILE with a file that contains only the password",
     ),
     ("service", "put the service's connection parameters in the URL"),
-    ("sslpassword", "use an unencrypted sslkey"),
+    ("sslpassword", "set sslkey to an unencrypted private key"),
     ("ssl", "use sslmode=verify-full"),
     ("requiressl", "use sslmode=verify-full"),
     ("require_auth", "use channel_binding=require, which requires SCRAM"),
@@ -217,7 +217,7 @@ impl Settings {
             let port = port.map_or(Ok(DEFAULT_PORT), |port| port.parse());
             let port = port.map_err(|_| invalid(format!("invalid port: expected a number up to 65535; {ENCODING}")))?;
             let address = addresses.get(index).map(|address| address.parse()).transpose();
-            let address = address.map_err(|_| invalid("hostaddr must be an IP address; use host for a hostname"))?;
+            let address = address.map_err(|_| invalid("hostaddr must be an IP address; use host= for a hostname"))?;
             let label = match &name {
                 _ if self.is_ambiguous => format!("host {} (name hidden; encode any extra @ as %40)", index + 1),
                 name if name.contains(':') => format!("[{name}]:{port}"),

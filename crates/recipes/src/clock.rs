@@ -31,7 +31,7 @@ pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // Invariant: two requests with the same id would share a lock, so there is no way to continue without random numbers.
     #[expect(clippy::expect_used, reason = "see the invariant above")]
-    getrandom::fill(&mut bytes).expect("the system provides random numbers");
+    getrandom::fill(&mut bytes).expect("failed to get random numbers from the operating system");
     bytes
 }
 

@@ -354,7 +354,8 @@ fn check_mode(key: &str, options: &LockOptions) -> Result<(), LockerError> {
     if options.mode == Mode::Exclusive {
         return Ok(());
     }
-    let problem = "use `guard` for shared locks and semaphores; `unlock` cannot tell their holders apart".to_owned();
+    let problem =
+        "use `guard` for shared locks and semaphores; `unlock` cannot distinguish multiple holders of a key".to_owned();
     Err(locker_error(key, StoreError::Invalid { field: "mode", problem }))
 }
 

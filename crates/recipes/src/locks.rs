@@ -406,7 +406,7 @@ impl Locks {
         let pending_release = PendingRelease::new(self);
         self.spawn(async move {
             if let Err(error) = locks.release_until(&hold, until).await {
-                tracing::warn!(key = hold.key, %error, "release failed; the lock may be held until it expires");
+                tracing::warn!(key = hold.key, %error, "release failed; the lock may stay held until it expires");
             }
             drop(attachments);
             drop(pending_release);

@@ -169,11 +169,11 @@ fn check_handles_share_records(first: &impl RefCountStorage, second: &impl RefCo
     expect_record(second, "shared", &one);
     expect_conflict(
         second.set_ref_count("shared", &none, &one),
-        "creating a record created through the other handle",
+        "creating a record that the other storage handle already created",
     );
     expect_ok(
         second.delete_ref_count("shared", &one),
-        "removing a record created through the other handle",
+        "removing a record that the other storage handle created",
     );
     expect_record(first, "shared", &none);
 }

@@ -16,9 +16,12 @@ impl Shard {
     pub fn check_invariants(&self) {
         assert!(
             self.created_ticket.is_none() && self.dirty_tickets.is_empty(),
-            "a step is unfinished"
+            "internal error: the shard has an unfinished state change"
         );
-        assert!(self.counter <= self.mark, "a number exceeds the mark");
+        assert!(
+            self.counter <= self.mark,
+            "internal error: a ticket or token number exceeds the reserved range"
+        );
 
         let mut listed = 0;
         let mut holders = 0;
@@ -26,15 +29,19 @@ impl Shard {
             assert_eq!(
                 self.find_key(&key.name),
                 Some(index),
-                "a key is not indexed by its name"
+                "internal error: a key is not indexed by its name"
             );
-            assert!(!key.is_idle(), "an idle key was not removed (Q4): {}", key.name);
+            assert!(
+                !key.is_idle(),
+                "internal error: an idle key was not removed (Q4): {}",
+                key.name
+            );
             self.check_holders(key);
             self.check_queue(key);
             assert_eq!(
                 self.contended_keys.contains(&index),
                 !key.queue.is_empty(),
-                "`contended_keys` does not match the queue"
+                "internal error: `contended_keys` does not match the queue"
             );
             let tickets = key.queue.iter(&self.tickets).chain(key.holders.iter(&self.tickets));
             let permits = tickets.filter(|(_, ticket)| matches!(ticket.spec.mode, Mode::Permits { .. }));
@@ -44,7 +51,10 @@ impl Shard {
         }
 
         let tokens = self.holds.iter(&self.tickets).map(|(_, ticket)| ticket.token());
-        assert!(tokens.is_sorted(), "the holds are not in the order of their grants");
+        assert!(
+            tokens.is_sorted(),
+            "internal error: the held locks are not listed in grant order"
+        );
         let manual = self
             .tickets
             .iter()
@@ -57,7 +67,7 @@ impl Shard {
         assert_eq!(
             listed,
             self.tickets.len() as u64,
-            "each ticket must be in exactly one list"
+            "internal error: each ticket must be in exactly one list"
         );
         assert_eq!(holders, self.holds.len());
 
@@ -86,7 +96,7 @@ impl Shard {
                 slots.push(slot);
             }
             slots.extend(self.further_slots(hold.token));
-            assert!(hold.token > last, "the holders are not sorted by token");
+            assert!(hold.token > last, "internal error: the holders are not sorted by token");
             last = hold.token;
             assert_eq!(self.tickets_by_number.get(&hold.token.0), Some(&index));
             occupied.add(ticket.spec.mode);
@@ -99,7 +109,7 @@ impl Shard {
         assert_eq!(
             key.holders_by_owner.len(),
             by_owner,
-            "the index of owners contains an ended hold"
+            "internal error: the owner index contains a lock that is no longer held"
         );
 
         for delay in &key.lock_delays {
@@ -110,20 +120,24 @@ impl Shard {
 
         slots.extend(key.lock_delays.iter().filter_map(|delay| delay.record.permit_slot));
         let distinct: BTreeSet<&u32> = slots.iter().collect();
-        assert_eq!(distinct.len(), slots.len(), "two holders have the same permit slot");
+        assert_eq!(
+            distinct.len(),
+            slots.len(),
+            "internal error: two holders have the same permit slot"
+        );
 
         assert!(
             occupied.exclusive <= 1 && (occupied.exclusive == 0 || occupied.shared + occupied.permits == 0),
-            "an exclusive holder is not the only one"
+            "internal error: a key has another holder besides its exclusive holder"
         );
         assert!(
             occupied.shared == 0 || occupied.permits == 0,
-            "there are both shared holders and permit holders"
+            "internal error: a key has both shared holders and semaphore holders"
         );
 
         assert!(
             slots.iter().all(|slot| key.is_slot_taken(*slot)),
-            "a slot in use is free"
+            "internal error: a permit slot is in use but is marked as free"
         );
         let is_fixed = key.lock_delays.is_empty() && self.pool(&key.name).is_none();
         if let Some(capacity) = key.capacity()
@@ -131,11 +145,11 @@ impl Shard {
         {
             assert!(
                 slots.iter().all(|slot| *slot < capacity),
-                "a permit slot is not below the capacity"
+                "internal error: a permit's slot number is too high for the key's capacity"
             );
             assert!(
                 occupied.permits <= u64::from(capacity),
-                "the permits exceed the capacity"
+                "internal error: more permits are held than the key's capacity allows"
             );
         }
     }
@@ -146,7 +160,7 @@ impl Shard {
         for (_, ticket) in key.queue.iter(&self.tickets) {
             assert!(
                 ticket.hold.is_none() && ticket.place() > last,
-                "the queue is not sorted"
+                "internal error: the queue is not sorted"
             );
             last = ticket.place();
         }
@@ -172,12 +186,15 @@ impl Shard {
         if head.is_connected() {
             assert!(
                 head.wait.is_dismissed || !self.admits(&key.name, key.occupied, head.spec.mode),
-                "the first waiter could be granted"
+                "internal error: the first waiter is still queued although the lock is available"
             );
         } else {
             let waited_for =
                 head.wait.skip_at.is_some() && self.timers.position(Timer::Ticket(head.id, index)).is_some();
-            assert!(waited_for, "no timer will skip the disconnected client at the head");
+            assert!(
+                waited_for,
+                "internal error: the first waiter is disconnected, but no timer is set to skip it"
+            );
         }
     }
 
@@ -186,7 +203,7 @@ impl Shard {
         let mut requests = 0;
         let mut numbers = self.tickets.len();
         for (index, ticket) in &self.tickets {
-            assert!(!ticket.claims.is_empty(), "a ticket has no claim");
+            assert!(!ticket.claims.is_empty(), "internal error: a ticket has no claim");
             assert!(ticket.hold.is_some() || ticket.claims.len() == 1 || ticket.wait.since <= self.now);
             assert_eq!(self.tickets_by_number.get(&ticket.id.0), Some(&index));
             numbers += usize::from(ticket.hold.as_ref().is_some_and(|hold| hold.token.0 != ticket.id.0));
@@ -195,12 +212,12 @@ impl Shard {
         assert_eq!(
             numbers,
             self.tickets_by_number.len(),
-            "`tickets_by_number` has an entry without a ticket"
+            "internal error: `tickets_by_number` has an entry without a ticket"
         );
         assert_eq!(
             requests,
             self.live_requests.len(),
-            "`live_requests` has an entry without a claim"
+            "internal error: `live_requests` has an entry without a claim"
         );
 
         for (position, entry) in self.timers.entries.iter().enumerate() {
@@ -208,13 +225,16 @@ impl Shard {
             assert_eq!(self.timers.position(entry.timer), Some(position));
             match entry.timer {
                 Timer::Ticket(id, index) => assert_eq!(self.tickets[index].id, id),
-                Timer::Key(key) => assert!(self.keys.contains(key), "there is a timer without a key"),
+                Timer::Key(key) => assert!(
+                    self.keys.contains(key),
+                    "internal error: a timer refers to a key that no longer exists"
+                ),
             }
         }
 
         assert!(
             self.ends.len() <= self.config.ends_max.max(1),
-            "too many ends are remembered"
+            "internal error: the shard retains more finished requests than `ends_max` allows"
         );
         assert!(self.ended_requests.len() <= self.ends.len() && self.ended_tokens.len() <= self.ends.len());
     }

@@ -403,7 +403,10 @@ impl Shard {
     /// Appends one step to `steps`: handles the timers that are due, calls `run`, and writes the records of the changed
     /// tickets.
     fn add_step<T>(&mut self, now: Time, steps: &mut Step, run: impl FnOnce(&mut Self, &mut Step) -> T) -> T {
-        assert!(now >= self.now, "`now` is earlier than in the previous step");
+        assert!(
+            now >= self.now,
+            "internal error: the shard's monotonic clock went backwards"
+        );
 
         let earlier_effects = steps.effects.len();
         let earlier_lease_starts = steps.lease_starts.len();
@@ -568,7 +571,10 @@ impl Shard {
     fn next_number(&mut self, step: &mut Step) -> u64 {
         self.counter = self.counter.max(self.numbers_after) + 1;
         // Bound: clients may store these numbers as doubles, which are exact up to this limit.
-        assert!(self.counter < 1 << 53, "the shard has used all numbers below 2^53");
+        assert!(
+            self.counter < 1 << 53,
+            "the shard has run out of ticket numbers and fencing tokens (the limit is 2^53)"
+        );
         if self.counter > self.mark {
             let ahead = match self.unsynced_lease_max {
                 Some(_) => UNSYNCED_MARK_AHEAD,

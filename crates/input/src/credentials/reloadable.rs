@@ -52,7 +52,7 @@ impl<T: Send + Sync + 'static> Loaded<T> {
                 self.stalled_read = Some(result);
                 Err("reading the file timed out; check its file system".to_owned())
             }
-            Err(RecvTimeoutError::Disconnected) => Err("reading the file panicked".to_owned()),
+            Err(RecvTimeoutError::Disconnected) => Err("internal error: the file reader thread panicked".to_owned()),
         }
     }
 }

@@ -111,7 +111,7 @@ impl Election {
 
 /// The leadership of an elected candidate. Dropping it resigns in the background.
 #[derive(Debug)]
-#[must_use = "dropping this value resigns the leadership"]
+#[must_use = "dropping a `Leadership` makes this candidate resign as leader"]
 pub struct Leadership {
     guard: LockGuard,
 }

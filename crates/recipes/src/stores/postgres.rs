@@ -355,7 +355,7 @@ fn connector(config: &SqlConfig) -> Result<Connector, ConfigError> {
     if config.tls.is_some() && !connector.requires_tls() {
         return Err(ConfigError::field(
             field,
-            "sslmode does not require TLS, but postgres.tls is set; remove one of them",
+            "sslmode does not require TLS, but postgres.tls is set; remove either sslmode or postgres.tls",
         ));
     }
     if !is_url && !address.contains(',') {

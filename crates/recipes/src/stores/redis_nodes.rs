@@ -229,7 +229,7 @@ impl RedisNodes {
         }
         match self.policy {
             None => Some(
-                "cannot read maxmemory-policy, which eviction=refuse checks; allow the Redis user to run INFO"
+                "eviction=refuse is set, but the client cannot read maxmemory-policy; allow the Redis user to run INFO"
                     .to_owned(),
             ),
             Some(_) => self.eviction(),

@@ -142,7 +142,7 @@ async fn take_free(
         availability,
         Availability::Free | Availability::Moving | Availability::Unknown
     ) {
-        let text = format!("the pool has a free member, but its availability is {availability:?}");
+        let text = format!("the pool has a free member, but the server reports the pool as {availability:?}");
         return Ok(Some((Property::NoLostWaiter, text)));
     }
     let sent_at = round.clock.now();

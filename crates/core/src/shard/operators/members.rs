@@ -76,9 +76,13 @@ impl Shard {
     /// Gives the member that has been free for the longest time a vacant slot below `capacity`, and returns that slot.
     fn move_member_below(&mut self, key: KeyIndex, capacity: u32, step: &mut Step) -> u32 {
         let name = Arc::clone(&self.keys[key].name);
-        let state = self.pool_state(&name).expect("the key has no pool");
-        let from = state.longest_free(POOL_CAPACITY).expect("the pool has no free member");
-        let to = self.vacant_slot(state, capacity).expect("the pool has no vacant slot");
+        let state = self.pool_state(&name).expect("internal error: the key has no pool");
+        let from = state
+            .longest_free(POOL_CAPACITY)
+            .expect("internal error: the pool has no free member");
+        let to = self
+            .vacant_slot(state, capacity)
+            .expect("internal error: the pool has no vacant slot");
 
         let mut pool = Pool::clone(&state.pool);
         // A removed member that is no longer in use can still have the slot.
@@ -105,7 +109,11 @@ impl Shard {
             token,
             slots: state.free_slots().take(count as usize).collect(),
         });
-        assert_eq!(members.slots.len(), count as usize, "the pool has too few free members");
+        assert_eq!(
+            members.slots.len(),
+            count as usize,
+            "internal error: the pool has too few free members for a granted request"
+        );
         let number = self.next_number(step);
         self.write_records_of_extras([Extra::PutMembers(number, Arc::clone(&members))], step);
         self.add_further_members(number, members);
@@ -190,13 +198,19 @@ impl Shard {
             let key = self.find_key(name).map(|index| &self.keys[index]);
             let is_taken = |slot| key.is_some_and(|key| key.is_slot_taken(slot));
             let expected = PoolState::new(state.number, Arc::clone(&state.pool), state.releases.clone(), is_taken);
-            assert_eq!(*state, expected, "the free members of a pool");
+            assert_eq!(
+                *state, expected,
+                "internal error: a pool's free members do not match the permits in use"
+            );
         }
         for (token, stored) in &self.further_members {
             let mut delays = self.keys[stored.key].lock_delays.iter();
             let is_delayed = delays.any(|delay| delay.record.token == *token);
             let is_held = self.find_hold(&stored.members.key, *token).is_some();
-            assert!(is_held || is_delayed, "further members have no holder");
+            assert!(
+                is_held || is_delayed,
+                "internal error: pool members are still assigned to a lock that is no longer held"
+            );
         }
     }
 }

@@ -432,7 +432,7 @@ impl Shard {
         if self.keys[key].is_idle() {
             assert!(
                 self.keys[key].outcome.is_none(),
-                "an idle key has an outcome for the next holder"
+                "internal error: an idle key still stores an outcome for the next holder"
             );
             self.timers.cancel(Timer::Key(key));
             self.remove_key(key);

@@ -310,7 +310,7 @@ impl Shard {
         let key = ticket.key;
         assert!(
             ticket.claims.len() == 1,
-            "a hold with several claims was acknowledged by the re-entry"
+            "internal error: tried to withdraw a grant that does not have exactly one claim"
         );
         ticket.note_missed_grant();
 
@@ -383,7 +383,10 @@ impl Shard {
     #[inline]
     pub(crate) fn remove_hold(&mut self, index: TicketIndex, step: &mut Step) -> Box<Hold> {
         let ticket = &mut self.tickets[index];
-        let hold = ticket.hold.take().expect("the ticket is waiting and has no hold");
+        let hold = ticket
+            .hold
+            .take()
+            .expect("internal error: expected a holder, but the ticket is still waiting");
         let key = &mut self.keys[ticket.key];
         let mode = ticket.spec.mode;
 

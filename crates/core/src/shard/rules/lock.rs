@@ -143,7 +143,7 @@ impl Shard {
         let index = self.enqueue(request, identity.hash, step)?;
         assert!(
             self.tickets[index].hold.is_some(),
-            "no obstacle was found, but the lock was not granted"
+            "internal error: nothing blocks the request, but the lock was not granted"
         );
         Ok(self.granted_try(index, step.now))
     }

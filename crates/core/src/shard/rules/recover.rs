@@ -168,7 +168,7 @@ impl Shard {
     fn recover_ticket(&mut self, record: &TicketRecord, start: Time) {
         assert!(
             record.ticket.0 <= self.mark && record.order <= self.mark,
-            "a ticket number exceeds the mark"
+            "internal error: a recovered ticket number exceeds the reserved range"
         );
 
         let key = self.get_or_create_key(&record.spec.key);
@@ -182,7 +182,10 @@ impl Shard {
             .claims
             .iter()
             .map(|claim| self.recover_claim(claim, promised, start));
-        assert!(!record.claims.is_empty(), "a ticket has no claim");
+        assert!(
+            !record.claims.is_empty(),
+            "internal error: a recovered ticket has no claim"
+        );
 
         let mut wait = Wait::new(start, record.spec.wait_timeout, self.config.away_wait);
         if let Some(asked) = record.spec.wait_timeout
@@ -216,12 +219,21 @@ impl Shard {
 
         if let Some(hold) = hold {
             if let (Mode::Permits { capacity, .. }, Some(slot)) = (record.spec.mode, hold.permit_slot) {
-                assert!(slot < capacity, "a permit slot is not below the capacity");
+                assert!(
+                    slot < capacity,
+                    "internal error: a recovered permit's slot number is too high for the key's capacity"
+                );
                 self.reserve_slot(key, slot);
             }
-            assert!(hold.token.0 <= self.mark, "a token exceeds the mark");
+            assert!(
+                hold.token.0 <= self.mark,
+                "internal error: a recovered fencing token exceeds the reserved range"
+            );
             let is_compatible = self.keys[key].occupied.is_compatible(record.spec.mode);
-            assert!(is_compatible, "the holders of a key are incompatible");
+            assert!(
+                is_compatible,
+                "internal error: the recovered holders of a key conflict with each other"
+            );
             self.tickets_by_number.insert(hold.token.0, index);
             self.add_holder(index);
         } else {

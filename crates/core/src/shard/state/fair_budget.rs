@@ -47,7 +47,10 @@ impl FairBudget {
 
     /// Removes a usage that was added.
     pub(crate) fn remove(&mut self, usage: &Usage) {
-        let share = self.shares.get_mut(&usage.identity).expect("the usage was not added");
+        let share = self
+            .shares
+            .get_mut(&usage.identity)
+            .expect("internal error: no memory usage is recorded for this identity");
         share.keys.remove(&usage.age);
         share.total -= usage.amount;
         self.total -= usage.amount;

@@ -306,7 +306,9 @@ impl Ticket {
     /// Only call this for a holder.
     #[inline]
     pub(crate) fn hold(&self) -> &Hold {
-        self.hold.as_ref().expect("the ticket is waiting and has no hold")
+        self.hold
+            .as_ref()
+            .expect("internal error: expected a holder, but the ticket is still waiting")
     }
 
     /// Returns the number by which the queue is sorted. The latest promotion comes first (Q7).

@@ -178,13 +178,16 @@ impl Queue {
             .iter(tickets)
             .filter(|(_, ticket)| ticket.spec.newest)
             .map(|(index, _)| index);
-        assert!(newest.eq(self.newest()), "only one request with `newest` may wait (Q6)");
+        assert!(
+            newest.eq(self.newest()),
+            "internal error: only one request with `newest` may wait (Q6)"
+        );
 
         let first = self.after_skipped(tickets);
         let mut skipped = self.iter(tickets).take_while(|(index, _)| Some(*index) != first);
         assert!(
             skipped.all(|(_, ticket)| ticket.is_skipped(now)),
-            "a waiter is skipped too early"
+            "internal error: a waiter was skipped too early"
         );
 
         let Some(Indexes { orders, returned, .. }) = self.indexes.as_deref() else {

@@ -131,7 +131,10 @@ impl RunMemory {
     pub(crate) fn check_invariants(&self) {
         for runs in self.by_key.values() {
             let is_sorted = runs.is_sorted_by(|one, next| one.token < next.token);
-            assert!(is_sorted && !runs.is_empty(), "the runs of a key are not sorted");
+            assert!(
+                is_sorted && !runs.is_empty(),
+                "internal error: a key's list of runs is empty or not sorted"
+            );
         }
         assert_eq!(self.budgets, self.count_budgets());
     }
