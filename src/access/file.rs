@@ -69,7 +69,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
         if tokens.insert(digits, token).is_some() {
             warn(at(
                 sha256.span(),
-                "ignoring an earlier [[token]] with the same hash; give each identity its own access token",
+                "ignoring an earlier [[token]] with the same hash as this one; give each identity its own access token",
             ));
         }
     }
@@ -86,7 +86,7 @@ pub(super) fn parse(text: &str, warn: impl Fn(String)) -> Result<AccessRules, St
 
 pub(super) fn check_identity(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.contains(['/', '*']) || name.contains(char::is_control) || name == ANONYMOUS {
-        return Err("identity must not be empty or `anonymous`, or contain /, * or control characters");
+        return Err("identity must not be empty or `anonymous`, and must not contain /, * or control characters");
     }
     Ok(())
 }
@@ -126,7 +126,9 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {
-            let problem = format!("this rule's identity or prefix contains {name}; retype it unless that is intended");
+            let problem = format!(
+                "this rule's identity or prefix contains {name}; retype the value unless you intended that character"
+            );
             warn(rule, &problem);
         } else if identity.trim() != identity || prefix.trim() != prefix {
             warn(

@@ -22,7 +22,7 @@ pub(super) fn explain_unknown(token: &str) -> &'static str {
         _ if token.starts_with("tli1_") => {
             "this is an invitation, not an access token; pass it to `ticketlock join`, which saves the token"
         }
-        None if token.is_empty() => "the access token is empty; check its file or environment variable",
+        None if token.is_empty() => "the access token is empty; check the token file or environment variable",
         None if token.starts_with(['$', '%']) => "the access token looks like an unexpanded variable",
         None if token.starts_with(['/', '.', '~']) => {
             "the access token looks like a file path; use TICKETLOCK_TOKEN_FILE for a token file"

@@ -39,7 +39,10 @@ pub enum InvitationError {
     Empty,
     #[error("the invitation is larger than the limit of {} KiB", BYTES_MAX >> 10)]
     TooLarge,
-    #[error("not an invitation, or its start is missing; `ticketlock invite` prints a line that starts with tli1_")]
+    #[error(
+        "the input is not an invitation, or its start is missing; `ticketlock invite` prints a line that starts with \
+         tli1_"
+    )]
     NoStart,
     #[error("the invitation uses a newer format; upgrade ticketlock on this host")]
     NewerVersion,

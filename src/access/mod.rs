@@ -490,7 +490,7 @@ impl Caller {
         let owner = format!("{}/{stated}", caller.identity);
         if owner.len() > bytes_max {
             let problem = format!(
-                "{} bytes including the identity prefix; the limit is {bytes_max}",
+                "the value is {} bytes long, including the identity prefix; the limit is {bytes_max}",
                 owner.len()
             );
             return Err(Failure::field(ErrorReason::InvalidOwner, "owner", problem).with("limit", bytes_max));

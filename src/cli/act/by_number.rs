@@ -103,8 +103,8 @@ pub async fn unlock(args: UnlockArgs) -> anyhow::Result<ExitCode> {
 
     let verdict = match result {
         UnlockResult::Released { .. } if was_connected => {
-            let message = "unlocked; the lock was not detached, so its holder may still be running and the outcome is recorded \
-                 as a failure";
+            let message = "unlocked; the lock was not detached, so its holder may still be running. The outcome is \
+                 recorded as a failure";
             Verdict::success("RELEASED", message)
         }
         UnlockResult::Released { claims_left: 0 } => {
@@ -176,7 +176,7 @@ pub async fn force_unlock(args: ForceUnlockArgs) -> anyhow::Result<ExitCode> {
     let mut former_owner = None;
     let verdict = match result {
         ForceUnlockResult::Revoked { owner } => {
-            let message = format!("revoked the lock from {owner}");
+            let message = format!("revoked the lock held by {owner}");
             former_owner = Some(owner);
             Verdict::success("REVOKED", &message)
         }

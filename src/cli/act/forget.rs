@@ -91,7 +91,7 @@ fn describe_mismatch(args: &ForgetArgs, record: &JobRecord) -> String {
              shows the most recent IDs"
         ),
         (None, Some(highest)) => format!(
-            "no successful run has a higher sequence number. Highest success: {}",
+            "no successful run has a higher sequence number than --lower-to. Highest success: {}",
             describe_job(highest)
         ),
         (None, None) => "this key has no recorded success with a sequence number; check the key's spelling".to_owned(),

@@ -223,15 +223,14 @@ fn describe_missing_freeze(scope: &FreezeScope, thawed: &Thawed) -> String {
     let single_key = FreezeScope::Key(scope.text().to_owned());
     let way_out = if thawed.remaining.iter().any(|other| other.scope == single_key) {
         format!(
-            "To thaw the freeze on this exact key, run: {}",
+            "To lift the freeze on this exact key, run: {}",
             commands::thaw_key(scope.text())
         )
     } else {
         "To release a manual hold, use `ticketlock release`".to_owned()
     };
     format!(
-        "nothing was changed because no freeze matches exactly this prefix or key; see `ticketlock freezes`. \
-         {way_out}"
+        "nothing was changed because no freeze exactly matches this prefix or key; see `ticketlock freezes`. {way_out}"
     )
 }
 

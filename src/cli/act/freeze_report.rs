@@ -72,8 +72,8 @@ fn notes_about_keys(prefix: &str, covered: &FrozenKeys) -> Vec<String> {
     }
     if !covered.held_keys.is_empty() {
         notes.push(format!(
-            "still held: {}. A holder that requests another frozen key waits while keeping its lock; `ticketlock why \
-             KEY` then prints the command to unblock that holder",
+            "still held: {}. If a holder requests another frozen key, it keeps its lock while it waits; `ticketlock \
+             why KEY` then prints the command to unblock that holder",
             listed(&covered.held_keys)
         ));
     }

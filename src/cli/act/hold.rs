@@ -118,7 +118,7 @@ async fn hold_whole_key(manual: &ManualArgs, duration: Duration) -> anyhow::Resu
     let state = if hold.is_held {
         "held"
     } else {
-        "not free, so the request is queued; once granted, it will be held"
+        "not free, so the request is queued; once it is granted, the key will be held"
     };
     print_result(*output, key, &describe_hold(state, &hold), &hold_json(key, &hold), 0)
 }
@@ -147,7 +147,7 @@ async fn reserve(manual: &ManualArgs, permits: u32, duration: Duration) -> anyho
     let state = if hold.is_held {
         format!("reserved {}", members.join(","))
     } else {
-        "not free, so the request is queued; once granted, it will be reserved".to_owned()
+        "not free, so the request is queued; once it is granted, the members will be reserved".to_owned()
     };
     let object = with_field(hold_json(key, &hold), "member", members.first().cloned());
     let object = with_field(object, "members", Some(members));
@@ -324,11 +324,11 @@ fn not_found(subcommand: &str, state: Option<&LockInfo>, ticket: Option<u64>) ->
     let advice = counterpart(subcommand).unwrap_or_default();
     let cause = match (state.and_then(manual_holds), ticket) {
         (None, _) => format!(
-            "the key has either multiple manual holds or no matching one. Select one with --ticket; `ticketlock show` \
-             lists the ticket numbers. {advice}"
+            "either no manual hold matches, or the key has multiple manual holds. Select a hold with --ticket; \
+             `ticketlock show` lists the ticket numbers. {advice}"
         ),
         (Some(holds), _) if holds.is_empty() => {
-            format!("this key has no manual hold; check its spelling with `ticketlock ls`. {advice}")
+            format!("this key has no manual hold; check the key's spelling with `ticketlock ls`. {advice}")
         }
         (Some(holds), Some(ticket)) => format!(
             "no manual hold has ticket {ticket}. Select one of these: {}",

@@ -216,7 +216,7 @@ async fn set_member(
         Some(PoolMember {
             holder: Some(holder), ..
         }) if is_out => format!(
-            "{name} is out of service; its current holder, {}, keeps it until its lock is released or lost",
+            "{name} is out of service; its current holder, {}, keeps it until the lock is released or lost",
             holder.owner
         ),
         Some(_) if is_out => format!("{name} is out of service"),

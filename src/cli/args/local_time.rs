@@ -74,8 +74,8 @@ pub fn parse_since(text: &str) -> Result<Since, String> {
     let number = text.trim().parse::<f64>().ok();
     let warning = number.filter(|number| *number >= UNLIKELY_AGE_SECONDS).map(|number| {
         format!(
-            "--since: {number} is interpreted as a number of seconds ago, so this shows everything since {}. For an \
-             absolute time, use the format \"2030-12-24 18:00\"",
+            "--since: {number} is interpreted as a number of seconds ago, so the output includes everything since {}. \
+             For an absolute time, use the format \"2030-12-24 18:00\"",
             local_text(time)
         )
     });

@@ -130,8 +130,8 @@ pub enum Command {
     Verify(super::server::verify::VerifyArgs),
     /// Check whether the server is ready, and show each endpoint's role.
     #[command(
-        after_help = "The first line describes the active server. With -o json, the `endpoints` list has the role of \
-        each other endpoint: STANDBY, ACTIVE, or UNREACHABLE after 2s without a response.\n\n\
+        after_help = "The first line describes the active server. With -o json, the `endpoints` list shows the role of \
+        every other endpoint: STANDBY, ACTIVE, or UNREACHABLE after 2s without a response.\n\n\
         Exit status: 0 the active server is ready, 69 it is not. Other endpoints do not affect the status."
     )]
     Health(HealthArgs),
@@ -271,8 +271,8 @@ pub struct RenewArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "By default, releasing a detached lock records a success. Any other holder loses its \
-    lock, and a failure is recorded.\n\n\
+    after_help = "By default, releasing a detached lock records a success. If the lock is not detached, its holder \
+    loses the lock and a failure is recorded.\n\n\
     Exit status: 0 released, 76 not held with this token, 69 server unavailable."
 )]
 pub struct UnlockArgs {
@@ -328,7 +328,7 @@ pub enum Sort {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit status: 0 the lock is free, 75 the wait timed out, 69 server unavailable.\n\n\
-    Another client can acquire the lock at the same moment. To prevent that, use `ticketlock lock`."
+    Another client can acquire the lock at the same moment. To acquire the lock yourself, use `ticketlock lock`."
 )]
 pub struct WaitArgs {
     /// Lock key.
@@ -365,11 +365,11 @@ fn parse_history_limit(text: &str) -> Result<u32, &'static str> {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "The server retains the latest runs of each job, 20 by default. For other locks and waits, it \
-    retains the latest 128 per shard, and the oldest of these may be missing after a restart.\n\n\
+    after_help = "The server retains the latest runs of each job, 20 by default. For locks and waits that are not \
+    jobs, it retains the latest 128 entries per shard, and the oldest entries may be missing after a restart.\n\n\
     A run that reached --max-hold is shown as expired, with the FAILURE outcome in JSON. A run stopped by `ticketlock \
-    revoke` is shown as revoked. If that run unlocked before the deadline, --failed and the metrics use the outcome \
-    that it reported."
+    revoke` is shown as revoked. If the revoked run released its lock before the deadline, --failed and the metrics \
+    use the outcome that the run reported."
 )]
 pub struct HistoryArgs {
     /// Lock key. Default: all keys.
@@ -417,8 +417,8 @@ pub struct WhyArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Freezes produce no events. Neither do immediately rejected requests, because they change neither \
-    the holders nor the queue. Use `ticketlock history` to see rejected jobs."
+    after_help = "Freezes and immediately rejected requests produce no events, because they change neither the holders \
+    nor the queue. Use `ticketlock history` to see rejected jobs."
 )]
 pub struct WatchArgs {
     /// Filter by key prefix. Default: all keys.

@@ -13,7 +13,7 @@ use crate::cli::invitation::is_endpoint;
 #[command(after_help = "Examples:\n  \
     sudo ticketlock init locks.example.com\n  \
     ticketlock init --dir ~/locks locks.example.com 192.0.2.7\n\n\
-    Existing private keys and configuration are kept, so it is safe to rerun. See docs/reference/setup.md.")]
+    Existing private keys and configuration are kept, so `init` is safe to rerun. See docs/reference/setup.md.")]
 pub struct InitArgs {
     /// Hostnames or IP addresses at which clients reach this server and its standbys, each with an optional :PORT. List
     /// this host first.
@@ -41,7 +41,7 @@ pub struct InitArgs {
     The invitation is printed as one line. Keep it secret, and pass it to `ticketlock join` or set it as \
     TICKETLOCK_INVITATION.\n\n\
     While the identity has a valid access token, --prefix and --operator only add permissions. Once all its tokens \
-    have expired, these options replace the rules that `invite` wrote, except rules whose `allow` you edited.")]
+    have expired, these options replace the rules that `invite` wrote, except rules whose `allow` list you edited.")]
 pub struct InviteArgs {
     /// Identity of the client. It is prepended to the owner name of the client's locks.
     #[arg(required_unless_present = "list")]

@@ -171,7 +171,7 @@ fn warn_about_pool(guard: &Guard, args: &LockArgs) {
     let has_chosen_mode = args.permits().is_some() || args.exclusive || args.depends_on_runs();
     if guard.has_pool() && !has_chosen_mode && !args.quiet {
         print_message(&format!(
-            "warning: {} is a pool, so without --permits this lock gets no member and blocks other jobs from the \
+            "warning: {} is a pool, so without --permits this request gets no member and blocks other jobs from the \
              whole pool. Add --permits 1 to get a member, or --exclusive to lock the whole pool on purpose",
             printable(&args.key)
         ));

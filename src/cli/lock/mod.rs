@@ -244,8 +244,8 @@ async fn run_command(
 /// Returns the exit code of this program. Prints the reason if a job can run again although it has exited with 0.
 fn report_ending(ending: &Ending, is_lost: bool, args: &LockArgs) -> u8 {
     if ending.is_unfinished_job(args) {
-        let problem = "the child process exited with 0 after a termination signal, which does not count as a success; the job \
-             can run again";
+        let problem = "the child process exited with 0 after a termination signal, so the run does not count as a \
+             success; the job can run again";
         print_message(&format!("{}: {problem}", printable(&args.key)));
         return exit::LOST;
     }

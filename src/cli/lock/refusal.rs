@@ -49,7 +49,7 @@ pub async fn report(client: &Client, args: &LockArgs, refusal: Refusal) -> Resul
     if args.depends_on_arrival() && has_lost_its_place(&error) {
         print_message(
             "the request was not requeued because --newest would let it supersede a newer request; rerun the command \
-            if it is still the newest, or add --sequence",
+            if this job is still the newest, or add --sequence",
         );
     }
 

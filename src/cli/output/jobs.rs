@@ -281,7 +281,8 @@ impl<'a> StalledJob<'a> {
             ""
         };
         format!(
-            "{} is holding {held} while waiting for the frozen key {}{guess}. To let it bypass the freeze: {}",
+            "{} is holding {held} while waiting for the frozen key {}{guess}. To let that request bypass the freeze: \
+             {}",
             printable(or_another_client(self.owner)),
             shown_key(self.frozen_key),
             commands::promote(self.frozen_key, self.ticket)

@@ -135,14 +135,14 @@ async fn print_gaps(client: &Client, history: &History, args: &HistoryArgs) {
     }
     if is_table && lacks_skips {
         print_message(
-            "older skipped or missed jobs may be missing because the server retains only the most recent ones for \
-             each key",
+            "older skipped or missed jobs may be missing because the server retains only the most recent of these jobs \
+             for each key",
         );
     }
     if is_table && lacks_others && !is_about_jobs(client, history, args).await {
         print_message(
-            "older entries may be missing; apart from jobs, the server retains only the last few thousand entries \
-             across all keys",
+            "older entries may be missing; for requests that are not jobs, the server retains only the last few \
+             thousand entries across all keys",
         );
     }
 

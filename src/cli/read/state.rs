@@ -191,7 +191,7 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
         if other != args.key && client.holders(&other).await.is_ok_and(|holders| !holders.is_empty()) {
             writeln!(
                 stdout,
-                "{} is held; it looks like this key but is a different lock",
+                "{} is held; its name looks like this key, but it is a different lock",
                 shown_key(&other)
             )?;
         }

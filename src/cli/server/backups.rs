@@ -54,8 +54,8 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     if let Ok(Some(left)) = pause {
         print_message(&format!(
             "warning: this backup may be missing locks that the server lost, for example in a power loss. Grants are \
-             paused for another {}, but a restored server would grant those locks immediately, so stop their holders \
-             before you restore this backup",
+             paused for another {}, but a restored server would grant those locks immediately, so stop the holders of \
+             those locks before you restore this backup",
             short_duration(left)
         ));
     }
@@ -122,8 +122,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     if backup.clock_lead > CLOCK_LEAD_MAX && args.tokens_above.is_none() {
         print_message(&format!(
             "warning: the backup's timestamp is {} ahead of this host's clock, so fencing tokens issued after the \
-             backup may be higher than new ones. If a resource has seen a higher token, restore the backup again \
-             into an empty store with --tokens-above",
+             backup may be higher than those that the restored store will issue. If a resource has seen a higher \
+             token, restore the backup again into an empty store, and pass --tokens-above",
             short_duration(backup.clock_lead)
         ));
     }

@@ -50,7 +50,7 @@ struct DatabaseArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "New lock requests under the prefix are rejected until its holders and waiters have drained. The \
+    after_help = "New lock requests under the prefix are rejected until no holders or waiters remain under it. The \
     servers complete the move even if this command is interrupted. If the source partition has no server and no locks \
     under the prefix, this command completes the move itself. To cancel a move, move the prefix back to the source \
     partition.\n\n\
@@ -320,8 +320,8 @@ async fn blockers(database: &Database<impl Journals>, partition: &Partition, pre
 fn describe_freeze_in_the_way(freeze: &Freeze, endpoints: &str) -> String {
     let until = SystemTime::UNIX_EPOCH + freeze.unix_time + freeze.duration;
     printable(&format!(
-        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until then. Cancel the waiters with \
-        `ticketlock cancel`, or thaw the keys to let the waiters run: {}",
+        "{:?} is frozen by {} until {}: {}. Waiters on these keys block the move until the freeze expires. Cancel the \
+        waiters with `ticketlock cancel`, or thaw the keys to let the waiters run: {}",
         freeze.scope.prefix,
         or_operator(&freeze.notice.by),
         time_text(until),

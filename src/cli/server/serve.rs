@@ -301,9 +301,9 @@ fn check_database(args: &ServeArgs, settings: &Settings, problems: &mut Vec<Stri
     problems.extend(settings.store_conflict.clone());
     if args.require_database && !is_database(&args.store) {
         problems.push(format!(
-            "{}: the store is not a database. A standby must share the active server's database, or both servers \
-             would grant the same locks. Set the store ({}) to that database's URL or, if this is the only server, \
-             remove require-database",
+            "{}: the store is not a database. A standby must share the active server's database; otherwise, both \
+             servers would grant the same locks. Set the store ({}) to that database's URL or, if this is the only \
+             server, remove require-database",
             settings.source("require-database"),
             settings.source("store")
         ));

@@ -61,7 +61,7 @@ pub fn apply(
         let result = match text_of(value.get_ref()) {
             _ if setting.is_none() => Err(
                 "unknown setting; the file accepts only options for which --help lists an environment variable, and \
-                they must not be inside a [section]"
+                settings must not be inside a [section]"
                     .to_owned(),
             ),
             _ if setting.is_some_and(|setting| lists_no_keys(setting, value.get_ref())) => continue,

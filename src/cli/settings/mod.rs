@@ -280,7 +280,7 @@ impl Settings {
             && let Some(key) = values.iter().find(|key| parse_overdue_after(key).is_ok())
         {
             self.warnings.push(format!(
-                "{source}: all of {key:?} is treated as the key; for a per-job threshold, move this entry to \
+                "{source}: the whole entry {key:?} is treated as the key; for a per-job threshold, move this entry to \
                 overdue-after"
             ));
         }
@@ -366,11 +366,10 @@ fn describe_missing_endpoint(file: &Path) -> String {
     let mut later_files = client_files().skip_while(|other| other != file).skip(1);
     match later_files.find(|other| other.exists()) {
         Some(hidden) => format!(
-            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to the first file, or delete \
-            that file",
+            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to {name}, or delete that file",
             hidden.display()
         ),
-        None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to it"),
+        None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to that file"),
     }
 }
 

@@ -28,7 +28,7 @@ pub fn read(path: &Path) -> anyhow::Result<AccessText> {
     let bytes = ticketlock_input::read(path).map_err(|error| explain(path, &error))?;
     let text = String::from_utf8(bytes)
         .ok()
-        .with_context(|| format!("{name}: the access file is not valid UTF-8; save it with that encoding"))?;
+        .with_context(|| format!("{name}: the access file is not valid UTF-8; save it as UTF-8"))?;
     Ok(AccessText::parse(text).map_err(|problem| Error::Argument(format!("{name}: {problem}")))?)
 }
 

@@ -192,9 +192,9 @@ fn plan_certificates(layout: &Layout, args: &InitArgs) -> anyhow::Result<NewFile
     )?];
     ensure!(
         certificates::is_trusted(&chain, &authorities),
-        "the CA in {} cannot issue a certificate for all of {}: it is restricted to the hostnames passed to the first \
-         `init` and their subdomains, such as standby.NAME. For other names, create a new CA: see \
-         docs/operate/certificates.md",
+        "the CA in {} cannot issue a certificate for one or more of the requested names ({}) because it is restricted \
+         to the hostnames passed to the first `init` and their subdomains, such as standby.NAME. For other names, \
+         create a new CA: see docs/operate/certificates.md",
         layout.file(AUTHORITY).display(),
         hosts.join(", ")
     );
@@ -382,9 +382,9 @@ fn describe_authority(layout: &Layout, new_files: &NewFiles) -> anyhow::Result<(
 
     if new_files.contains_key(AUTHORITY) {
         print_message(&format!(
-            "this CA can issue certificates for any IP address, because the gRPC C library rejects IP address \
-             constraints. For hostnames, the CA is restricted to the names you passed and their subdomains. Keep \
-             {AUTHORITY_KEY} secret, especially if a browser trusts {AUTHORITY}"
+            "this CA can issue certificates for any IP address, because the gRPC C library rejects CAs that have IP \
+             address constraints. For hostnames, the CA is restricted to the names you passed and their subdomains. \
+             Keep {AUTHORITY_KEY} secret, especially if a browser trusts {AUTHORITY}"
         ));
     } else if certificates::lists_addresses(&read_certificates(&layout.file(AUTHORITY))?) {
         print_message(&format!(
@@ -416,7 +416,7 @@ fn next_steps(layout: &Layout, args: &InitArgs) -> String {
     format!(
         "\nStart the server:\n  {start}\n\n\
          Then invite a client with `{invite} jobs --prefix jobs/`.\n\
-         A standby needs a shared database, a copy of {folder}, and one of these hostnames or a subdomain of one: see \
-         docs/operate/add-standby.md."
+         A standby needs a shared database, a copy of {folder}, and a hostname that you passed to the first `init` (or \
+         a subdomain of it); see docs/operate/add-standby.md."
     )
 }

@@ -154,8 +154,8 @@ fn add_entries(access: &mut AccessText, args: &InviteArgs, invitation: &mut Invi
         }
         for right in surplus.of_everybody {
             notes.push(format!(
-                "warning: in addition to the permissions you specified, every identity has permissions for {right}. \
-                 To revoke those permissions, remove the rule for \"*\" from the access file"
+                "warning: regardless of the options you passed, every identity has permissions for {right}. To revoke \
+                 those permissions, remove the rule for \"*\" from the access file"
             ));
         }
     }

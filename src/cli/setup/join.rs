@@ -125,7 +125,7 @@ fn account_file(account: &Account) -> anyhow::Result<PathBuf> {
         if let Ok(ownership) = Ownership::of(parent) {
             ensure!(
                 account.may_enter(ownership),
-                "--user: {name} cannot access directory {}; run `chmod a+x` on it",
+                "--user: {name} cannot access directory {}; run `chmod a+x` on that directory",
                 parent.display()
             );
         }
