@@ -366,7 +366,8 @@ fn describe_missing_endpoint(file: &Path) -> String {
     let mut later_files = client_files().skip_while(|other| other != file).skip(1);
     match later_files.find(|other| other.exists()) {
         Some(hidden) => format!(
-            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to {name}, or delete that file",
+            "{name} sets no endpoint but takes precedence over {}; add endpoint = \"URL\" to {name}, or delete that \
+            file",
             hidden.display()
         ),
         None => format!("{name} sets no endpoint; to use another server, add endpoint = \"URL\" to that file"),
