@@ -148,9 +148,10 @@ impl RefCountStorage for FileStorage {
     fn get_ref_count(&self, resource_id: &str) -> Result<ReferenceCount, StorageError> {
         let path = self.path(resource_id);
         match read_record(&path)? {
-            Some(record) if record.resource_id != resource_id => {
-                Err(corrupt(&path, "the reference count record belongs to a different resource"))
-            }
+            Some(record) if record.resource_id != resource_id => Err(corrupt(
+                &path,
+                "the reference count record belongs to a different resource",
+            )),
             Some(record) => Ok(record.nodes.into_iter().collect()),
             None => Ok(ReferenceCount::new()),
         }

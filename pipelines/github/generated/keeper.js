@@ -593,7 +593,7 @@ function handshakeRemedy({
     case "UNABLE_TO_GET_ISSUER_CERT":
     case "UNABLE_TO_GET_ISSUER_CERT_LOCALLY":
     case "UNABLE_TO_VERIFY_LEAF_SIGNATURE":
-      return "set ca (TICKETLOCK_CA) to the server's CA certificate or add it to your TLS configuration, or run `ticketlock join` and load its client.env";
+      return "set ca (TICKETLOCK_CA) to the server's CA certificate, add that certificate to your TLS configuration, or run `ticketlock join` and load the resulting client.env";
     default:
       return void 0;
   }
@@ -603,7 +603,7 @@ function tokenRemedy(reason, message2) {
     return "check the access token, or get a new one with `ticketlock invite` and `ticketlock join`";
   }
   if (reason === "PERMISSION_DENIED" && message2.endsWith(ANONYMOUS)) {
-    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load its client.env";
+    return "set TICKETLOCK_TOKEN_FILE to an access token file, or run `ticketlock join` and load the resulting client.env";
   }
   return void 0;
 }
@@ -1030,7 +1030,7 @@ function describeUnusedServer() {
     try {
       const file = `${folder()}/client.env`;
       if (namesOtherServer(file)) {
-        return `${file} points to another server; load its environment variables`;
+        return `${file} points to another server; load that file into the environment`;
       }
     } catch {
     }
@@ -2829,7 +2829,7 @@ function toRequest(key, options, now, waitMode) {
   const hasPermits = permits !== void 0 || capacity !== void 0;
   if (isShared && hasPermits) {
     throw new TypeError(
-      "shared cannot be combined with permits or capacity; remove one of them"
+      "shared cannot be combined with permits or capacity; remove either shared or the semaphore options"
     );
   }
   const once3 = toOnce(options.once);
@@ -2848,7 +2848,7 @@ function toRequest(key, options, now, waitMode) {
   }
   if ((condition || recordRun) && options.reentrant) {
     throw new TypeError(
-      `${condition ?? "recordRun"}: has no effect on a reentrant acquisition, which does not reach the server; remove \`reentrant\``
+      `${condition ?? "recordRun"}: has no effect because the client handles a reentrant acquisition locally; remove \`reentrant\``
     );
   }
   const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
@@ -4705,7 +4705,7 @@ var Stop = class {
 };
 function warnOfOverrun(key) {
   process.emitWarning(
-    `callback still running ${OVERRUN_MS / 1e3}s after losing lock ${key}; it should return when its signal is aborted`,
+    `callback still running ${OVERRUN_MS / 1e3}s after losing lock ${key}; the callback should return when its signal is aborted`,
     { code: "TICKETLOCK_WORK_GOES_ON" }
   );
 }
@@ -5103,7 +5103,7 @@ function ownTlsSource(options) {
   } catch (error) {
     const { code } = error;
     throw new TypeError(
-      `tls: ${code ?? "invalid configuration"}; expected options for tls.connect`
+      `tls: ${code ?? "invalid configuration"}; expected valid options for Node's tls.connect()`
     );
   }
   return () => settings;
@@ -6660,7 +6660,7 @@ var Partitions = class {
       const urls = endpoints.split(",");
       if (from.servers.endpoints.some(isEncrypted) && !urls.every(isEncrypted)) {
         throw new TypeError(
-          "cannot follow a partition redirect from TLS to plaintext; advertise https addresses"
+          "cannot follow a partition redirect from TLS to plaintext; configure the servers to advertise https addresses"
         );
       }
       partition = this.at(urls);
@@ -7323,14 +7323,14 @@ async function release(lock, end) {
   try {
     if (!end.haveStepsEnded) {
       lock.checkHeld();
-      const text2 = `${lock.key} stays locked until its lease expires because a step may still be running`;
+      const text2 = `${lock.key} stays locked until its lease expires; the lock was not released because a step may still be running`;
       return { hasFailed: false, text: text2 };
     }
     await lock.unlock({ success: end.isSuccess, note: end.note });
     return { hasFailed: false, text: `released ${lock.key} (${end.note})` };
   } catch (error) {
     const { message: message2 } = error;
-    const text2 = error instanceof LockLost ? `the lock was lost, so another job may have run at the same time; check what is deployed (${message2})` : `no server acknowledged this job's outcome; rerun the job (${message2})`;
+    const text2 = error instanceof LockLost ? `the lock was lost, so another job may have run at the same time; check which version is deployed (${message2})` : `no server acknowledged this job's outcome; rerun the job (${message2})`;
     return { hasFailed: true, text: text2 };
   }
 }

@@ -204,7 +204,7 @@ function endpoint(invited) {
   if (!invited) {
     return required(
       "endpoint",
-      "the server's URL (such as https://HOST:8476) unless you use the `invitation` input, which is also empty"
+      "the server's URL (such as https://HOST:8476), or set the `invitation` input instead (both inputs are empty)"
     );
   }
   const text = input("endpoint") || invited.endpoints.join(",");

@@ -186,7 +186,7 @@ async function post() {
   }
   if (!release) {
     throw new Error(
-      "the lock was lost because the background process that renews its lease was terminated; check what is deployed, then rerun the job"
+      "the lock was lost because the background process that renews its lease was terminated; check which version is deployed, then rerun the job"
     );
   }
   if (release.hasFailed) {

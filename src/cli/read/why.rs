@@ -123,7 +123,8 @@ fn describe_state(step: &WaitStep) -> String {
             _ if lock.lock_delay_left.is_some() => "blocked by the previous holder's lock delay or minimum hold time",
             _ if details.freeze.is_some() => "not held",
             Some(obstacle) => obstacle,
-            None if details.availability == Availability::Free || lock.waiters_total == 0 => "free",
+            None if lock.waiters_total == 0 => "free",
+            None if details.availability == Availability::Free => "free (its waiters are skipped until they reconnect)",
             None => "not held",
         };
         return state.to_owned();
