@@ -220,7 +220,7 @@ func (s *session) giveUp(t *ticket, now time.Duration) {
 	}
 
 	if t.options.NoAutoRenew {
-		t.observer.onEnded(t.expired("was lost: the lease expired before it was extended"))
+		t.observer.onEnded(t.expired("was lost: the lease expired, and automatic renewal is off"))
 	} else if t.stall.length > 0 {
 		t.observer.onEnded(t.expired("was lost: the lease could not be renewed in time"))
 	} else {

@@ -207,7 +207,7 @@ func (l *link) verifyStore(ctx context.Context, server pb.LockServiceClient, mes
 		if bytes.Equal(message.GetWelcome().GetStoreId(), l.requiredStore) {
 			return nil
 		}
-		const format = "DNS resolution of %s is slow or failed, and the server at the last known address uses a different store"
+		const format = "DNS resolution of %s is slow or failing, and the server at the cached address uses a different store"
 		return fmt.Errorf(format, l.endpoint)
 	}
 
@@ -219,8 +219,8 @@ func (l *link) verifyStore(ctx context.Context, server pb.LockServiceClient, mes
 	if bytes.Equal(info.GetStoreId(), l.requiredStore) {
 		return cause
 	}
-	const format = "DNS resolution of %s is slow or failed, " +
-		"and the server at the last known address did not report the expected store ID: %v"
+	const format = "DNS resolution of %s is slow or failing, " +
+		"and the server at the cached address did not report the expected store ID: %v"
 	return fmt.Errorf(format, l.endpoint, err)
 }
 

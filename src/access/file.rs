@@ -122,7 +122,7 @@ fn check_rules(rules: &[Spanned<Rule>], tokens: &HashMap<String, Token>, warn: i
         if !identities.contains(identity.as_str()) {
             warn(
                 rule,
-                "this rule has no effect because no access token has exactly the identity that the rule names",
+                "this rule has no effect because no access token belongs to its identity; identities must match exactly",
             );
         }
         if let Some(name) = find_invisible(identity).or_else(|| find_invisible(prefix)) {

@@ -132,7 +132,7 @@ pub(crate) async fn probe_addresses(
     }
     let found = probe_each(server.for_each_address(remembered), Some(&store_id), transport).await;
     // Even a refusal is temporary, because it can come from another server.
-    found.map_err(|problem| Problem::retryable(format!("{reason}; at the last known address: {}", problem.message)))
+    found.map_err(|problem| Problem::retryable(format!("{reason}; at the cached address: {}", problem.message)))
 }
 
 /// Returns the server with an address that a further connection may use.

@@ -268,7 +268,7 @@ impl Encryption {
         if self.own.is_some() {
             "Add the server's CA certificate to your TLS configuration"
         } else if self.files.ca_file.is_none() && !self.files.ca_certificates.is_empty() {
-            "The server's CA differs from the configured CA; if you use an invitation, ask for a new invitation"
+            "The server's CA differs from the configured CA; if you use an invitation, ask an operator for a new one"
         } else {
             "Set ca (TICKETLOCK_CA) to the server's CA certificate, or run `ticketlock join` \
              and load the resulting client.env"

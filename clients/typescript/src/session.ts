@@ -832,7 +832,7 @@ export class Session {
     } else if (ticket.request.autoRenew) {
       problem = `the lease could not be renewed in time: ${this.lastError ?? "this process or the server was too busy"}`;
     } else {
-      problem = "the lease expired before it was extended";
+      problem = "the lease expired, and automatic renewal is off";
     }
     const error = new LockLost(
       ticket.expiryReason,

@@ -233,7 +233,7 @@ export class Dialer {
       // After a stall, the timer can fire before the event loop has noticed the connection.
       setImmediate(() => {
         if (socket.connecting) {
-          const text = `DNS resolution of ${host} is slow or failed, and its last known address is not responding`;
+          const text = `DNS resolution of ${host} is slow or failing, and its cached address is not responding`;
           socket.destroy(new Error(text));
         }
       });

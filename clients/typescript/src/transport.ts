@@ -266,7 +266,7 @@ export class Transport {
     } catch (error) {
       problem = `did not report its store ID: ${messageOf(error)}`;
     }
-    const text = `DNS resolution of ${this.names.join(" or ")} is slow or failed, and the server at the last known address ${problem}`;
+    const text = `DNS resolution of ${this.names.join(" or ")} is slow or failing, and the server at the cached address ${problem}`;
     this.close(this.unavailable(text));
   }
 

@@ -118,7 +118,7 @@ impl Route {
                 return Err(reason.to_string());
             }
             let checked = select_ok(checks).await;
-            let (address, _) = checked.map_err(|problem| format!("{reason}; at the last known address: {problem}"))?;
+            let (address, _) = checked.map_err(|problem| format!("{reason}; at the cached address: {problem}"))?;
             *self.remembered() = Some(RememberedAddress::new(lookup, address));
             return Ok(vec![address]);
         }

@@ -202,7 +202,7 @@ impl Connector {
             let connected = self.connect_to_remembered(host, &lookup, store, setup, deadline).await;
             // Even a refused login is temporary, because it can come from another database.
             return connected
-                .map_err(|error| ConnectError::unavailable(format!("{reason}; at the last known address: {error}")));
+                .map_err(|error| ConnectError::unavailable(format!("{reason}; at the cached address: {error}")));
         }
 
         let _ = timeout_at(deadline, lookup.finished()).await;

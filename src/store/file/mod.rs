@@ -33,8 +33,8 @@ pub use location::{exists, resolve};
 pub fn check(dir: &Path) -> Result<(), OpenError> {
     if let Some(mistake) = location::find_mistake(dir) {
         tracing::warn!(
-            "using the store in {dir:?}, but its path looks like a mistake: {mistake}. Move the store before you \
-             correct the path"
+            "using the store in {dir:?}, but its path looks like a mistake: {mistake}. To fix it, stop the server, move the \
+             store to the intended directory and correct the path"
         );
     }
     check_version(dir)

@@ -18,7 +18,7 @@ from ticketlock.errors import Error, Unavailable
 if TYPE_CHECKING:
     from ticketlock import _messages
 
-OTHER_STORE = "the server at the last known address uses a different store"
+OTHER_STORE = "the server at the cached address uses a different store"
 
 
 class LinkOwner(Protocol):
@@ -150,7 +150,7 @@ class Link:
         _, response = channel.responses.popleft()
         if isinstance(response, Error):
             return (
-                "the server at the last known address did not report its store ID: "
+                "the server at the cached address did not report its store ID: "
                 f"{response}"
             )
         info = cast("_messages.GetServerInfoResponse", response)

@@ -233,7 +233,7 @@ class Requests:
         elif ticket.auto_renew:
             problem = f"the lease could not be renewed in time: {self._problem}"
         else:
-            problem = "the lease expired before it was extended"
+            problem = "the lease expired, and automatic renewal is off"
         loss = ticket.lost(ticket.expiry_reason, problem)
         self._notifications.append((ticket.observer.on_lost, loss))
         ticket.phase = GIVEN_UP

@@ -119,7 +119,7 @@ impl RemoteStorage {
         let status = match response_receiver.recv() {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("internal error: the reference count client thread has exited"),
+            Err(_) => Status::unavailable("internal error: the thread that updates reference counts has exited"),
         };
         Err(match status.code() {
             Code::DataLoss => StorageError::Corrupt {

@@ -67,7 +67,7 @@ function verdict({ summary, lock, why, pool }) {
   if (awaited) sentences.push(["Its holder is waiting for ", awaited, "."]);
   if (waiter)
     sentences.push(
-      `${count(waiters_total)} waiting, the first in the queue for ${age(seconds(waiter.waited))}.`,
+      `${count(waiters_total)} waiting. The first in the queue has waited ${age(seconds(waiter.waited))}.`,
     );
   let kind = "";
   if (is_unusual || isDeadlock) {

@@ -496,7 +496,7 @@ final class Connection implements Transport.Listener {
       String reason = cause instanceof UnavailableException ? cause.reason() : "UNAVAILABLE";
       error =
           new UnavailableException(
-              reason, attempt.lookupProblem + "; at the last known address: " + cause.text());
+              reason, attempt.lookupProblem + "; at the cached address: " + cause.text());
     }
 
     if (session.isWelcomed()) {

@@ -395,7 +395,7 @@ final class Requests {
       return "was lost: its maximum hold time was reached";
     }
     if (!ticket.autoRenew) {
-      return "was lost: the lease expired before it was extended";
+      return "was lost: the lease expired, and automatic renewal is off";
     }
     return ticket.hasStalled()
         ? "was lost: the lease could not be renewed in time"
