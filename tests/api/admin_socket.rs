@@ -114,7 +114,10 @@ async fn the_socket_of_another_server_is_not_used() {
         client.drain("update", "ann").await.err(),
     ] {
         let error = error.expect("refused");
-        assert!(error.to_string().contains("belongs to a different server"), "{error}");
+        assert!(
+            error.to_string().contains("does not belong to the server at"),
+            "{error}"
+        );
         assert!(error.has_no_side_effects() && !error.is_retryable());
     }
     let held = connect(&named, "ops").await.hold("k", HOUR, "freeze", "ann").await;

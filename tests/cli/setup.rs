@@ -227,7 +227,7 @@ fn a_lost_line_can_be_removed() {
     let site = Site::new("localhost");
     let closed = test_support::programs::closed_output();
     let message = output_of(site.command("invite ann --operator").stdout(closed), 1);
-    let (_, advice) = message.split_once("revoke it with ").expect("advice");
+    let (_, advice) = message.split_once("revoke the invitation with ").expect("advice");
     let (option, _) = advice.split_once(" and ").expect("an option");
     site.run(&format!("invite {option}"), 0);
 }

@@ -23,7 +23,8 @@ pub(crate) fn token() -> Result<Option<TokenSource>, Error> {
     let token = token.map_err(|error| Error::Argument(format!("TICKETLOCK_TOKEN_FILE: {error}")))?;
     if token.is_empty() {
         return Err(Error::Argument(
-            "TICKETLOCK_TOKEN_FILE: the file is empty; use the client.token file that `ticketlock join` writes".to_owned(),
+            "TICKETLOCK_TOKEN_FILE: the file is empty; use the client.token file that `ticketlock join` writes"
+                .to_owned(),
         ));
     }
     Ok(Some(TokenSource::Stored(token)))

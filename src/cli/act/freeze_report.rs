@@ -105,7 +105,9 @@ fn note_without_known_keys(prefix: &str) -> String {
         return "no matching key is currently in use; the freeze also applies to idle and new keys that match"
             .to_owned();
     };
-    format!("warning: the freeze does not match any known key (one with holders, waiters, recorded runs or a pool). {mistake}")
+    format!(
+        "warning: the freeze does not match any known key (one with holders, waiters, recorded runs or a pool). {mistake}"
+    )
 }
 
 fn listed(keys: &[String]) -> String {

@@ -9,7 +9,6 @@ use clap::builder::ArgPredicate;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use rustix::process::Signal;
 use ticketlock::config::values::{OnDisconnect, parse_duration, parse_on_disconnect, parse_pair, parse_positive};
-use ticketlock::limits::Limits;
 
 use crate::cli::args::connection::ConnectionArgs;
 use crate::cli::args::job_id::{complete_periods, parse_every, parse_once};
@@ -286,13 +285,10 @@ impl LockArgs {
 }
 
 /// Accepts capacities above the default limit, because the server's `--permits-max` can be higher.
-fn parse_capacity(text: &str) -> Result<u32, String> {
+fn parse_capacity(text: &str) -> Result<u32, &'static str> {
     match text.parse::<u32>() {
         Ok(capacity) if capacity > 0 => Ok(capacity),
-        _ => Err(format!(
-            "expected a number of permits; by default, the server allows 1 to {}",
-            Limits::default().permits_max
-        )),
+        _ => Err("expected a number of permits; by default, the server allows 1 to 1000000"),
     }
 }
 

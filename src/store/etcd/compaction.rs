@@ -13,7 +13,6 @@ use std::time::Duration;
 use ticketlock_core::types::Time;
 use ticketlock_etcd::{Client, Error, RequestOp, TxnResponse};
 
-use super::HEADER_BYTES_MAX;
 use super::requests::{is_permission_denied, put_key, read_key};
 use crate::store::maintenance::{Maintenance, MaintenanceTask};
 use crate::sync::{Handle, Mutex};
@@ -31,6 +30,9 @@ const VERSION_OVERHEAD_BYTES: usize = 48;
 const PADDED_BYTES_MAX: usize = 8 * 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_IF_DENIED: Duration = Duration::from_secs(10);
+
+/// The part of an entry that is copied to the `newest` key, where other servers read its header.
+pub(super) const HEADER_BYTES_MAX: usize = 1024;
 
 /// Estimates how much an entry adds to etcd's database until the next compaction: the entry itself, the copy of its
 /// header, and the tombstone that trimming leaves.

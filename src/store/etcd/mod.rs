@@ -33,7 +33,7 @@ use crate::store::maintenance::{Maintenance, MaintenanceTask};
 use crate::sync::{Handle, Mutex};
 use crate::system::clock::Clock;
 use crate::system::random::IdSource;
-use compaction::{Compactor, history_bytes};
+use compaction::{Compactor, HEADER_BYTES_MAX, history_bytes};
 use hedged_write::hedged_write;
 use prefixes::Prefixes;
 use requests::{check_version, driver_error, exists, if_permitted, is_permission_denied, no_keys, put_key, read_key};
@@ -46,8 +46,6 @@ const HEDGE_DELAY: Duration = Duration::from_millis(700);
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The end of the key that contains the start of the newest entry.
 const NEWEST: &str = "newest";
-/// The part of an entry that other servers read to get its header.
-const HEADER_BYTES_MAX: usize = 1024;
 /// Longer entries are divided, because etcd accepts requests of up to 1.5 MiB.
 const PART_BYTES_MAX: usize = 1024 * 1024;
 /// The number of entries that are read at once.
