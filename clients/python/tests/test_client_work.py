@@ -473,7 +473,7 @@ class LeaderTest(WorkCase):
             self.client.lead("k", work)
         (line,) = logs.output
         self.assertRegex(
-            line, "for k .*REVOKED: .+ requested release of the lock: update"
+            line, "for k: .*REVOKED: .+ requested release of the lock: update"
         )
 
     def test_the_reentry_of_a_lost_lock_ends_the_call(self) -> None:

@@ -101,7 +101,7 @@ test("errors have the codes and texts of RST_STREAM and GOAWAY, and a long messa
         stream.respond(RESPONSE);
         stream.write(Buffer.from("00ffffffff", "hex"));
       },
-      /too long/,
+      /exceeds the size limit/,
     ],
   ];
   for (const [handler, message] of cases) {

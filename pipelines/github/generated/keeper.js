@@ -1654,7 +1654,7 @@ var Dialer = class {
     afterRunning(earlierAddresses * ATTEMPT_MS + REMEMBERED_MS, () => {
       setImmediate(() => {
         if (socket.connecting) {
-          const text2 = `DNS resolution of ${host} is slow or failed, and its last known address is not responding`;
+          const text2 = `DNS resolution of ${host} is slow or failing, and its cached address is not responding`;
           socket.destroy(new Error(text2));
         }
       });
@@ -1905,7 +1905,7 @@ var Transport = class {
     } catch (error) {
       problem = `did not report its store ID: ${messageOf(error)}`;
     }
-    const text2 = `DNS resolution of ${this.names.join(" or ")} is slow or failed, and the server at the last known address ${problem}`;
+    const text2 = `DNS resolution of ${this.names.join(" or ")} is slow or failing, and the server at the cached address ${problem}`;
     this.close(this.unavailable(text2));
   }
   headersOf(name, headers) {
@@ -6518,7 +6518,7 @@ var Session = class {
     } else if (ticket.request.autoRenew) {
       problem = `the lease could not be renewed in time: ${this.lastError ?? "this process or the server was too busy"}`;
     } else {
-      problem = "the lease expired before it was extended";
+      problem = "the lease expired, and automatic renewal is off";
     }
     const error = new LockLost(
       ticket.expiryReason,
