@@ -29,6 +29,6 @@ def running_etcd(
         *options,
         env=ENVIRONMENT,
     ) as server:
-        server.expect("serving .*client requests", seconds=120)
+        server.expect("serving .*client (requests|traffic)", seconds=120)
         _, address = url.split("://")
         yield f"etcd://{address}"
