@@ -49,9 +49,9 @@ impl Scene {
 
     async fn try_lock(&self, number: u8) -> Result<v1::TryLockResponse, tonic::Status> {
         let request = v1::TryLockRequest {
-            key: format!("late/{number}").into(),
+            key: format!("late/{number}"),
             owner: "test".into(),
-            request_id: vec![number + 1; 16].into(),
+            request_id: vec![number + 1; 16],
             ..Default::default()
         };
         Ok(self.locks.clone().try_lock(request).await?.into_inner())
