@@ -69,8 +69,7 @@ impl<C: LockObserver> SessionState<C> {
     /// Processes everything that is due at `now`, and returns the next deadline.
     pub(super) fn tick(&mut self, now: Duration) -> Duration {
         self.notice_stall(now);
-        self.send_due_renewals(now);
-        self.send_due_retries(now);
+        let due_renewals = self.take_due_renewals(now);
         let has_expired = self.next_expiry.is_some_and(|at| at <= now);
         if self.next_heartbeat.is_none_or(|at| at <= now) || has_expired || !self.is_welcomed {
             // Skip the jitter for a plain stream: it has no heartbeats to spread out, and a random number costs a
@@ -78,6 +77,15 @@ impl<C: LockObserver> SessionState<C> {
             let fraction = if self.is_plain { 0.0 } else { self.random_fraction() };
             self.check_deadlines(now, 1.0 - 0.1 * fraction);
         }
+
+        // Order: queue calls after checking the deadlines, so that none renews a lock that was just given up.
+        for lock_id in due_renewals {
+            if self.locks.get(&lock_id).is_some_and(|entry| !entry.is_unlocking()) {
+                self.send_renewal(lock_id);
+            }
+        }
+        self.send_due_retries(now);
+
         let mut next = self.next_heartbeat.unwrap_or(now + DEFAULT_TICK_INTERVAL);
         if let Some((at, _)) = self.next_renewal() {
             next = next.min(at);
@@ -107,8 +115,10 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Sends the `renew` calls that are due. While there is no stream, it postpones them.
-    fn send_due_renewals(&mut self, now: Duration) {
+    /// Unschedules the `renew` calls that are due, and returns the IDs of their locks. While there is no stream, it
+    /// postpones the calls instead.
+    fn take_due_renewals(&mut self, now: Duration) -> Vec<u64> {
+        let mut lock_ids = Vec::new();
         while let Some(lock_id) = self.pop_due_renewal(now) {
             let Some(entry) = self.locks.get(&lock_id).filter(|entry| !entry.is_unlocking()) else {
                 continue;
@@ -118,11 +128,12 @@ impl<C: LockObserver> SessionState<C> {
                 keep_minimum(&mut self.next_expiry, deadline);
             }
             if self.is_welcomed {
-                self.send_renewal(lock_id);
+                lock_ids.push(lock_id);
             } else {
                 self.schedule_renewal(lock_id, now + CHECK_INTERVAL);
             }
         }
+        lock_ids
     }
 
     /// Resends the unlocks and lock requests whose retry delay has elapsed.

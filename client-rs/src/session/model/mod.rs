@@ -472,3 +472,12 @@ fn a_client_counts_a_lock_as_held_only_while_the_server_does() {
     }
     assert!(has_early_loss || cases < 200, "no case has reached the margin");
 }
+
+/// With this seed, a call for a lock is due in the same tick in which the client gives that lock up.
+#[test]
+fn no_call_is_sent_for_a_lock_that_was_just_given_up() {
+    let mut simulation = Simulation::new(4_053);
+    simulation.run();
+    simulation.settle();
+    assert!(simulation.has_early_loss, "the case no longer reaches the margin");
+}
