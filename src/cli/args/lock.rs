@@ -220,7 +220,7 @@ pub struct LockArgs {
     /// If the command is skipped, write the cause to this file as one line: `ALREADY_DONE` or `REPLACED`, a space, and
     /// the owner of the job that caused the skip. Otherwise, the file is left empty.
     ///
-    /// The owner is empty if you lack permission to inspect the key.
+    /// For `ALREADY_DONE`, the owner is empty if you lack permission to inspect the key.
     #[arg(long, value_name = "FILE")]
     pub skip_file: Option<PathBuf>,
     /// Acquire the lock, print its fencing token, and exit without running a command. The lock is held until
