@@ -1,6 +1,7 @@
 //! Tests of the processes that `ticketlock lock` starts.
 //!
-//! They need `pgrep`, `python3` and user namespaces, and one of them makes the test process adopt orphans.
+//! They need root, `pgrep`, `python3` and user namespaces, and one of them makes the test process adopt orphans.
 
 mod cleanup;
+mod other_users;
 mod signals;

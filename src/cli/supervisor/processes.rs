@@ -1,9 +1,13 @@
 //! Finds and signals the descendants of this process, even if they have changed their process group or session.
 
+use std::sync::Once;
+use std::thread;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
+use crate::cli::output::print_message;
 use crate::cli::system::{descendants, read_process};
 
 /// Pause between two calls of [`kill_all`].
@@ -44,7 +48,23 @@ pub fn group_of(pid: Pid) -> Option<i32> {
 pub fn kill_all() -> bool {
     let alive = descendants();
     for process in &alive {
-        let _ = kill_process(process.pid, Signal::KILL);
+        if kill_process(process.pid, Signal::KILL) == Err(Errno::PERM) {
+            report_failed_kill(process.pid);
+        }
     }
     alive.is_empty()
+}
+
+/// Reports the first process that survives because it belongs to another user, such as a command under `sudo`.
+fn report_failed_kill(pid: Pid) {
+    static REPORTED: Once = Once::new();
+    REPORTED.call_once(|| {
+        let message = format!(
+            "failed to kill process {}: permission denied. It can overlap with the lock's next holder, so kill it as \
+             root. To prevent this, run `ticketlock lock` as root or as the same user as the command",
+            pid.as_raw_nonzero()
+        );
+        // Print from another thread, so that a full stderr pipe cannot delay killing the remaining processes.
+        let _ = thread::Builder::new().spawn(move || print_message(&message));
+    });
 }
