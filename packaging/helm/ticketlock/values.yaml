@@ -38,7 +38,7 @@ volume:
   # Start the pod without opening the store or serving clients, so that you can restore a backup (docs/operate/kubernetes-maintenance.md).
   restoring: false
 
-# External PostgreSQL database or etcd cluster. These Secrets are read at startup, so run `kubectl rollout restart` after changing them.
+# External PostgreSQL database or etcd cluster. The servers reload these Secrets; see docs/operate/database-credentials.md to rotate them.
 # To add or remove `url` in an existing release, follow docs/operate/kubernetes-maintenance.md.
 database:
   # postgres://USER@HOST/DATABASE or etcd://USER@HOST:PORT,HOST:PORT. Omit the password. For parameters, see docs/reference/stores.md.
