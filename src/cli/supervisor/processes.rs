@@ -60,8 +60,9 @@ fn report_failed_kill(pid: Pid) {
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
         let message = format!(
-            "failed to kill process {}: permission denied. It can overlap with the lock's next holder, so kill it as \
-             root. To prevent this, run `ticketlock lock` as root or as the same user as the command",
+            "failed to kill process {}: permission denied; waiting for it to exit. It can overlap with the lock's next \
+             holder, so kill it and the command's other processes as root. To prevent this, run `ticketlock lock` as \
+             root or as the same user as the command",
             pid.as_raw_nonzero()
         );
         // Print from another thread, so that a full stderr pipe cannot delay killing the remaining processes.
