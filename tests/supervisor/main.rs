@@ -2,6 +2,7 @@
 //!
 //! They need root, `pgrep`, `python3` and user namespaces, and one of them makes the test process adopt orphans.
 
+mod blocked_stderr;
 mod cleanup;
 mod other_users;
 mod signals;

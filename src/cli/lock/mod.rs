@@ -313,6 +313,7 @@ async fn wait_for_command(
             }
         }
 
+        // Order: stop the command before printing the reason, because a write to stderr can block.
         tokio::select! {
             biased;
             event = command.next_event() => match event {
@@ -329,25 +330,25 @@ async fn wait_for_command(
             },
             received = signals.next() => command.forward_signal(received),
             Some(GuardEvent::ReleaseRequested(request)) = events.next() => {
+                if let Some(signal) = args.revoke_signal {
+                    command.ask_to_stop(signal.into());
+                }
                 let ReleaseRequest { by, message, within } = request;
                 let within = short_duration(within);
                 let text = format!("{}: {by} requested release of the lock within {within}: {message}", args.key);
                 print_message(&printable(&text));
-                if let Some(signal) = args.revoke_signal {
-                    command.ask_to_stop(signal.into());
-                }
             }
             reason = &mut lost, if lost_reason.is_none() => {
-                report_loss(args, guard, &reason);
-                lost_reason = Some(reason);
                 if needs_lock {
                     command.end_after_loss();
                 }
+                report_loss(args, guard, &reason);
+                lost_reason = Some(reason);
             }
             () = &mut time_is_up, if lost_reason.is_none() => {
+                command.end_after_loss();
                 report_loss(args, guard, &LostReason::MaxHold);
                 lost_reason = Some(LostReason::MaxHold);
-                command.end_after_loss();
             }
             Ok(()) = new_connections.changed(), if !has_new_connection => has_new_connection = true,
             () = changed => {}
