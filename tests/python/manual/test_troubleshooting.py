@@ -86,7 +86,10 @@ class MessagesTest(LocalTest):
     def test_messages_of_jobs_that_are_ended(self) -> None:
         self.check_messages(
             "A job is terminated or runs twice",
-            "ticketlock lock slow --every day --max-hold 2s -- sleep 600",
+            """ticketlock lock slow --every day --max-hold 2s -- sleep 600
+            setpriv --bounding-set=-kill --inh-caps=-kill \\
+                ticketlock lock other-user --max-hold 2s --on-lost kill -- \\
+                setpriv --reuid=65534 sleep 6""",
         )
 
     def test_messages_of_servers_that_do_not_start(self) -> None:
