@@ -1,4 +1,4 @@
-"""The two leaders of docs/guides/leader.md and the Rust example behave as its table says."""
+"""The two leaders of docs/guides/leader-election.md and the Rust example behave as its table says."""
 
 import configparser
 import contextlib
@@ -16,7 +16,7 @@ from support.pauses import wait_for
 from manual.examples import ManualTest, blocks
 from manual.sites import TeamSite
 
-PAGE = "docs/guides/leader.md"
+PAGE = "docs/guides/leader-election.md"
 (COMMAND,) = blocks(PAGE, "sh")
 PROGRAM, OBSERVER = blocks(PAGE, "python")
 

@@ -209,7 +209,7 @@ class GuideRefusalTest(RefusalChecks):
 
     def test_a_refused_leader_queues_again_without_working(self) -> None:
         key = "jobs/leader/mailer"
-        program = blocks("docs/guides/leader.md", "python")[0]
+        program = blocks("docs/guides/leader-election.md", "python")[0]
         self.take(key)
         for command in [f"'{TARGET}'/debug/examples/leader", 'python3 -c "$PROGRAM"']:
             with self.subTest(command):
