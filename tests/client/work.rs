@@ -145,6 +145,35 @@ async fn with_lock_returns_the_result_of_work_that_has_finished_in_an_outage() {
     assert_eq!(result.await.expect("held until the end"), Link::Open);
 }
 
+/// The server can withdraw an unacknowledged grant long before the client would report the loss and drop the callback.
+#[tokio::test]
+async fn with_lock_starts_no_callback_until_the_grant_is_acknowledged() {
+    let server = serve().await;
+    let (proxy, link) = start_proxy(server).await;
+    let (holder, waiter) = (connect(server, "holder").await, connect(proxy, "waiter").await);
+    let guard = holder.lock("k").await.expect("free");
+
+    // A grant with a lock delay always needs an acknowledgment.
+    let request = waiter.lock("k").lock_delay(Duration::from_secs(1));
+    let mut has_started = false;
+    let waiting = waiter.with_lock(request, async |_| {
+        has_started = true;
+        pending::<()>().await;
+    });
+    let grant_without_acknowledgment = async {
+        wait_for_lock(&holder, "k", |lock| lock.waiters.len() == 1).await;
+        link.send_replace(Link::NoRequests);
+        guard.unlock(Outcome::success()).await.expect("answered");
+        let granted = wait_for_lock(&holder, "k", |lock| lock.waiters.is_empty()).await;
+        let token = granted.holders[0].fencing_token;
+        holder.force_unlock("k", token, "test", "test").await.expect("answered");
+    };
+
+    let (result, ()) = tokio::join!(waiting, grant_without_acknowledgment);
+    assert!(!has_started);
+    assert!(matches!(result, Err(Error::Lost(_))), "{result:?}");
+}
+
 #[tokio::test]
 async fn lock_many_fails_if_an_earlier_key_is_lost() {
     let client = connect(serve().await, "me").await;

@@ -236,6 +236,9 @@ impl Client {
 
         let client = Arc::clone(&lock.inner);
         let guard = lock.await?;
+        // The server can withdraw an unacknowledged grant long before `lost` would complete.
+        guard.confirmed().await.map_err(Error::Lost)?;
+
         let mut enclosing = Enclosing::current();
         enclosing.push(client, &guard);
         let done = tokio::select! {
