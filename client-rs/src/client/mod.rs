@@ -229,7 +229,7 @@ impl Client {
             return Err(Error::Argument(problem.to_owned()));
         }
         if lock.options.timeout.is_some() {
-            let problem = "timeout: not supported by `with_lock`, which cannot cancel its callback; \
+            let problem = "timeout: not supported by `with_lock`; \
                            use `run`, or set the `wait` option to limit only the wait for the lock";
             return Err(Error::Argument(problem.to_owned()));
         }
