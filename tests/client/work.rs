@@ -165,7 +165,7 @@ async fn with_lock_starts_no_callback_until_the_grant_is_acknowledged() {
         link.send_replace(Link::NoRequests);
         guard.unlock(Outcome::success()).await.expect("answered");
         let granted = wait_for_lock(&holder, "k", |lock| lock.waiters.is_empty()).await;
-        let token = granted.holders[0].fencing_token;
+        let token = granted.holders.first().expect("a holder").fencing_token;
         holder.force_unlock("k", token, "test", "test").await.expect("answered");
     };
 
