@@ -11,7 +11,7 @@ import java.util.stream.Stream;
  */
 final class Settings {
   static final System.Logger LOG = System.getLogger("io.ticketlock");
-  static final String USER_AGENT = "ticketlock-java/0.10.0";
+  static final String USER_AGENT = "ticketlock-java/0.11.0";
 
   final List<Endpoint> endpoints;
   final Proxies proxies = new Proxies(System.getenv());
