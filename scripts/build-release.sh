@@ -17,7 +17,8 @@ case ${1:-} in
   0.7) commit=2af81ce ;;
   0.8) commit=2b26106e ;;
   0.9) commit=a5e3bbb4 ;;
-  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5|0.6|0.7|0.8|0.9 [--unpack]" >&2; exit 2 ;;
+  0.10) commit=d7808aa8 ;;
+  *) echo "usage: build-release.sh 0.1|0.2|43d8861|0.3|0.4|0.5|0.6|0.7|0.8|0.9|0.10 [--unpack]" >&2; exit 2 ;;
 esac
 releases=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 folder=$releases/$1
@@ -41,7 +42,7 @@ if [ "${2:-}" = --unpack ]; then
 fi
 cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --bin ticketlock
 # The multi-key tests in tests/released/mixed_versions.py use this agent.
-if [[ $1 = 0.[789] ]]; then
+if [[ $1 = 0.[789] || $1 = 0.1? ]]; then
   cargo build --locked --manifest-path "$folder/Cargo.toml" --target-dir "$releases/build" --example rust_work_agent
   cp "$releases/build/debug/examples/rust_work_agent" "$folder"
 fi
