@@ -25,6 +25,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use futures_util::StreamExt as _;
+use http_body_util::LengthLimitError;
 use prost_reflect::{DescriptorError, DescriptorPool, DynamicMessage, Kind, MethodDescriptor, SerializeOptions};
 use serde_json::{Map, Value, json};
 use ticketlock_core::control::POOL_TEXT_BYTES_MAX;
@@ -338,7 +339,10 @@ impl HttpApi {
             BODY_BYTES_MAX
         };
         let body = axum::body::to_bytes(body, bytes_max).await;
-        let body = body.map_err(|_| Problem::too_large(bytes_max))?;
+        let body = body.map_err(|error| match error.into_inner() {
+            cause if cause.is::<LengthLimitError>() => Problem::too_large(bytes_max),
+            _ => malformed("the request body is incomplete or incorrectly framed; send the request again".to_owned()),
+        })?;
         fields.extend(parse_body(&body).map_err(malformed)?);
 
         convert_uuid(&mut fields);

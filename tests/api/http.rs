@@ -160,3 +160,25 @@ async fn a_retry_reports_that_its_lock_was_lost() {
     assert_eq!(status, 409, "{retry}");
     assert_eq!(retry.pointer("/lost/reason"), Some(&"LOST_REASON_EXPIRED".into()));
 }
+
+/// Goal: only a body that exceeds the limit is reported as too large.
+#[tokio::test]
+async fn a_broken_body_is_not_reported_as_too_large() {
+    let server = start_server(ServerConfig::default()).await;
+    let oversized = format!("40001\r\n{}", " ".repeat(0x40001));
+    for (chunks, status, detail) in [
+        ("2\r\n{}\r\nxyz\r\n", "400", "incomplete or incorrectly framed"),
+        (oversized.as_str(), "413", "too large"),
+    ] {
+        let mut stream = TcpStream::connect(server.address).await.expect("connects");
+        let request = format!(
+            "POST /v1/lock HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n\
+             Transfer-Encoding: chunked\r\n\r\n{chunks}"
+        );
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("read");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+        assert!(response.contains(detail), "{response}");
+    }
+}
