@@ -9,7 +9,7 @@ use std::time::Duration;
 use test_support::cli_server::{ServerProcess, exit_code};
 use test_support::wait::outlast;
 
-use crate::jobs::check;
+use crate::jobs::{check, start};
 use crate::running::Running;
 
 /// Starts a command that holds the lock, and waits until it runs.
@@ -107,4 +107,16 @@ fn a_forced_unlock_is_not_mistaken_for_the_end_of_max_hold() {
     );
     holder.go_on();
     holder.finish();
+}
+
+#[test]
+fn revoke_fails_if_the_server_cannot_list_all_holders() {
+    let server = start(&["--request-bytes-max=4096", "--reply-bytes-max=8192"]);
+    for number in 0..20 {
+        let owner = format!("--owner={number:0>200}");
+        check(&server, &format!("lock key --shared --detach --ttl=1h {owner}"), 0);
+    }
+    let message = check(&server, "revoke key --reason urgent", 1);
+    assert!(message.contains("of 20 holders"), "{message}");
+    assert!(message.contains("run this command again"), "{message}");
 }

@@ -12,7 +12,7 @@ use crate::cli::args::mix_ups::counterpart;
 use crate::cli::args::{ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
 use crate::cli::client::{connect, connect_as_identity};
 use crate::cli::exit;
-use crate::cli::output::short_duration;
+use crate::cli::output::{Format, print_json, printable, short_duration};
 use crate::cli::standby;
 
 /// The server's response, converted for printing.
@@ -201,13 +201,29 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let client = connect(&args.connection).await?;
     standby::mention(&args.connection.server, &client).await;
     let by = client.owner().to_owned();
+    let info = client.get(&args.key).await?;
+    let is_truncated = (info.holders.len() as u64) < info.holders_total;
     let mut asked = Vec::new();
-    for holder in client.get(&args.key).await?.holders {
+    for holder in info.holders {
         let token = holder.fencing_token;
         let result = client.revoke(&args.key, token, &args.reason, &by, args.within).await?;
         if let ForceUnlockResult::Requested { owner } = result {
             asked.push(owner);
         }
+    }
+
+    let object = json!({ "key": args.key, "asked": asked });
+    if is_truncated {
+        if args.output == Format::Json {
+            print_json(&object)?;
+        }
+        anyhow::bail!(
+            "{}: asked only {} of {} holders to release the lock, because the server's response cannot list them \
+             all; run this command again after those have released it",
+            printable(&args.key),
+            asked.len(),
+            info.holders_total
+        );
     }
 
     let (message, code) = if asked.is_empty() {
@@ -222,6 +238,5 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
             0,
         )
     };
-    let object = json!({ "key": args.key, "asked": asked });
     print_result(args.output, &args.key, &message, &object, code)
 }
