@@ -35,7 +35,6 @@ pub mod programs;
 pub mod proxy;
 #[cfg(feature = "server")]
 pub mod server;
-#[cfg(feature = "server")]
 pub mod small_disk;
 #[cfg(feature = "server")]
 pub mod store_contract;
