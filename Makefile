@@ -37,9 +37,7 @@
 #   test-outside     Builds and runs an application outside the workspace.
 #   package          Runs `release`, tests each kind of artifact, and follows docs/operate/standby.md with the packages.
 #   image            Builds the container image from those artifacts, without Docker, and tests it. Included in `package`.
-#   compatibility    Builds the latest two released versions and tests their clients and servers against this one. Requires the Git history.
-#   test-earlier-crates
-#                    Compares the crates' public API with every released version, using cargo-semver-checks. Requires the Git history.
+#   compatibility    Builds 0.12.0, and tests its clients and servers with this version in both directions. Requires the Git history.
 #   test-kubernetes  Installs, upgrades and rolls back the Helm chart on a Kubernetes API server. Requires the Git history.
 #
 # Weekly tier:
@@ -62,8 +60,7 @@
 #   test-stubs       Tests examples/stubs in all five languages, client keepalive, and C++ lock holders on a loaded machine.
 #   test-systems     Compiles the crates for macOS, Windows and Linux on arm64, and the tests for macOS.
 #   test-portable    Runs the CLI tests on Linux with the process and signal handling code for macOS.
-#   compatibility-full
-#                    Like compatibility, for all released versions. This is the compatibility:full suite.
+#   test-conversion  Builds 0.1.0, and converts its store while a client holds a lock. Requires the Git history.
 #   test-dockerfile  Builds the container image from source with Podman's defaults, and tests it.
 #   abuse            Attacks a server in fourteen ways, and checks that well-behaved clients are unaffected.
 #   soak             Runs a server under mixed load for an hour, then has one client hold 10,000 locks for twenty minutes.
@@ -92,13 +89,13 @@ CARGO_TEST = cargo test --locked --workspace
 RUN_SUITE = scripts/run_tests.py $(addprefix -k ,$(ONLY)) --suite
 # Runs a command without the user's settings for Ticketlock. The suites and the tests in Rust remove them themselves.
 ISOLATED = env $(addprefix -u ,$(filter TICKETLOCK_%,$(.VARIABLES)))
-SUITES = $(addprefix test-,integration quick slow long chart pipelines earlier-crates outside kubernetes stubs python typescript java go \
+SUITES = $(addprefix test-,integration quick slow long chart pipelines conversion outside kubernetes stubs python typescript java go \
   rust all-clients tidy dockerfile oldest-python newest-python newest-node newest-java)
 .DEFAULT_GOAL := help
 .PHONY: help build run check test lint fix generate reference action check-format check-dependencies check-advisories $(SUITES) test-programs \
   test-random test-databases test-clients test-systems test-oldest-rust test-repeated release-checks scheduled-checks verify package \
-  test-portable image compatibility compatibility-full sim journeys models torture fuzz abuse soak defects \
-  test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients
+  test-portable image compatibility sim journeys models torture fuzz abuse soak defects \
+  server-programs test-sqlite-versions check-lint nightly-checks release samples bench bench-throughput bench-waiting bench-clients
 
 help:
 	@sed -n '/^#/!q; s/^# \?//p' Makefile
@@ -138,9 +135,12 @@ torture: test-programs
 	$(RUN_SUITE) long:full
 
 # `test-programs` would need 2 GB more of the disk.
-compatibility compatibility-full:
+compatibility test-conversion: server-programs
+server-programs:
 	cargo build --locked --workspace --bin ticketlock --bin ticketlock-migrate
-	$(RUN_SUITE) $(subst -,:,$@)
+
+compatibility:
+	$(RUN_SUITE) compatibility
 
 nightly-checks release-checks scheduled-checks: %-checks:
 	scripts/checks.py $* $(ARGUMENTS)

@@ -36,13 +36,12 @@ from suites import AFFECTED, CI_STAGES, NIGHTLY_STAGES, ROOT, STAGES, TARGET
 LEVELS = {
     "ci": CI_STAGES,
     "nightly": NIGHTLY_STAGES,
-    # The files of a release, and earlier releases. Together, these may take 100 minutes on two cores.
+    # The files of a release, and mixed versions. Together, these may take 100 minutes on two cores.
     "release": [
         "verify",
         "test-outside",
         "package",
         "compatibility",
-        "test-earlier-crates",
         "test-kubernetes",
     ],
     # Those that have found the most faults come first, and those that test the tests come last.
@@ -64,7 +63,7 @@ LEVELS = {
         "test-stubs",
         "test-systems",
         "test-portable",
-        "compatibility-full",
+        "test-conversion",
         "test-dockerfile",
         "abuse",
         "soak",

@@ -10,7 +10,7 @@
 # The Makefile and the scripts search that folder first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-goals="check test servers chart kubernetes pipelines action systems lint verify dependencies crates compatibility"
+goals="check test servers chart kubernetes pipelines action systems lint verify dependencies"
 goals+=" databases stubs image release arm64 package bench fuzz rust python typescript java go"
 goals+=" oldest-rust oldest-python newest-python newest-node newest-java"
 goal=${1:?"usage: prepare.sh GOAL, with one of these goals: $goals"}
@@ -435,13 +435,6 @@ case $goal in
     ;;
   dependencies)
     conda cargo-deny cargo-deny=0.19.0
-    ;;
-  compatibility)
-    # The clients of the releases are built with these.
-    need golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev libnetty-java libperfmark-java
-    ;;
-  crates)
-    crate cargo-semver-checks 0.51.0
     ;;
   image)
     need buildah:buildah debootstrap:debootstrap ip:iproute2

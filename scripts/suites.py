@@ -77,8 +77,8 @@ INTEGRATION = Suite(
 QUICK = Suite(
     rust=[
         "released/first_release",
-        "released/own_server",
         "released/programs",
+        "released/samples",
         "migrate/arguments",
         "databases",
         "recipes/databases",
@@ -144,11 +144,6 @@ JAVA = Suite(
     rust=["client_scenarios"],
     rust_tests=["*java::*"],
     python=["clients/java/tests/test_*.py", f"{READMES}::JavaTest"],
-)
-MIXED = Suite(
-    needs=["check", "test", "compatibility"],
-    python=["*/mixed_versions.py"],
-    timeout_hours=3,
 )
 
 SUITES = {
@@ -301,18 +296,12 @@ SUITES = {
         },
     ),
     # Releases.
-    "earlier-crates": Suite(
-        needs=["crates"],
-        python=["tests/released/public_items.py"],
-        timeout_hours=3,
+    "compatibility": Suite(
+        needs=["check", "test"], python=["*/mixed_versions.py"], timeout_hours=3
     ),
-    "compatibility": replace(
-        MIXED,
-        python=[
-            f"*/mixed_versions.py::{it}ReleaseTest" for it in ("Latest", "Previous")
-        ],
+    "conversion": Suite(
+        needs=["check", "test"], python=["tests/released/conversion.py"]
     ),
-    "compatibility:full": MIXED,
     "image": Suite(needs=["image"], python=["*/installation/image.py::PackagedTest"]),
     "dockerfile": Suite(
         needs=["image"], python=["*/installation/image.py::SourceTest"]
@@ -328,8 +317,8 @@ SUITES = {
     ),
 }
 
-# These Rust targets need the program of a release. record.py and mixed_versions.py in tests/released build and start them.
-STARTED_BY_OTHERS = ["released/record", "released/take_over"]
+# This Rust target needs the program of a release. tests/released/mixed_versions.py builds and starts it.
+STARTED_BY_OTHERS = ["released/take_over"]
 # These programs only compute, so they run beside the others with the lowest priority.
 COMPUTING = ["fuzz/replay", "history/linearizability", "sim/seeds"]
 

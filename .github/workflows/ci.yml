@@ -42,8 +42,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The tests compare this version with earlier releases.
-          fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:

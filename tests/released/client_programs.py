@@ -1,13 +1,13 @@
-"""Runs the programs for the clients of version 0.2 with the clients of a source tree."""
+"""Runs the programs for the clients of the baseline release with the clients of a source tree."""
 
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 
-from versions import HERE, Server, output_of
+from versions import BASELINE, HERE, Server, output_of
 
-PROGRAMS = HERE / "0.2"
+PROGRAMS = HERE / BASELINE
 
 
 def check(tree: Path, java_build: Path, server_program: Path) -> None:

@@ -1,4 +1,4 @@
-"""Describes what programs can rely on as a set of lines. Each line of a release must also be true for all later versions."""
+"""Describes what programs can rely on as a set of lines. Each line of the baseline release must also be true for this version."""
 
 import json
 import re
@@ -55,6 +55,28 @@ lock e --detach -o json
 unlock e --token TOKEN --failed 'half done' -o json
 history d -o json
 history e -o json
+lock job --once monday echo done
+lock job --once monday false
+lock site --newest --sequence 7 true
+history job --runs -o json
+show job -o json
+forget job --once monday --reason test -o json
+forget site --lower-to 6 --reason test -o json
+freeze frozen/ --for 1h --reason test -o json
+freezes -o json
+lock frozen/a -n true
+thaw frozen/ -o json
+pool set staging --members a,b -o json
+pool take-out staging b --reason test -o json
+lock staging --permits 1 env
+pool show staging -o json
+pool put-back staging b -o json
+pool ls -o json
+pool remove staging -o json
+hold manual --for 1h --reason test -o json
+extend manual --for 2h --reason test -o json
+show manual -o json
+release manual --reason test -o json
 bench pairs --workers 2 --duration 300ms --rate 100 -o json
 verify --for 1s --workers 2 --rate 100 --seed 1 -o json
 new-token ann --access access --expires 2999-12-31
@@ -84,6 +106,10 @@ REQUESTS = """\
 /v1/lock
 /v1/missing
 /"""
+
+
+# Lines of the baseline release that were broken on purpose. Each needs an upgrade step in the changelog.
+BROKEN: set[str] = set()
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:
@@ -143,10 +169,7 @@ def declarations(tree: Path) -> Iterator[str]:
                 f"features of {manifest['package']['name']} => {feature}"
                 for feature in manifest.get("features", [])
             )
-    # Up to version 0.4, the manual has no folders.
     pages = tree / "docs/reference"
-    if not pages.exists():
-        pages = tree / "docs"
     for reason, code in re.findall(
         r"^\| `(\w+)` \| ([A-Z_]+ )?",
         (pages / "errors.md").read_text(),
@@ -287,15 +310,4 @@ def missing(path: Path, present: set[str]) -> list[str]:
         for subject, facts in groups
         for fact in facts.split(" | ")
     }
-    corrected = {
-        # Behind a proxy, these defaults let two commands run at the same time, and refused the fifth one.
-        "option of lock => --on-disconnect default: release",
-        "option of serve => --sessions-per-connection-max default: 4",
-        # gRPC's C library needs up to 5 s to answer a ping, so healthy holders lost their locks.
-        "option of serve => --keepalive-interval default: 10s",
-        "option of serve => --keepalive-timeout default: 5s",
-        # The history names the operator who has cancelled a waiting request, and why.
-        "ticketlock history d -o json => .by NoneType",
-        "ticketlock history d -o json => .message NoneType",
-    }
-    return sorted(released - present - corrected)
+    return sorted(released - present - BROKEN)

@@ -22,8 +22,9 @@ DAY_SECONDS = 24 * 3600
 JOB = {"mode": api.LOCK_MODE_EXCLUSIVE_JOB}
 MEMBER = {"key": "staging", "mode": api.LOCK_MODE_PERMITS, "permits": 1}
 # These commands print what is stored. Their output must be the same in later versions, except for new fields.
-VIEWS = ["show manual", "show aged"]
-VIEWS_OF_0_3 = [
+VIEWS = [
+    "show manual",
+    "show aged",
     "history --runs",
     "freezes",
     "show deploy/web",
@@ -99,17 +100,10 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
         tempfile.TemporaryDirectory() as folder,
         Server(program, f"file:{folder}") as server,
     ):
-        write_holds_and_ages(program, server)
-        views = VIEWS
-        if samples.name != "43d8861":
-            write_runs(server)
-            write_freezes_and_promotion(program, server)
-            write_pools(program, server)
-            write_revoke(program, server)
-            views = VIEWS + VIEWS_OF_0_3
+        fill(program, server)
         expected = {
             "unix_seconds": int(time.time()),
-            "views": {line: view(viewer or program, server, line) for line in views},
+            "views": {line: view(viewer or program, server, line) for line in VIEWS},
         }
         output_of(program, "backup", samples / "extras.backup", env=server.environment)
         server.process.kill()
@@ -118,6 +112,14 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
         Server(program, f"file:{folder}").stop()
         pack(Path(folder), samples / "extras-stopped.tar.gz")
     (samples / "extras.json").write_text(json.dumps(expected) + "\n")
+
+
+def fill(program: Path, server: Server) -> None:
+    write_holds_and_ages(program, server)
+    write_runs(server)
+    write_freezes_and_promotion(program, server)
+    write_pools(program, server)
+    write_revoke(program, server)
 
 
 def write_holds_and_ages(program: Path, server: Server) -> None:
@@ -168,15 +170,23 @@ def check(store: Path, samples: Path, server_program: Path = PRESENT) -> None:
         for line, stored in expected["views"].items():
             found = view(PRESENT, server, line)
             assert is_kept(stored, found), f"{line}\nstored {stored}\nfound  {found}"
-        check_ages(server)
-        check_holds(server)
-        if samples.name != "43d8861":
-            check_runs(server)
-            check_freezes(server)
-            check_promotion(server)
-            check_pools(server)
-            check_revoke(server)
+        if samples.name == "43d8861":
+            check_ages(server)
+            check_holds(server)
+        else:
+            check_effects(server)
         server.process.kill()
+
+
+def check_effects(server: Server) -> None:
+    """Checks what `fill` has stored. The server's clock must be `DOWNTIME_SECONDS` ahead of the writer's."""
+    check_ages(server)
+    check_holds(server)
+    check_runs(server)
+    check_freezes(server)
+    check_promotion(server)
+    check_pools(server)
+    check_revoke(server)
 
 
 def is_kept(stored: object, found: object) -> bool:

@@ -61,10 +61,7 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
     """Stores samples with a program. With an older `viewer`, only the fields that it knows are expected later."""
     with tempfile.TemporaryDirectory() as folder:
         with Server(program, f"file:{folder}") as server:
-            write_skips_and_corrections(program, server)
-            write_runs(program, server)
-            write_ended_waits(program, server)
-            write_members(program, server)
+            fill(program, server)
             backup = samples / "jobs.backup"
             output_of(program, "backup", backup, env=server.environment)
             server.process.kill()
@@ -84,6 +81,13 @@ def write(program: Path, samples: Path, viewer: Path | None = None) -> None:
         del event["time"]
     expected = {"unix_seconds": int(time.time()), "views": views}
     (samples / "jobs.json").write_text(json.dumps(expected) + "\n")
+
+
+def fill(program: Path, server: Server) -> None:
+    write_skips_and_corrections(program, server)
+    write_runs(program, server)
+    write_ended_waits(program, server)
+    write_members(program, server)
 
 
 def write_skips_and_corrections(program: Path, server: Server) -> None:

@@ -1,4 +1,4 @@
-"""Programs and data of the releases work with this version. A failure is a break: fix the product, never the samples."""
+"""Data of every release and programs for the baseline release work with this version. Never change a stored sample to fix a failure."""
 
 import json
 import tempfile
@@ -8,12 +8,22 @@ from pathlib import Path
 import client_programs
 import interface
 import stored_extras
+import stored_job_list
 import stored_jobs
 import stored_locks
 import stored_partitions
 import stored_sync_mark
-from stubs import lock_pb2 as api
-from versions import BUF, HERE, PRESENT, PROTO_MODULES, ROOT, TARGET, Server, output_of
+from versions import (
+    BASELINE,
+    BUF,
+    HERE,
+    PRESENT,
+    PROTO_MODULES,
+    ROOT,
+    TARGET,
+    Server,
+    output_of,
+)
 
 # The stores of 0.1 need a conversion, so test_migration.py checks them.
 RELEASES = [
@@ -28,21 +38,11 @@ RELEASES = [
     "0.9",
     "0.10",
     "0.11",
+    "0.12",
 ]
 RELEASES_AFTER_0_2 = RELEASES[1:]
 RELEASES_AFTER_0_3 = RELEASES[3:]
-RELEASES_WITH_INTERFACE = [
-    "0.2",
-    "0.3",
-    "0.4",
-    "0.5",
-    "0.6",
-    "0.7",
-    "0.8",
-    "0.9",
-    "0.10",
-    "0.11",
-]
+RELEASES_AFTER_0_11 = RELEASES[11:]
 
 
 class StoredDataTest(unittest.TestCase):
@@ -85,6 +85,12 @@ class StoredDataTest(unittest.TestCase):
                 store = self.restore(samples / "jobs.backup")
                 stored_jobs.check(store, samples, is_restored=True)
 
+    def test_monitored_jobs_keep_their_deadlines(self) -> None:
+        for version in RELEASES_AFTER_0_11:
+            with self.subTest(version):
+                store = self.unpack(HERE / version / "job-list.tar.gz")
+                stored_job_list.check(store, HERE / version)
+
     def test_the_mark_of_background_syncing_causes_a_pause(self) -> None:
         for version in RELEASES_AFTER_0_3:
             with self.subTest(version):
@@ -110,32 +116,17 @@ class ReleasedTest(unittest.TestCase):
             )
 
     def test_the_messages_are_compatible(self) -> None:
-        for version in RELEASES_WITH_INTERFACE:
-            for name, module in PROTO_MODULES.items():
-                image = HERE / version / f"{name}.binpb"
-                output_of(BUF, "breaking", module, "--against", image, cwd=ROOT)
+        for name, module in PROTO_MODULES.items():
+            image = HERE / BASELINE / f"{name}.binpb"
+            output_of(BUF, "breaking", module, "--against", image, cwd=ROOT)
 
     def test_options_output_paths_and_metrics_are_kept(self) -> None:
         present = interface.describe(PRESENT, PRESENT, ROOT)
-        for version in RELEASES_WITH_INTERFACE:
-            with self.subTest(version):
-                missing = interface.missing(HERE / version / "interface.txt", present)
-                assert not missing, "\n".join(["no longer true:", *missing])
+        missing = interface.missing(HERE / BASELINE / "interface.txt", present)
+        assert not missing, "\n".join(["no longer true:", *missing])
 
     def test_programs_for_the_clients_work(self) -> None:
         client_programs.check(ROOT, TARGET / "clients/java", PRESENT)
-
-    def test_names_of_the_first_release_work(self) -> None:
-        with tempfile.TemporaryDirectory() as folder:
-            with Server(PRESENT, f"file:{folder}") as server:
-                answer = server.channel.unary_unary(
-                    "/ticketlock.v1.AdminService/GetServerInfo"
-                )(b"")
-                self.assertEqual(
-                    api.GetServerInfoResponse.FromString(answer).store, "file"
-                )
-            found = json.loads(output_of(PRESENT, "inspect", folder, "-o", "json"))
-            self.assertEqual(found["commits"], found["entries"])
 
     def test_commands_work_with_small_pages(self) -> None:
         with Server(PRESENT, "memory:", "--page-max=1", "--page-default=1") as server:

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import grpc
 from processes import BOUND_SECONDS, Child, binary
-from public_items import write_script
 from stubs import service_pb2_grpc
 from support.clocks import with_wall_clock
 
@@ -19,6 +18,8 @@ ROOT = HERE.parents[1]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 PRESENT = Path(binary("TICKETLOCK_BIN"))
 BUF = Path(sys.executable).with_name("buf")
+# Programs for this release have to keep working, and its servers run beside those of this tree.
+BASELINE = "0.12"
 # The folders with .proto files, by the names of their images among the samples.
 PROTO_MODULES = {"api": "proto", "refcount": "crates/content/proto"}
 
@@ -37,23 +38,26 @@ def output_of(*command: object, **options: object) -> str:
 
 
 def release(version: str) -> Path:
-    """Builds a release from the history, and returns its program, which is at the top of its source tree."""
-    subprocess.run([ROOT / "scripts/build-release.sh", version], check=True)
-    return TARGET / "releases" / version / "ticketlock"
+    """Returns the program of a release, which is at the top of its source tree. The first call builds it from the history."""
+    program = TARGET / "releases" / version / "ticketlock"
+    if not program.exists():
+        subprocess.run([ROOT / "scripts/build-release.sh", version], check=True)
+    return program
 
 
 def cargo_test_in_release(version: str, name: str, **variables: object) -> None:
     """Builds a test program of this package with the crates of a release, and runs it."""
     tree = release(version).parent
     target = TARGET / "releases/build"
-    # Later releases have their own version of this package, which is replaced.
-    members = tree / ("tests" if (tree / "tests/released").exists() else "crates")
+    # The release has its own version of these packages, which is replaced.
     for package in (HERE, HERE.with_name("support")):
-        shutil.copytree(package, members / package.name, dirs_exist_ok=True)
+        shutil.copytree(package, tree / "tests" / package.name, dirs_exist_ok=True)
     # Cargo does not distinguish the crates of two trees with the same version, unless each tree has a wrapper with its own path.
-    variables["RUSTC_WORKSPACE_WRAPPER"] = write_script(
-        tree / "rustc-wrapper", 'exec "$@"'
-    )
+    wrapper = tree / "rustc-wrapper"
+    wrapper.write_text('#!/bin/sh\nexec "$@"\n')
+    wrapper.chmod(0o755)
+    variables["RUSTC_WORKSPACE_WRAPPER"] = wrapper
+    target.mkdir(exist_ok=True)
     if not (target / "tools").exists():
         (target / "tools").symlink_to(TARGET / "tools")
     command = [

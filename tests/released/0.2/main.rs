@@ -1,25 +1,12 @@
-//! Goal: Rust programs that were written for version 0.2 still compile and work, also with what they have stored.
+//! Goal: the files, database locks and journals that the crates of version 0.2 have stored still open.
 //!
-//! This file only runs them. Unlike the other files of this folder, it has no checksum and may change.
-
-mod client;
-mod recipes;
+//! Unlike the other files of this folder, this one has no checksum and may change.
 
 use std::path::Path;
 use std::process::Command;
 
-use ticketlock_released::setup::{self, Result, run, start_in_memory};
+use ticketlock_released::setup::{Result, run, start_in_memory};
 use ticketlock_released::{dumps, files};
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_client_works() -> Result {
-    client::run(&start_in_memory().endpoint).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_recipes_work() -> Result {
-    recipes::run(&start_in_memory().endpoint).await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_content_and_fenced_files_open() -> Result {

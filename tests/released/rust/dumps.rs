@@ -1,4 +1,4 @@
-//! Saves and loads databases that contain a lock of `ticketlock-recipes`, and the journal of a server if they can.
+//! Loads databases that contain a lock of `ticketlock-recipes`, and the journal of a server if they can.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use test_support::databases::{Database, DatabaseKind, PASSWORD, program};
-use test_support::programs::isolated;
 use ticketlock::store::journal::JournalContent;
 use ticketlock::store::{etcd, postgres};
 use ticketlock_recipes::locker::LockerConfig;
 use ticketlock_recipes::{AcquireRequest, Acquired, Hold, LockStore, Stores, format};
 
-use crate::setup::{Result, run, store_url, ticketlock};
+use crate::setup::{Result, run, store_url};
 
 pub const DATABASES: [(&str, DatabaseKind); 4] = [
     ("redis", DatabaseKind::Redis),
@@ -24,23 +23,6 @@ pub const DATABASES: [(&str, DatabaseKind); 4] = [
 ];
 const KEY: &str = "jobs/\u{e4} 1";
 const TTL: Duration = Duration::from_secs(3600);
-
-pub async fn write(name: &str, kind: DatabaseKind, samples: &Path) -> Result {
-    let database = Database::start(kind, None);
-    let store = connect(name, &database).await?;
-    let Acquired::Granted(grant) = store.acquire(&AcquireRequest::new(KEY, "ann", TTL)).await? else {
-        return Err("not granted".into());
-    };
-    fs::write(samples.join(format!("{name}.token")), grant.token.to_string())?;
-    if let Some(url) = store_url(&database) {
-        run(isolated(ticketlock())
-            .arg("restore")
-            .arg(samples.join("locks.backup"))
-            .arg(&url));
-        fs::write(samples.join("records.txt"), records(&url).await?.join("\n") + "\n")?;
-    }
-    save(&database, &samples.join(format!("{name}.dump")))
-}
 
 pub async fn read(name: &str, kind: DatabaseKind, samples: &Path) -> Result {
     let mut database = Database::start(kind, None);
@@ -109,25 +91,18 @@ async fn connect(name: &str, database: &Database) -> Result<Arc<dyn LockStore>> 
         .await?)
 }
 
-/// Returns the client of a database, or its program for dumps.
-fn client(database: &Database, dumps: bool) -> Command {
+/// Returns the command-line client of a database.
+fn client(database: &Database) -> Command {
     let port = database.port;
-    let line = match (database.kind, dumps) {
-        (DatabaseKind::Redis, _) => format!("bin/redis-cli -p {port} -a {PASSWORD} --raw"),
-        (DatabaseKind::Etcd, _) => format!("bin/etcdctl --endpoints=127.0.0.1:{port} snapshot"),
-        (DatabaseKind::MySql, _) => {
-            let name = if dumps { "mariadb-dump" } else { "mariadb" };
-            format!(
-                "bin/{name} --no-defaults --default-character-set=utf8mb4 -h127.0.0.1 -P{port} -uroot -p{PASSWORD} locks"
-            )
-        }
-        (DatabaseKind::Postgres, _) => {
-            let name = if dumps {
-                "pg_dump --no-owner --inserts"
-            } else {
-                "psql -vON_ERROR_STOP=1"
-            };
-            format!("lib/postgresql/15/bin/{name} {}", store_url(database).expect("a URL"))
+    let line = match database.kind {
+        DatabaseKind::Redis => format!("bin/redis-cli -p {port} -a {PASSWORD} --raw"),
+        DatabaseKind::Etcd => format!("bin/etcdctl --endpoints=127.0.0.1:{port} snapshot"),
+        DatabaseKind::MySql => format!(
+            "bin/mariadb --no-defaults --default-character-set=utf8mb4 -h127.0.0.1 -P{port} -uroot -p{PASSWORD} locks"
+        ),
+        DatabaseKind::Postgres => {
+            let url = store_url(database).expect("a URL");
+            format!("lib/postgresql/15/bin/psql -vON_ERROR_STOP=1 {url}")
         }
     };
     let (path, arguments) = line.split_once(' ').expect("arguments");
@@ -137,35 +112,8 @@ fn client(database: &Database, dumps: bool) -> Command {
 }
 
 /// The lease in the dump starts when it is loaded.
-fn save(database: &Database, file: &Path) -> Result {
-    let client = || client(database, true);
-    let lines: Vec<String> = match database.kind {
-        DatabaseKind::Etcd => {
-            run(client().arg("save").arg(file));
-            return Ok(());
-        }
-        DatabaseKind::Redis => {
-            let set = |key| format!("SET {key:?} {:?} EX 3600", run(client().args(["GET", key])).trim_end());
-            let keys = run(client().args(["KEYS", "*"]));
-            keys.lines().map(set).collect()
-        }
-        _ => {
-            let dump = run(&mut client());
-            let is_setting = |line: &str| {
-                ["--", "/*", "\\", "SET ", "SELECT pg_catalog.set_config"]
-                    .iter()
-                    .any(|it| line.starts_with(it))
-            };
-            let statements = dump.lines().filter(|line| !line.is_empty() && !is_setting(line));
-            let renewal = "UPDATE distributed_locks SET expires_at = now() + interval '1' day;";
-            statements.chain([renewal]).map(str::to_owned).collect()
-        }
-    };
-    Ok(fs::write(file, lines.join("\n") + "\n")?)
-}
-
 fn load(database: &mut Database, file: &Path) -> Result {
-    let mut client = client(database, false);
+    let mut client = client(database);
     if database.kind == DatabaseKind::Etcd {
         database.kill();
         fs::remove_dir_all(&database.data)?;

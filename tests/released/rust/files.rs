@@ -1,4 +1,4 @@
-//! Shared content with its reference counts, and fenced files.
+//! Opens the samples of shared content with its reference counts, and of fenced files.
 
 use std::fs;
 use std::path::Path;
@@ -41,22 +41,6 @@ fn tables() -> Result<String> {
         );
     }
     Ok(text)
-}
-
-/// Writes the samples into an empty folder.
-pub async fn write(endpoint: &str, folder: &Path) -> Result {
-    let (first, second) = (node(endpoint, "node-1", folder)?, node(endpoint, "node-2", folder)?);
-    check(
-        "written once",
-        pull(&first, &layer()).await? && !pull(&second, &layer()).await?,
-    );
-    check("written for an image", pull(&first.on_behalf_of("app")?, TAG).await?);
-    fs::write(folder.join("key"), first.lock_key(TAG)?)?;
-    let file = FencedFile::open(folder.join("fenced"))?;
-    file.write(Fence::exclusive(41)?, b"first")?;
-    file.write(Fence::exclusive(44)?, b"second")?;
-    fs::write(folder.join("tables.sql"), tables()?)?;
-    Ok(())
 }
 
 pub async fn read(endpoint: &str, folder: &Path) -> Result {

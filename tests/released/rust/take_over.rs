@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::databases::{Database, DatabaseKind};
-use test_support::programs::isolated;
 use test_support::proxy::{Link, start_proxy};
 use test_support::wait::wait_until_async;
 use ticketlock_client::{Client, Guard, LockBuilder, Outcome, Unlocked};
@@ -27,13 +26,12 @@ async fn join_queue(request: LockBuilder) -> JoinHandle<std::result::Result<Guar
     waiter
 }
 
-/// Servers up to 0.4 say that they are active a moment before they accept calls.
-async fn until_release_is_ready(endpoint: &str) {
+async fn until_ready(endpoint: &str) {
     let is_ready = async || match Client::connect(endpoint).await {
         Ok(client) => client.list("").await.is_ok(),
         Err(_) => false,
     };
-    wait_until_async("the release accepts calls", is_ready).await;
+    wait_until_async("the server accepts calls", is_ready).await;
 }
 
 async fn check(kind: DatabaseKind) -> Result {
@@ -41,7 +39,7 @@ async fn check(kind: DatabaseKind) -> Result {
     let url = store_url(&database).expect("a URL");
     let (old, new) = (release(), ticketlock());
     let (mut active, mut highest) = (start(&old, &url), 0);
-    until_release_is_ready(&active.endpoint).await;
+    until_ready(&active.endpoint).await;
     for (next, signal) in [
         (&new, Signal::TERM),
         (&old, Signal::TERM),
@@ -60,7 +58,7 @@ async fn check(kind: DatabaseKind) -> Result {
         active.child.wait()?;
         active = standby;
         if *next == old {
-            until_release_is_ready(&active.endpoint).await;
+            until_ready(&active.endpoint).await;
         }
         let observer = Client::builder()
             .endpoint(&active.endpoint)
@@ -100,7 +98,7 @@ async fn with_a_final_grant() -> Result {
     let database = Database::start(DatabaseKind::Postgres, None);
     let url = store_url(&database).expect("a URL");
     let mut active = start(&ticketlock(), &url);
-    until_release_is_ready(&active.endpoint).await;
+    until_ready(&active.endpoint).await;
     let standby = start(&release(), &url);
 
     let first = Client::connect(&active.endpoint).await?.lock("k").await?;
@@ -113,31 +111,8 @@ async fn with_a_final_grant() -> Result {
     assert!(holder.valid_for() > Duration::from_secs(2), "{holder:?}");
 
     active.child.kill()?;
-    until_release_is_ready(&standby.endpoint).await;
+    until_ready(&standby.endpoint).await;
     let next = Client::connect(&standby.endpoint).await?.lock("k").await?;
     assert!(!holder.is_held() && next.fencing_token() > holder.fencing_token());
-    Ok(())
-}
-
-/// A server of 0.2 would grant the keys of all partitions, so it must not start with the journal of one.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_partition_is_left_alone() -> Result {
-    for kind in [DatabaseKind::Postgres, DatabaseKind::Etcd] {
-        let database = Database::start(kind, None);
-        let url = store_url(&database).expect("a URL");
-        let separator = if url.contains('?') { '&' } else { '?' };
-        let mut server = start(&ticketlock(), &format!("{url}{separator}partition=default"));
-        Client::connect(&server.endpoint).await?.list("").await?;
-        kill_process(Pid::from_child(&server.child), Signal::TERM)?;
-        server.child.wait()?;
-        let mut old = isolated(release());
-        let old = old
-            .args(["serve", "--listen=127.0.0.1:0", "--http=off", "--store", &url])
-            .output()?;
-        assert!(
-            String::from_utf8_lossy(&old.stderr).contains("format 2") && !old.status.success(),
-            "{old:?}"
-        );
-    }
     Ok(())
 }
