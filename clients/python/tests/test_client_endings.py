@@ -24,6 +24,7 @@ from ticketlock.errors import _from_status  # noqa: E402
 TABLE = ROOT / "tests/client_scenarios/services/endings.txt"
 CAUSES = {"-": None, "cancelled": Cause.CANCELLED, "closed": Cause.CLOSED}
 FLAGS = {"yes": True, "no": False}
+JOBS = FLAGS | {"log": True}
 VALUE = object()
 
 
@@ -90,10 +91,13 @@ def ending_of(row: dict[str, str]) -> Ending:
         value=VALUE if row["work"] == "value" else None,
         error=error,
         work_seconds=0.0,
+        was_cancelled=row["stop"] != "-" or FLAGS[row["revoked"]],
+        has_reported_success=False,
         stop=CAUSES[row["stop"]],
         revocation=NotAcquired("REVOKED", "text") if FLAGS[row["revoked"]] else None,
         releases=[release(lock) for lock in locks],
-        is_job=FLAGS[row["job"]],
+        is_job=JOBS[row["job"]],
+        is_skippable=row["job"] == "yes",
         is_forked=False,
     )
 
@@ -106,7 +110,7 @@ class EndingsTest(unittest.TestCase):
         except ticketlock.WorkInterrupted as interruption:
             if ending.error:
                 self.assertIs(interruption.__cause__, ending.error)
-            else:
+            elif any(release.loss for release in ending.releases):
                 self.assertIsInstance(interruption.__cause__, LockLost)
             return f"interrupted:{interruption.reason}"
         except ticketlock.WorkUnconfirmed as unconfirmed:

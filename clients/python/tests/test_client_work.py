@@ -162,6 +162,32 @@ class BlockingTest(WorkCase):
             )
         self.client.lock("k", once="1")
 
+    def test_a_job_that_returns_after_any_signal_is_no_success(self) -> None:
+        cancel = threading.Event()
+        # The first callback returns before the client's thread has noticed `cancel`.
+        for work in (lambda *_: cancel.set(), lambda _, stop: stop.set()):
+            cancel.clear()
+            with self.assertRaisesRegex(WorkInterrupted, "^CANCELLED.*success=True"):
+                self.client.run("k", work, once="1", cancel=cancel)
+        self.client.lock("k", once="1")
+
+    def test_a_cancelled_job_needs_an_explicit_success_for_each_key(self) -> None:
+        def finish(*keys: str):
+            def work(locks, stop: threading.Event) -> str:
+                stop.set()
+                for key in keys:
+                    locks[key].unlock(success=True)
+                return "done"
+
+            return work
+
+        with self.assertRaises(WorkInterrupted):
+            self.client.run_many(["a", "b"], finish("a"), once="1")
+        result = self.client.run_many(["b", "c"], finish("b", "c"), once="1")
+        self.assertEqual(result, "done")
+        for key in "abc":
+            self.assertRaises(ticketlock.AlreadyDone, self.client.lock, key, once="1")
+
     def test_the_work_may_detach_its_lock(self) -> None:
         token = self.client.run("k", lambda lock, _: lock.detach())
         self.assertTrue(self.other.unlock_token("k", token))
@@ -177,7 +203,7 @@ class BlockingTest(WorkCase):
             return 7
 
         with self.assertRaises(ticketlock.WorkUnconfirmed) as raised:
-            self.client.run("k", work, once="1", cancel=cancel)
+            self.client.run("k", work, record_run=True, cancel=cancel)
         self.assertEqual(pickle.loads(pickle.dumps(raised.exception)).value, 7)
 
     def test_close_in_reentered_work_neither_hangs_nor_releases(self) -> None:

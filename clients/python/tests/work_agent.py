@@ -5,6 +5,7 @@ Its argument is `blocking` or `asyncio`.
 
 import asyncio
 import contextlib
+import functools
 import os
 import queue
 import sys
@@ -53,18 +54,20 @@ class Call:
             word, _, value = option.partition("=")
             if word in TIMES:
                 self.options[TIMES[word]] = int(value) / 1000
+            elif word == "sequence":
+                self.options[word] = int(value)
             else:
                 self.options[word] = value or True
         self.inside = self.options.pop("inside", None)
         self.via = self.options.pop("via", None)
         self.escalates = self.options.pop("escalate", False)
-        # `return`, `fail`, or a nested call.
+        # `return`, `fail`, `succeed`, or a nested call.
         self.orders: queue.Queue[str | Call] = queue.Queue()
         self.cancel = threading.Event()
         self.is_told = False
 
-    def next_nested_call(self, stop: threading.Event | asyncio.Event) -> "Call | None":
-        """Waits for the next order. Returns `None` if the work has to return."""
+    def next_order(self, stop: threading.Event | asyncio.Event) -> "Call | str":
+        """Waits for the next order. Raises if the work has to fail."""
         order = None
         while not order:
             with contextlib.suppress(queue.Empty):
@@ -72,7 +75,7 @@ class Call:
             self.check(stop)
         if order == "fail":
             raise WorkError
-        return order if isinstance(order, Call) else None
+        return order
 
     def check(self, stop: threading.Event | asyncio.Event) -> None:
         if stop.is_set() and not self.is_told:
@@ -138,10 +141,12 @@ class BlockingAgent:
         await asyncio.to_thread(self.client.close)
 
     def perform(self, call: Call) -> None:
-        def work(held: object, stop: threading.Event) -> None:
+        def work(held: Any, stop: threading.Event) -> None:
             with call.working(held, stop):
-                while nested := call.next_nested_call(stop):
-                    self.perform(nested)
+                while (order := call.next_order(stop)) != "return":
+                    if order == "succeed":
+                        return held.unlock(success=True)
+                    self.perform(order)
 
         client = self.client
         if call.via:
@@ -167,10 +172,13 @@ class AsyncioAgent:
         await self.client.close()
 
     async def perform(self, call: Call) -> None:
-        async def work(held: object, stop: asyncio.Event) -> None:
+        async def work(held: Any, stop: asyncio.Event) -> None:
+            next_order = functools.partial(asyncio.to_thread, call.next_order, stop)
             with call.working(held, stop):
-                while nested := await asyncio.to_thread(call.next_nested_call, stop):
-                    await self.perform(nested)
+                while (order := await next_order()) != "return":
+                    if order == "succeed":
+                        return await held.unlock(success=True)
+                    await self.perform(order)
 
         client = self.client
         if call.via:
@@ -191,7 +199,7 @@ async def main() -> None:
                 closing.add_done_callback(lambda _: report("closed"))
             case ["cancel", name]:
                 agent.cancel(calls[name])
-            case ["return" | "fail" as order, name]:
+            case ["return" | "fail" | "succeed" as order, name]:
                 calls[name].orders.put(order)
             case words:
                 call = Call(*words)

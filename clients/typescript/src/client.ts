@@ -175,7 +175,9 @@ export class Client {
    * If the callback never started, the call throws the same errors as `Client.lock`, or an `AbortError` if an outer callback was cancelled.
    * Once the callback has started, the call can throw:
    *
-   * - `WorkInterrupted`: the lock was lost, the callback threw after its signal was aborted, or the callback threw a Ticketlock error.
+   * - `WorkInterrupted`: the lock was lost, the callback threw after its signal was aborted, or the callback threw a Ticketlock error. A job
+   *   with `once` or `sequence` is also interrupted if it returns after its signal was aborted, unless it has called
+   *   `lock.unlock({ success: true })`.
    * - `WorkUnconfirmed`: the callback succeeded, but no server acknowledged that. Only with the `once`, `sequence` or `recordRun` option.
    * - Any other error that the callback threw, unchanged.
    */

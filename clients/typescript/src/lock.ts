@@ -109,6 +109,8 @@ export class Lock {
   private closeNotice: LockLost | undefined;
   /** True if the lock was released without reporting success or failure. */
   private lacksOutcome = false;
+  /** True if the first unlock explicitly reported a success. */
+  private isExplicitSuccess = false;
   /** True if the job's own callback exited while a re-entry was still running. The unlock then reports a failure. */
   private hasJobFailed = false;
   /** Created lazily by the `signal` getter, because it costs more than the rest of a lock. */
@@ -157,6 +159,11 @@ export class Lock {
   /** @internal */
   get isJob(): boolean {
     return isJob(this.ticket.request.message);
+  }
+
+  /** @internal */
+  get hasReportedSuccess(): boolean {
+    return this.isExplicitSuccess;
   }
 
   /** @internal */
@@ -225,7 +232,11 @@ export class Lock {
    */
   unlock(options?: UnlockOptions): Promise<void> {
     try {
-      return this.finish(toOutcome(options, this.isJob));
+      const outcome = toOutcome(options, this.isJob);
+      if (this.state === "held" && options?.success) {
+        this.isExplicitSuccess = true;
+      }
+      return this.finish(outcome);
     } catch (error) {
       // An invalid option must not leave the lock held, so release it before throwing.
       return this.finish(undefined).then(() => Promise.reject(error));

@@ -150,10 +150,14 @@ function toEnding({ work, stop, revoked, job, locks }: Row): Ending<string> {
   const isRevoked = meaningOf(revoked, FLAGS);
   return {
     result: toResult(work),
-    stop: meaningOf(stop, STOPS),
-    revocation: isRevoked ? new TicketlockError("REVOKED", "") : undefined,
+    signals: {
+      stop: meaningOf(stop, STOPS),
+      revocation: isRevoked ? new TicketlockError("REVOKED", "") : undefined,
+      isSkippable: job === "yes",
+      hasReportedSuccess: false,
+    },
     releases: toReleases(locks),
-    isJob: meaningOf(job, FLAGS),
+    isJob: meaningOf(job, { ...FLAGS, log: true }),
     isReentry: work.startsWith("reentry:") || locks.startsWith("reentered:"),
     workMs: 0,
   };
@@ -176,7 +180,7 @@ function resultOf(ending: Ending<string>): string {
     assert(error instanceof WorkInterrupted);
     if (result.kind === "threw") {
       assert.equal(error.cause, result.error);
-    } else {
+    } else if (ending.releases.some(({ kind }) => kind === "lost")) {
       assert(error.cause instanceof LockLost);
     }
     return `interrupted:${error.reason}`;

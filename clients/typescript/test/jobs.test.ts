@@ -176,3 +176,27 @@ test("an unconfirmed success is an error", async (t) => {
       /no server (has )?acknowledged/.test(error.message),
   );
 });
+
+test("a cancelled job needs an explicit success for each key", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const finish = (keys: string[], finished: string[]): Promise<string> => {
+    const stop = new AbortController();
+    const options = { ...JOB, signal: stop.signal };
+    return client.runMany(keys, options, async (locks) => {
+      stop.abort();
+      for (const key of finished) {
+        await locks.get(key)!.unlock({ success: true });
+      }
+      return "done";
+    });
+  };
+  await assert.rejects(finish(["a", "b"], ["a"]), {
+    name: "WorkInterrupted",
+    reason: "CANCELLED",
+    message: /success: true/,
+  });
+  assert.equal(await finish(["b", "c"], ["b", "c"]), "done");
+  for (const key of ["a", "b", "c"]) {
+    await assert.rejects(client.lock(key, JOB), AlreadyDone);
+  }
+});

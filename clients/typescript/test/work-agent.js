@@ -10,6 +10,7 @@ const DURATIONS = {
   wait: "waitTimeoutMs",
   max_hold: "maxHoldMs",
 };
+const ORDERS = ["return", "fail", "succeed"];
 
 const client = new Client(undefined, {
   timeoutMs: Number(process.env.AGENT_TIMEOUT_MS ?? 30_000),
@@ -52,6 +53,9 @@ async function work(name, locks, signal) {
       if (command.action === "return") {
         return;
       }
+      if (command.action === "succeed") {
+        return await locks[0].unlock({ success: true });
+      }
       if (command.action === "fail") {
         throw new ApplicationError("the work has failed");
       }
@@ -76,6 +80,7 @@ function toOptions(name, settings) {
     signal: caller.signal,
     onQueued: (ahead) => console.log(`${name} queued ${ahead}`),
     once: settings.get("once"),
+    sequence: settings.get("sequence"),
     shared: settings.has("shared"),
     reentrant: settings.has("reentrant"),
   };
@@ -122,7 +127,7 @@ async function onLine(line) {
     console.log("closed");
   } else if (action === "cancel") {
     callers.get(name).abort();
-  } else if (action === "return" || action === "fail") {
+  } else if (ORDERS.includes(action)) {
     orders.emit(name, command);
   } else if (settings.has("inside")) {
     orders.emit(settings.get("inside"), command);

@@ -189,9 +189,12 @@ def _ending(
         value=working.value,
         error=working.error,
         work_seconds=working.seconds,
+        was_cancelled=working.was_cancelled,
+        has_reported_success=working.has_reported_success,
         stop=stop.cause,
         revocation=stop.revocation,
         releases=releases,
         is_job=first.options.terms.is_job,
+        is_skippable=first.options.terms.is_skippable,
         is_forked=plan.is_forked(),
     )

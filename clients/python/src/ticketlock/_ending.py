@@ -58,6 +58,10 @@ class Ending(NamedTuple):
     value: Any
     error: BaseException | None
     work_seconds: float
+    # Whether the callback was cancelled, for any reason, before it finished.
+    was_cancelled: bool
+    # Whether the callback itself unlocked all its locks with `success=True`.
+    has_reported_success: bool
     # The first cause of cancellation before the callback or the wait ended, if any.
     stop: Cause | None
     # Set if an operator had asked the leader to release its lock by then.
@@ -65,6 +69,8 @@ class Ending(NamedTuple):
     # One per lock, or empty if the callback never started.
     releases: list[Release]
     is_job: bool
+    # Whether the job has `once` or `sequence`, so that a success makes others skip it.
+    is_skippable: bool
     # Whether this process is a child that the callback forked. The locks then belong to
     # the parent.
     is_forked: bool
@@ -128,20 +134,21 @@ def _interruption(ending: Ending) -> WorkInterrupted | None:
         if loss := release.loss:
             cause = loss if error is None else error
             return _interrupted(release.key, loss.reason, loss._message, cause)
-    if error is None:
-        return None
 
     key = ending.releases[0].key
+    if error is None:
+        may_be_unfinished = ending.was_cancelled and not ending.has_reported_success
+        if not (ending.is_skippable and may_be_unfinished):
+            return None
+        reason, why = _cancellation(ending)
+        problem = (
+            f"{why}, so the job is not recorded as successful; if it can finish after "
+            "`stop` is set, call `lock.unlock(success=True)` before returning"
+        )
+        return _interrupted(key, reason, problem, None)
     if ending.stop:
-        reason = "CLOSED" if ending.stop is Cause.CLOSED else "CANCELLED"
-        why = {
-            Cause.CANCELLED: "the call was cancelled",
-            Cause.TIMED_OUT: "the call timed out",
-            Cause.ENCLOSING_STOPPED: "the enclosing callback was cancelled",
-            Cause.CLOSED: "the client was closed",
-        }[ending.stop]
-        problem = f"{why}; it raised: {error!r}"
-        return _interrupted(key, reason, problem, error)
+        reason, why = _cancellation(ending)
+        return _interrupted(key, reason, f"{why}; it raised: {error!r}", error)
 
     # Wrap a nested request's error, or the caller would mistake it for a failure of its
     # own request.
@@ -152,8 +159,22 @@ def _interruption(ending: Ending) -> WorkInterrupted | None:
     return None
 
 
+def _cancellation(ending: Ending) -> tuple[str, str]:
+    """Returns the reason code and the text for why the callback was cancelled."""
+    if ending.revocation and not ending.stop:
+        return "REVOKED", ending.revocation._message
+    why = {
+        Cause.CANCELLED: "the call was cancelled",
+        Cause.TIMED_OUT: "the call timed out",
+        Cause.ENCLOSING_STOPPED: "the enclosing callback was cancelled",
+        Cause.CLOSED: "the client was closed",
+        None: "its `stop` event was set",
+    }[ending.stop]
+    return "CLOSED" if ending.stop is Cause.CLOSED else "CANCELLED", why
+
+
 def _interrupted(
-    key: str, reason: str, problem: str, cause: BaseException
+    key: str, reason: str, problem: str, cause: BaseException | None
 ) -> WorkInterrupted:
     text = f"callback for lock {key} was interrupted: {problem}"
     interruption = WorkInterrupted(reason, text)

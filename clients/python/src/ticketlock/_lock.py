@@ -103,7 +103,11 @@ class BaseLock:
             raise problem
 
     def _outcome(self, success: bool, note: str) -> _messages.Outcome:
-        return _options.outcome(success, note, self._claim.options.terms.is_job)
+        claim = self._claim
+        outcome = _options.outcome(success, note, claim.options.terms.is_job)
+        if success is not _options.UNSTATED and success and not claim.is_stopped:
+            claim.has_reported_success = True
+        return outcome
 
     def _needs_confirmation(self, success: bool) -> bool:
         """True if this unlock reports a job's success, in which case the caller must
@@ -127,6 +131,7 @@ class Claim:
         "reason",
         "is_in_block",
         "is_given_back",
+        "has_reported_success",
         "lost_claims",
         "outlasts_close",
         "_lacks_outcome",
@@ -152,6 +157,8 @@ class Claim:
         # Whether the application has called `unlock`, successfully or not, or has
         # cancelled the request.
         self.is_given_back = False
+        # Whether the application's first unlock explicitly reported a success.
+        self.has_reported_success = False
         self.lost_claims: _callers.LostClaims | None = None
         # Set for a `run` callback's claim. It is released when the callback exits,
         # never by `close`.

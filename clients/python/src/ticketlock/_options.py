@@ -205,6 +205,8 @@ class Terms:
             condition = "sequence"
         # Whether the server records this request's outcome.
         self.is_job = bool(condition or record_run)
+        # Whether a success makes the server skip later requests.
+        self.is_skippable = condition is not None
         # Whether the request can be chained: releasing such a lock unused has no side
         # effects.
         self.is_plain = not (

@@ -191,6 +191,10 @@ class Working:
         self.seconds = 0.0
         # The claims that were not guaranteed to be held when the callback finished.
         self.lapsed: set[Claim] = set()
+        # Whether the callback was cancelled, for any reason, before it finished.
+        self.was_cancelled = False
+        # Whether the callback itself unlocked all its locks with `success=True`.
+        self.has_reported_success = False
         # The outcome to report to the server.
         self.is_success = False
 
@@ -219,14 +223,24 @@ class Working:
             if claim.has_lapsed():
                 self.lapsed.add(claim)
         self._stop.end_work(self._token)
+        self.was_cancelled = self._stop.is_due()
+        self.has_reported_success = all(
+            claim.has_reported_success for claim in self._plan.claims
+        )
 
-        # If any key was lost, the other keys must not record the job as successful.
-        if not self.lapsed:
-            self.is_success = error is None or self._is_successful_exit(error)
+        self.is_success = self._has_succeeded()
         return True
 
-    def _is_successful_exit(self, error: BaseException) -> bool:
-        return not self._stop.is_due() and _exits.is_success(error, self._earlier_error)
+    def _has_succeeded(self) -> bool:
+        # If any key was lost, the other keys must not record the job as successful.
+        if self.lapsed:
+            return False
+        if not self.was_cancelled:
+            return _exits.is_success(self.error, self._earlier_error)
+        if self.error is not None:
+            return False
+        is_skippable = self._plan.claims[0].options.terms.is_skippable
+        return self.has_reported_success or not is_skippable
 
 
 class Unlocks:

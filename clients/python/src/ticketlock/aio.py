@@ -201,9 +201,9 @@ class Client:
     ) -> _T:
         """Runs `work(lock, stop)` while holding the lock, and returns its result.
 
-        Your callback should exit when the `stop` event is set. If it stops before it is
-        done, it should raise, because returning reports success. The client waits for
-        the callback, and keeps renewing the lease meanwhile. It sets `stop` when:
+        Your callback should exit when the `stop` event is set, and raise if it is not
+        done. The client waits for the callback, and keeps renewing the lease meanwhile.
+        It sets `stop` when:
 
         - the lock is lost;
         - `timeout` expires, the calling task is cancelled, or the client is closed;
@@ -215,6 +215,10 @@ class Client:
         If no server acknowledges its renewals, the client sets `stop` before the lease
         expires, so that you can stop before the next holder starts. You get one sixth
         of the TTL, at most 5 s. This requires `auto_renew` and a TTL of at least 3 s.
+
+        A job with `once` or `sequence` that returns after `stop` is set counts as
+        interrupted, and runs again. If it has finished anyway, call
+        `lock.unlock(success=True)` before returning.
 
         Once `stop` is set, nested `run`, `run_many` and `lead` calls fail. To take a
         lock during cleanup, use `lock`.
@@ -231,7 +235,8 @@ class Client:
         Raises:
             WorkInterrupted: The lock was lost before the callback finished, or the
                 callback raised after `stop` was set, or it raised a Ticketlock error.
-                Its other exceptions propagate unchanged.
+                Its other exceptions propagate unchanged. Also raised for an interrupted
+                job, as described above.
             WorkUnconfirmed: The callback of a job (a lock with `once`, `sequence` or
                 `record_run`) completed, but no server acknowledged the success, so the
                 job may run again.

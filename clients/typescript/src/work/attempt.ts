@@ -5,7 +5,12 @@
 
 import { clock } from "../clock.js";
 import type { Cancellation } from "./cancellation.js";
-import type { Ending, Release, Result } from "./ending.js";
+import {
+  isCutShort,
+  type Ending,
+  type Release,
+  type Result,
+} from "./ending.js";
 import { LockGroup } from "./group.js";
 import type { Plan } from "./plan.js";
 import { Stop } from "./stop.js";
@@ -57,7 +62,12 @@ export async function attempt<T>(
     workMs = clock() - beganAt;
     group.checkLeases();
   }
-  const { cause } = cancellation;
+  const signals = {
+    stop: cancellation.cause?.reason,
+    revocation: stop.revocation,
+    isSkippable: group.isSkippable,
+    hasReportedSuccess: group.hasReportedSuccess,
+  };
 
   // From here on, a cancellation only shortens the wait for the unlocks.
   const limitWaitIfUrgent = (): void => {
@@ -69,7 +79,7 @@ export async function attempt<T>(
   limitWaitIfUrgent();
   const leavingChain = group.leaveChain();
   const releases: Release[] = [];
-  for (const release of group.release(result)) {
+  for (const release of group.release(result, isCutShort(signals))) {
     releases.push(await release);
   }
   if (leavingChain) {
@@ -80,8 +90,7 @@ export async function attempt<T>(
 
   return {
     result,
-    stop: cause?.reason,
-    revocation: stop.revocation,
+    signals,
     releases,
     isJob: group.isJob,
     isReentry: group.isReentry,

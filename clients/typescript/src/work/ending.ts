@@ -12,6 +12,11 @@ import {
 } from "../errors.js";
 import { comesAfterLease, type UnlockReport } from "../ticket.js";
 
+const STOP_TEXTS = {
+  CANCELLED: "the call was cancelled",
+  CLOSED: "the client was closed",
+};
+
 /** What the callback returned or threw, or (`refused`) the error that prevented it from starting. */
 export type Result<T> =
   | { readonly kind: "returned"; readonly value: T }
@@ -33,12 +38,21 @@ export type Release =
   /** The lock may have been lost before the callback finished. */
   | { readonly kind: "lost"; readonly key: string; readonly loss: LockLost };
 
-export interface Ending<T> {
-  readonly result: Result<T>;
+/** Why the callback had been cancelled when it or the wait ended, and whether that matters if it returned. */
+export interface Signals {
   /** Set if the call was cancelled or the client was closed before the callback or the wait ended. The first cause wins. */
   readonly stop: "CANCELLED" | "CLOSED" | undefined;
-  /** For `lead`: set if an operator had requested the lock's release by the end of the attempt. */
+  /** For `lead`: set if an operator had requested the lock's release. */
   readonly revocation: TicketlockError | undefined;
+  /** True if the job has `once` or `sequence`, so that a success makes others skip it. */
+  readonly isSkippable: boolean;
+  /** True if the callback itself has unlocked all its locks with `{ success: true }`. */
+  readonly hasReportedSuccess: boolean;
+}
+
+export interface Ending<T> {
+  readonly result: Result<T>;
+  readonly signals: Signals;
   /** One entry for each lock that the attempt acquired. */
   readonly releases: readonly Release[];
   readonly isJob: boolean;
@@ -73,8 +87,20 @@ export function judgeRelease(
   return { kind: "unconfirmed", key, cause: unlockError };
 }
 
+/** Returns true if the callback counts as interrupted even if it returned, because it may have stopped halfway. */
+export function isCutShort(signals: Signals): boolean {
+  const wasCancelled = Boolean(signals.stop ?? signals.revocation);
+  return wasCancelled && signals.isSkippable && !signals.hasReportedSuccess;
+}
+
 /** Returns the callback's value, or throws the call's error. */
-export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
+export function conclude<T>({
+  result,
+  signals,
+  releases,
+  isJob,
+}: Ending<T>): T {
+  const { stop, revocation } = signals;
   if (result.kind === "refused") {
     throw result.error;
   }
@@ -90,9 +116,7 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
   if (result.kind === "threw") {
     const cause = result.error;
     if (stop) {
-      const why =
-        stop === "CLOSED" ? "the client was closed" : "the call was cancelled";
-      const text = `callback for lock ${key} was interrupted: ${why}; it threw: ${messageOf(cause)}`;
+      const text = `callback for lock ${key} was interrupted: ${STOP_TEXTS[stop]}; it threw: ${messageOf(cause)}`;
       throw new WorkInterrupted(stop, text, { cause });
     }
     // Wrap a nested request's error. Otherwise, the caller would mistake it for its own request's error and assume that the callback never
@@ -102,6 +126,14 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
       throw new WorkInterrupted(cause.reason, text, { cause });
     }
     throw cause;
+  }
+
+  if (isCutShort(signals)) {
+    const why = stop ? STOP_TEXTS[stop] : messageOf(revocation);
+    const text =
+      `callback for lock ${key} was interrupted: ${why}, so the job is not recorded as successful; ` +
+      "if it can finish after its signal is aborted, await lock.unlock({ success: true }) before returning";
+    throw new WorkInterrupted(stop ?? "REVOKED", text);
   }
 
   const { value } = result;
@@ -116,14 +148,15 @@ export function conclude<T>({ result, stop, releases, isJob }: Ending<T>): T {
 
 /** Returns true if `lead` should requeue after this attempt, and false if it should exit. */
 export function queuesAgain(ending: Ending<unknown>): boolean {
+  const { stop, revocation } = ending.signals;
   // A re-entry has no request of its own to retry.
-  if (ending.stop || ending.isReentry) {
+  if (stop || ending.isReentry) {
     return false;
   }
   if (ending.result.kind === "refused") {
     return isRetryable(ending.result.error);
   }
-  return Boolean(ending.revocation ?? firstLoss(ending.releases));
+  return Boolean(revocation ?? firstLoss(ending.releases));
 }
 
 function firstLoss(releases: readonly Release[]): LockLost | undefined {

@@ -21,6 +21,8 @@ export class LockGroup {
   /** True if the call is reentrant and the task already holds one of the keys. */
   isReentry = false;
   readonly isJob: boolean;
+  /** True if the job has `once` or `sequence`, so that a success makes others skip it. */
+  readonly isSkippable: boolean;
   /** The locks acquired so far. Unlike `Scope.holds`, this includes re-entered locks. */
   private readonly holds: Hold[] = [];
   private multiKey: MultiKeyAcquirer | undefined;
@@ -31,6 +33,12 @@ export class LockGroup {
     private readonly stop: Stop,
   ) {
     this.isJob = plan.requests.some(({ message }) => isJob(message));
+    this.isSkippable = plan.requests[0]!.message.mode === "EXCLUSIVE_JOB";
+  }
+
+  /** True if the callback itself has unlocked all its locks with `{ success: true }`. */
+  get hasReportedSuccess(): boolean {
+    return this.holds.every(({ lock }) => lock.hasReportedSuccess);
   }
 
   get locks(): Lock[] {
@@ -87,11 +95,11 @@ export class LockGroup {
   }
 
   /** Starts all unlocks concurrently. The returned promises never reject. */
-  release(result: Result<unknown>): Promise<Release>[] {
+  release(result: Result<unknown>, isCutShort: boolean): Promise<Release>[] {
     const { loss } = this.stop;
     return this.holds.map((hold) => {
       const { key } = hold.lock;
-      const unlock = this.leave(hold, result);
+      const unlock = this.leave(hold, result, isCutShort);
       hold.lock.removeGuard(this.stop);
       const judge = (error?: unknown): Release =>
         judgeRelease(key, loss, error, hold.lock[UNLOCK_REPORT]);
@@ -124,12 +132,16 @@ export class LockGroup {
     hold.lock.addGuard(this.stop);
   }
 
-  private leave(hold: Hold, result: Result<unknown>): Promise<void> {
+  private leave(
+    hold: Hold,
+    result: Result<unknown>,
+    isCutShort: boolean,
+  ): Promise<void> {
     if (result.kind === "refused") {
       return hold.leaveWithoutOutcome();
     }
     // If one lock was lost, the callback was interrupted, so the other locks must not record a success.
-    if (result.kind === "threw" || this.stop.loss) {
+    if (result.kind === "threw" || this.stop.loss || isCutShort) {
       return hold.leaveWithFailure(this.isJob);
     }
     return hold.leaveWithSuccess(this.isJob);

@@ -28,7 +28,7 @@ export async function lead<T>(
 
     // Warn only once per outage.
     const isRefused = ending.result.kind === "refused";
-    if (!isRefused || !wasRefused || ending.revocation) {
+    if (!isRefused || !wasRefused || ending.signals.revocation) {
       warn(plan.requests[0]!.key, describe(ending));
     }
     wasRefused = isRefused;
@@ -66,9 +66,9 @@ async function backOff(
 function describe(ending: Ending<unknown>): string {
   try {
     conclude(ending);
-    return messageOf(ending.revocation);
+    return messageOf(ending.signals.revocation);
   } catch (error) {
-    return describeError(error, ending.revocation);
+    return describeError(error, ending.signals.revocation);
   }
 }
 
@@ -85,6 +85,7 @@ function describeError(error: unknown, revocation?: TicketlockError): string {
   let text = messageOf(error);
   if (
     error instanceof WorkInterrupted &&
+    error.cause !== undefined &&
     !text.endsWith(messageOf(error.cause))
   ) {
     text += `; it threw: ${messageOf(error.cause)}`;
