@@ -68,6 +68,7 @@
 //! | Level | Message | Fields |
 //! |---|---|---|
 //! | warning | `lock lost` | `key`, `fencing_token`, `reason`, `stalled_for` |
+//! | warning | `cancelling the callback because its lock is about to end` | `key`, `reason` |
 //! | warning | `callback still running 5s after losing lock KEY; …` | `key` |
 //! | warning | `this task is waiting for lock KEY, which it already holds; …` | `key` |
 //! | warning | `releasing the lock while a nested callback is still running` | `key` |

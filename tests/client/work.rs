@@ -269,3 +269,20 @@ async fn a_forgotten_lock_interrupts_work_on_plain_streams() {
     let result = working.await.expect("no panic");
     assert!(matches!(result, Err(RunError::Interrupted { .. })), "{result:?}");
 }
+
+#[tokio::test]
+async fn a_cancelled_job_still_succeeds_by_its_token() {
+    let client = connect(serve().await, "me").await;
+    let (begin, begun) = oneshot::channel();
+    let inner = client.clone();
+    let run = client.lock("k").once("today").run(async move |lock, stop| {
+        begin.send(()).expect("the caller waits");
+        stop.requested().await;
+        inner.unlock_token("k", lock.fencing_token(), Outcome::success()).await
+    });
+    let result = run.until(begun).await;
+    assert!(matches!(result, Err(RunError::Interrupted { result: Ok(_), .. })));
+
+    let skipped = client.lock("k").once("today").await.expect_err("done");
+    assert_eq!(skipped.reason(), "ALREADY_DONE");
+}

@@ -66,7 +66,8 @@ impl<'a> LockGroup<'a> {
         }
     }
 
-    /// Acquires all locks and waits until their leases are confirmed. Fails as soon as one is lost.
+    /// Acquires all locks and waits until their leases are confirmed. Fails as soon as one is lost, or is too close
+    /// to its end to start a callback.
     ///
     /// With [`WaitStart::PreviousGrant`], `after_wait` is called on each remaining request after a slow or contended
     /// grant, so that it can update the request's timeout.
@@ -101,6 +102,9 @@ impl<'a> LockGroup<'a> {
         // lost.
         for guard in self.guards.iter().rev() {
             guard.confirmed().await.map_err(error_of)?;
+            if let Some(reason) = guard.status().read().end_reason() {
+                return Err(error_of(reason.clone()));
+            }
         }
         Ok(())
     }
@@ -169,7 +173,7 @@ impl<'a> LockGroup<'a> {
     async fn first_loss(&mut self) -> LostReason {
         let losses = self.losses.get_or_insert_default();
         for guard in self.guards.iter().skip(losses.len()) {
-            losses.push(Box::pin(guard.lost()));
+            losses.push(Box::pin(guard.ending()));
         }
         match losses.next().await {
             Some(reason) => reason,

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::Error;
@@ -25,6 +26,7 @@ use crate::types::{LockState, LostReason, Outcome, ReleaseRequest, RenewResult, 
 pub struct Guard {
     handle: LockHandle,
     grant: Grant,
+    is_marked_finished: AtomicBool,
 }
 
 impl fmt::Debug for Guard {
@@ -39,7 +41,11 @@ impl fmt::Debug for Guard {
 
 impl Guard {
     pub(crate) fn new(handle: LockHandle, grant: Grant) -> Self {
-        Self { handle, grant }
+        Self {
+            handle,
+            grant,
+            is_marked_finished: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn options(&self) -> &Arc<LockOptions> {
@@ -246,15 +252,26 @@ impl Guard {
     /// Waits until the lock is lost, and returns the reason. The future does not borrow the guard. It never completes
     /// if the lock is unlocked normally.
     pub fn lost(&self) -> impl Future<Output = LostReason> + Send + 'static {
+        self.wait_for_reason(|status| status.lost_reason.as_ref())
+    }
+
+    /// Like [`lost`](Self::lost), but also completes when the lock of a callback is about to end.
+    pub(crate) fn ending(&self) -> impl Future<Output = LostReason> + Send + 'static {
+        self.wait_for_reason(LockStatus::end_reason)
+    }
+
+    fn wait_for_reason(
+        &self,
+        reason_of: fn(&LockStatus) -> Option<&LostReason>,
+    ) -> impl Future<Output = LostReason> + Send + 'static {
         let status = self.handle.status.clone();
         async move {
-            let has_ended = |status: &LockStatus| status.lost_reason.is_some() || status.is_unlocked;
+            let has_ended = |status: &LockStatus| reason_of(status).is_some() || status.is_unlocked;
             match status.wait_for(has_ended).await {
-                Ok(LockStatus {
-                    lost_reason: Some(reason),
-                    ..
-                }) => reason,
-                Ok(_) => std::future::pending().await,
+                Ok(status) => match reason_of(&status) {
+                    Some(reason) => reason.clone(),
+                    None => std::future::pending().await,
+                },
                 // The session stopped without reporting a reason, because its runtime was shut down.
                 Err(_) => LostReason::Closed,
             }
@@ -355,9 +372,26 @@ impl Guard {
         self.handle.set_stopped_by_revoke(is_stopped);
     }
 
-    /// Returns true if an operator has asked the holder to release the lock.
-    pub(crate) fn is_release_requested(&self) -> bool {
-        self.handle.status.read().release_request.is_some()
+    /// Declares that your callback has done all its work, so that its `Ok` counts as a success even if its
+    /// [`Stop`](crate::Stop) signal has fired. Call it after the last step of a job that does not abort when cancelled.
+    ///
+    /// The lock stays held until the callback exits, and the call still fails if the lock is lost before that. In
+    /// [`run_many`](crate::Client::run_many), call this on any one of the locks. It has no effect outside a callback.
+    pub fn mark_finished(&self) {
+        self.is_marked_finished.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_marked_finished(&self) -> bool {
+        self.is_marked_finished.load(Ordering::Relaxed)
+    }
+
+    /// Makes the unlock tell the server that the callback was stopped for this coming end.
+    pub(crate) fn set_stopped_for(&self, end: &LostReason) {
+        let is_max_hold = *end == LostReason::MaxHold;
+        if is_max_hold {
+            self.handle.set_max_hold_reached();
+        }
+        self.handle.set_stopped_by_revoke(!is_max_hold);
     }
 
     pub(crate) fn lost_reason(&self) -> Option<LostReason> {

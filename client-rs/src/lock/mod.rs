@@ -130,7 +130,8 @@ macro_rules! shared_options {
                 self
             }
 
-            /// Limits how long the lock can be held in total, regardless of renewals.
+            /// Limits how long the lock can be held in total, regardless of renewals. A callback is cancelled one sixth
+            /// of this time, and at most 5 s, before the limit.
             pub fn max_hold(mut self, longest: Duration) -> Self {
                 self.options().max_hold = Some(longest);
                 self

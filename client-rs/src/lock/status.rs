@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use crate::log::Log;
 use crate::types::job_record::JobSummary;
 use crate::types::{LostReason, Outcome, ReleaseRequest, Unlocked};
+use crate::work::signal::Signal;
 use crate::{Error, convert};
 
 /// The details of a grant, as sent by the server.
@@ -72,6 +73,9 @@ pub(crate) struct LockStatus {
     pub waiters: u64,
     /// The latest request from an operator to release the lock.
     pub release_request: Option<ReleaseRequest>,
+    /// The reason with which the lock will end within one margin, at `max_hold` or a revoke's deadline. Only set for
+    /// the lock of a callback, and boxed because it rarely is.
+    pub coming_end: Option<Box<LostReason>>,
     /// The client has unlocked the lock.
     pub is_unlocked: bool,
     /// Why the lock was lost. A lost lock is never regained.
@@ -86,6 +90,11 @@ pub(crate) struct LockStatus {
 }
 
 impl LockStatus {
+    /// Returns why the lock was lost, or else why it is about to be.
+    pub(crate) fn end_reason(&self) -> Option<&LostReason> {
+        self.lost_reason.as_ref().or(self.coming_end.as_deref())
+    }
+
     /// Returns the reason for the loss if it is one that can end a lock before its lease expires.
     pub(crate) fn loss_within_lease(&self) -> Option<LostReason> {
         match self.lost_reason.as_ref()? {
@@ -115,6 +124,8 @@ struct StatusSlots {
     /// Wakes the task that is waiting for `grant` or `unlock_result`.
     caller: Option<Waker>,
     on_loss: Option<OnLoss>,
+    /// Raised as soon as the status has an [`end_reason`](LockStatus::end_reason).
+    stop: Option<Arc<Signal>>,
 }
 
 struct OnLoss(Box<dyn FnOnce() + Send>);
@@ -180,7 +191,11 @@ impl StatusWriter {
         slots.version += 1;
         let is_watched = slots.is_watched;
         let on_loss = slots.on_loss.take_if(|_| status.lost_reason.is_some());
+        let stop = slots.stop.take_if(|_| status.end_reason().is_some());
         drop(slots);
+        if let Some(stop) = stop {
+            stop.raise();
+        }
         if let Some(OnLoss(callback)) = on_loss {
             callback();
         }
@@ -235,6 +250,17 @@ impl StatusReader {
         }
         drop(slots);
         callback();
+    }
+
+    /// Raises `stop` as soon as the lock is lost, or is about to end.
+    pub(crate) fn raise_at_end(&self, stop: Arc<Signal>) {
+        let mut slots = self.shared.slots();
+        if slots.status.end_reason().is_none() {
+            slots.stop = Some(stop);
+            return;
+        }
+        drop(slots);
+        stop.raise();
     }
 
     /// Waits for the result of the lock request: a grant or an error.

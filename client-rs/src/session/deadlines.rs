@@ -177,7 +177,8 @@ impl<C: LockObserver> SessionState<C> {
         }
     }
 
-    /// Starts the last-chance renewals that are due, and gives up the locks whose last-chance renewal has timed out.
+    /// Announces the known ends and starts the last-chance renewals that are due, and gives up the locks whose
+    /// last-chance renewal has timed out.
     fn check_margins(&mut self, now: Duration) {
         let mut to_renew = Vec::new();
         let mut to_give_up = Vec::new();
@@ -185,6 +186,7 @@ impl<C: LockObserver> SessionState<C> {
             if !entry.is_in_use() {
                 continue;
             }
+            entry.check_known_end(now);
             match entry.check_margin(now) {
                 MarginStep::Renew if entry.needs_renew_calls => to_renew.push(*id),
                 // Other locks are renewed by the heartbeat that `check_deadlines` sends next.
@@ -293,7 +295,8 @@ impl<C> LockEntry<C> {
     /// Returns when the client has to act on a granted lock if the server does not respond.
     pub(super) fn deadline(&self) -> Option<Duration> {
         if self.is_in_use() {
-            self.lease_deadline()
+            let deadlines = [self.lease_deadline(), self.known_end_deadline()];
+            deadlines.into_iter().flatten().min()
         } else if self.is_plain && !self.is_unlocking() {
             // If only the responses are lost, the renewals of a withheld grant would block the key indefinitely. A
             // session has no such limit. It stops renewing once it has replaced an unresponsive stream, but that

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::known_end::KnownEnd;
 use crate::Error;
 use crate::lock::options::LockOptions;
 use crate::lock::status::{Grant, LockStatus};
@@ -111,6 +112,8 @@ pub(super) struct Hold {
     pub max_hold_end: Option<Duration>,
     /// When an operator's pending revoke takes effect.
     pub revoke_at: Option<Duration>,
+    /// Whichever of those two ends a callback has to stop for first. Boxed, because few locks have one.
+    pub known_end: Option<Box<KnownEnd>>,
 }
 
 /// What the caller knows about its request.
@@ -202,6 +205,7 @@ impl Hold {
             is_last_lease: false,
             max_hold_end: None,
             revoke_at: None,
+            known_end: None,
         }
     }
 }

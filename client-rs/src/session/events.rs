@@ -8,6 +8,7 @@ use ticketlock_proto::session_codec::reuse_events;
 use ticketlock_proto::v1;
 use ticketlock_proto::v1::session_event::Event;
 
+use super::deadlines::keep_minimum;
 use super::entry::{Answer, Delivery, Intent, LockEntry, LockObserver, Phase};
 use super::state::{PendingCall, SessionState, ids_in_order};
 use super::unlocks::PendingUnlock;
@@ -171,9 +172,14 @@ impl<C: LockObserver> SessionState<C> {
             within: wire.time_left.map(convert::duration).unwrap_or_default(),
         };
         if let Some(hold) = entry.hold_mut() {
-            hold.revoke_at = Some(now.saturating_add(request.within));
+            // The server keeps the earliest deadline of several requests.
+            keep_minimum(&mut hold.revoke_at, now.saturating_add(request.within));
+            hold.add_known_end(request.lost_reason(), request.within, now);
         }
         entry.update_status(|status| status.release_request = Some(request));
+        if let Some(deadline) = entry.deadline() {
+            keep_minimum(&mut self.next_expiry, deadline);
+        }
     }
 
     /// Handles the rejection of a request, either on arrival or after waiting.

@@ -169,6 +169,9 @@ impl<C: LockObserver> LockEntry<C> {
         let max_hold_left = wire.max_hold_left.map(convert::duration);
         hold.is_last_lease = max_hold_left.is_some_and(|left| left <= length);
         hold.max_hold_end = max_hold_left.map(|left| now.saturating_add(left));
+        if let Some(left) = max_hold_left {
+            hold.add_known_end(LostReason::MaxHold, left, now);
+        }
 
         if self.is_plain {
             // A grant on a plain stream shows that the stream is open, although it confirms no lease.

@@ -22,6 +22,11 @@ const LAST_CHANCE_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// If the client notices the timeout of a last-chance renewal more than this late, it assumes that the process stalled.
 const LATENESS_MAX: Duration = Duration::from_millis(100);
 
+/// Returns how long before the end of a lease or another time limit a callback is cancelled.
+pub(super) fn margin_of(limit: Duration) -> Duration {
+    MARGIN_MAX.min(limit / 6)
+}
+
 /// Returns the timeout of the last-chance renewal, after which the lock is given up.
 fn last_chance_timeout(margin: Duration) -> Duration {
     LAST_CHANCE_TIMEOUT_MAX.min(margin / 2)
@@ -41,11 +46,12 @@ impl Hold {
         if !is_watched || self.ttl < TTL_MIN || self.lease_reaches_deadline() {
             return Duration::ZERO;
         }
-        MARGIN_MAX.min(self.ttl / 6)
+        margin_of(self.ttl)
     }
 
-    /// Returns true if no renewal could extend the lease, because of `max_hold` or a revoke.
-    fn lease_reaches_deadline(&self) -> bool {
+    /// Returns true if no renewal could extend the lease, because of `max_hold` or a revoke. The margin of that
+    /// [`known_end`](super::known_end) then applies instead.
+    pub(super) fn lease_reaches_deadline(&self) -> bool {
         let mut deadlines = [self.max_hold_end, self.revoke_at].into_iter().flatten();
         deadlines.any(|deadline| self.is_last_lease || deadline <= self.lease_end)
     }

@@ -17,6 +17,7 @@ mod events;
 mod failed_commits;
 mod grant;
 pub(crate) mod handle;
+mod known_end;
 mod leases;
 mod margin;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Goal: after each kind of message, a session considers a lock held only while the server guarantees its lease.
 
 mod acknowledgments;
+mod known_end;
 mod margin;
 mod plain_streams;
 mod timeline;

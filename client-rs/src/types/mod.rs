@@ -198,6 +198,16 @@ pub struct ReleaseRequest {
     pub within: Duration,
 }
 
+impl ReleaseRequest {
+    /// The reason with which the lock is lost if the holder does not release it in time.
+    pub(crate) fn lost_reason(&self) -> LostReason {
+        LostReason::Revoked {
+            by: self.by.clone(),
+            message: self.message.clone(),
+        }
+    }
+}
+
 /// The state of a lock, as seen by its guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LockState {

@@ -119,17 +119,29 @@ impl<'a> WorkLocks<'a> {
     /// Releases the locks after the callback has exited with the result `ended`. If the callback panicked, resumes the
     /// panic after the release.
     async fn release<T, E>(mut self, ended: thread::Result<Result<T, E>>) -> Ending<T, E> {
+        // Order: read the signal before its possible causes, each of which is recorded before the signal is raised.
+        let is_marked_finished =
+            matches!(ended, Ok(Ok(_))) && self.guards.iter().any(|guard| guard.is_marked_finished());
+        let may_have_aborted = self.linked_stop.stop.is_requested() && !is_marked_finished;
+        let is_stopped_job = may_have_aborted && self.guards.iter().any(|guard| guard.options().depends_on_runs());
         let stop = match self.caller.interruption() {
             Some(Interruption::Cancelled) if self.limit.has_passed() => Some(Interruption::TimedOut),
             interruption => interruption,
         };
-        let is_revoked = self.guards.iter().any(|guard| guard.is_release_requested());
+        let revoke = self.guards.iter().find_map(|guard| requested_revoke(guard));
+        let coming_end = if may_have_aborted {
+            report_coming_ends(&self.guards)
+        } else {
+            None
+        };
         self.end_nested_runs().await;
 
         self.loss_watch = None;
         let guards = std::mem::take(&mut self.guards);
+        let is_interrupted =
+            is_stopped_job || coming_end.is_some() || guards.iter().any(|guard| guard.lost_reason().is_some());
         let outcome = match ended {
-            Ok(Ok(_)) if guards.iter().all(|guard| guard.lost_reason().is_none()) => Outcome::success(),
+            Ok(Ok(_)) if !is_interrupted => Outcome::success(),
             _ => Outcome::failure(""),
         };
         let releases = join_all(guards.iter().map(|guard| release(self.caller, guard, outcome.clone()))).await;
@@ -137,7 +149,9 @@ impl<'a> WorkLocks<'a> {
         Ending {
             work: Ok(ended.unwrap_or_else(|panic| resume_unwind(panic))),
             stop,
-            is_revoked,
+            revoke,
+            coming_end,
+            is_stopped_job,
             releases,
         }
     }
@@ -178,6 +192,25 @@ impl Drop for WorkLocks<'_> {
             });
         }
     }
+}
+
+/// Returns the interruption for an operator's request to release the lock, if there is one.
+fn requested_revoke(guard: &Guard) -> Option<Interruption> {
+    let reason = guard.status().read().release_request.as_ref()?.lost_reason();
+    Some(Interruption::ending(guard.key(), reason))
+}
+
+/// Makes the unlock of each lock that is about to end tell the server why. Returns the first of these ends.
+fn report_coming_ends(guards: &[Arc<Guard>]) -> Option<Interruption> {
+    let mut first = None;
+    for guard in guards {
+        let coming_end = guard.status().read().coming_end.clone();
+        if let Some(reason) = coming_end {
+            guard.set_stopped_for(&reason);
+            first.get_or_insert_with(|| Interruption::ending(guard.key(), *reason));
+        }
+    }
+    first
 }
 
 async fn release(caller: &Caller, guard: &Guard, outcome: Outcome) -> Release {

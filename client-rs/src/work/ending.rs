@@ -20,8 +20,12 @@ pub(super) struct Ending<T, E> {
     /// Why the call had been interrupted (cancellation, timeout or a closed client) by the time the callback exited or
     /// the wait for the locks ended.
     pub stop: Option<Interruption>,
-    /// An operator had requested the release of one of the locks when the callback exited.
-    pub is_revoked: bool,
+    /// An operator's request to release one of the locks, if there was one when the callback exited.
+    pub revoke: Option<Interruption>,
+    /// The end of `max_hold` or revoke deadline for which the callback was cancelled.
+    pub coming_end: Option<Interruption>,
+    /// The callback of a `once` or `sequence` job exited after its signal, so even `Ok` may mean that it aborted.
+    pub is_stopped_job: bool,
     /// One entry per lock. Empty if the callback never started.
     pub releases: Vec<Release>,
 }
@@ -81,7 +85,9 @@ impl<T, E> Ending<T, E> {
         Self {
             work: Err(refusal),
             stop,
-            is_revoked: false,
+            revoke: None,
+            coming_end: None,
+            is_stopped_job: false,
             releases: Vec::new(),
         }
     }
@@ -98,6 +104,14 @@ impl<T, E> Ending<T, E> {
             }
         }
 
+        if let Some(cause) = self.coming_end {
+            return Err(RunError::Interrupted { cause, result });
+        }
+        if self.is_stopped_job && result.is_ok() {
+            let cause = self.stop.or(self.revoke).unwrap_or(Interruption::Cancelled);
+            return Err(RunError::Interrupted { cause, result });
+        }
+
         match (result, self.stop) {
             (Ok(value), _) if is_confirmed => Ok(value),
             (Ok(value), _) => Err(RunError::Unconfirmed(value)),
@@ -112,7 +126,10 @@ impl<T, E> Ending<T, E> {
             return false;
         }
         match &self.work {
-            Ok(_) => self.is_revoked || self.releases.iter().any(|release| matches!(release, Release::Lost(_))),
+            Ok(_) => {
+                let is_lost = self.releases.iter().any(|release| matches!(release, Release::Lost(_)));
+                is_lost || self.revoke.is_some() || self.coming_end.is_some()
+            }
             Err(Error::NotAcquired { reason, .. }) => {
                 !matches!(reason, RefusedReason::AlreadyDone | RefusedReason::Replaced)
             }

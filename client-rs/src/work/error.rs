@@ -18,7 +18,12 @@ pub enum RunError<E, T = ()> {
     /// [`Error::is_unavailable`] is true. `docs/reference/errors.md` in the Ticketlock repository lists the other
     /// reasons.
     NotBegun(Error),
-    /// The callback started, but the lock was lost before it finished, or it failed after being cancelled.
+    /// The callback started, but may not have done all its work under the lock:
+    ///
+    /// - The lock was lost before the callback finished, or the callback was cancelled because the lock was about to end.
+    /// - The callback failed after being cancelled.
+    /// - The callback of a `once` or `sequence` job returned after being cancelled, without calling
+    ///   [`mark_finished`](crate::Guard::mark_finished).
     #[non_exhaustive]
     Interrupted {
         /// Why the callback was interrupted.
@@ -91,7 +96,7 @@ mod sealed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Interruption {
-    /// A lock was lost, so the callback may have overlapped with another holder.
+    /// A lock was lost or about to end, so the callback may have overlapped with another holder.
     #[non_exhaustive]
     Lost {
         /// The key of the lost lock.
@@ -112,6 +117,15 @@ pub enum Interruption {
 }
 
 impl Interruption {
+    /// The interruption for a lock that is still held, but will be lost for `reason`.
+    pub(super) fn ending(key: &str, reason: LostReason) -> Self {
+        Self::Lost {
+            key: key.to_owned(),
+            reason,
+            stalled_for: None,
+        }
+    }
+
     /// The machine-readable reason: `CANCELLED`, `CLOSED`, or the name of the [`LostReason`].
     #[must_use]
     pub fn reason(&self) -> &'static str {

@@ -1,4 +1,4 @@
-//! Cancels a callback if one of its locks is lost, and logs a warning if it keeps running.
+//! Cancels a callback if one of its locks is lost or about to end, and logs a warning if it keeps running after a loss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,13 +24,13 @@ impl LossWatch {
             may_warn: Arc::new(AtomicBool::new(true)),
         };
         for guard in guards {
-            let stop = stop.clone();
+            guard.status().raise_at_end(Arc::clone(&stop.0));
+
             let key = guard.key().to_owned();
             let may_warn = Arc::clone(&watch.may_warn);
             let runtime = client.background.handle().clone();
             let log = Arc::clone(&client.transport.log);
             guard.status().on_loss(move || {
-                stop.request();
                 runtime.spawn(warn_later(log, key, may_warn));
             });
         }

@@ -48,12 +48,14 @@ impl LockBuilder {
     /// Acquires the lock, runs the `work` callback, and releases the lock when the callback returns or panics.
     ///
     /// `Ok` is reported to the server as success and `Err` as failure, which is what job options such as
-    /// [`once`](Self::once) rely on. The callback runs as its own task, so it cannot borrow: use `async move` and clone
-    /// your state into it.
+    /// [`once`](Self::once) rely on. A job that returns `Ok` after it was cancelled records no success, unless it has
+    /// called [`Guard::mark_finished`]. The callback runs as its own task, so it cannot borrow: use `async move` and
+    /// clone your state into it.
     ///
     /// Cancellation is cooperative, and the callback's future is never dropped. Its [`Stop`] signal fires on lock loss,
-    /// cancellation or [`timeout`](Self::timeout). If no server acknowledges the renewals, the signal fires one sixth
-    /// of the TTL (at most 5 s) before the lease expires. There is no such advance notice for a TTL under 3 s.
+    /// cancellation or [`timeout`](Self::timeout). It also fires one margin before the lock would end: at
+    /// [`max_hold`](Self::max_hold), at the deadline of a `ticketlock revoke`, or with a lease that no server renews.
+    /// The margin is one sixth of that limit, and at most 5 s. The end of a lease under 3 s has no margin.
     ///
     /// ```no_run
     /// use std::time::Duration;

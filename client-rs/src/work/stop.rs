@@ -14,11 +14,12 @@ tokio::task_local! {
     static CURRENT: Stop;
 }
 
-/// The cancellation signal passed to your callback. It fires when the lock is lost, the caller cancels, the timeout
-/// expires or the client is closed.
+/// The cancellation signal passed to your callback. It fires when the lock is lost or about to end, the caller cancels,
+/// the timeout expires or the client is closed.
 ///
-/// A callback that aborts early must return an error, because `Ok` counts as success. A `lead` callback has no job to
-/// complete, so it can return `Ok`.
+/// A callback that returns `Ok` after the signal is [interrupted](crate::RunError::Interrupted) if the signal was about
+/// the lock, or if it runs a `once` or `sequence` job. Any other callback that aborts early must return an error,
+/// because its `Ok` counts as success. A `lead` callback has no job to complete, so it can return `Ok`.
 ///
 /// Once the signal has fired, nested `run` calls fail. To take a lock during cleanup, acquire a [`Guard`](crate::Guard)
 /// instead.

@@ -32,11 +32,17 @@ fn each_ending_has_the_result_of_the_table() {
         }
 
         let locks = locks.split(',').filter(|lock| *lock != "-");
+        let coming_end = locks.clone().find_map(|lock| lock.strip_prefix("ending:"));
+        let ending_for = |reason| Interruption::ending("k", loss_of(reason));
         let ending = Ending {
             work: work_of(work),
             stop: stop_of(stop),
-            is_revoked: is_yes(revoked),
-            releases: locks.map(|lock| release_of(lock, is_yes(job))).collect(),
+            revoke: is_yes(revoked).then(|| ending_for("REVOKED")),
+            coming_end: coming_end.map(ending_for),
+            is_stopped_job: job == "yes" && (stop != "-" || is_yes(revoked)),
+            releases: locks
+                .map(|lock| release_of(lock, job == "log" || is_yes(job)))
+                .collect(),
         };
         assert_eq!(ending.should_requeue(), is_yes(again), "{row}");
         assert_eq!(word_for(ending.conclude()), result, "{row}");
@@ -113,7 +119,7 @@ fn stop_of(word: &str) -> Option<Interruption> {
 
 fn release_of(word: &str, is_job: bool) -> Release {
     let (at_end, answer) = match *Vec::from_iter(word.split(':')) {
-        ["held"] => (AtEnd::Held, Some(Unlocked::Unlocked)),
+        ["held"] | ["ending", _] => (AtEnd::Held, Some(Unlocked::Unlocked)),
         ["unconfirmed"] => (AtEnd::Held, None),
         ["forgotten"] => (AtEnd::Held, Some(LostReason::Disconnected.into())),
         ["late", reason] => (AtEnd::Held, Some(loss_of(reason).into())),
