@@ -6,13 +6,17 @@
 //! run NAME KEY OPTION…        starts the call in the background
 //! many NAME KEY,KEY… OPTION…  the same for several keys; `-` is the empty list
 //! lead NAME KEY OPTION…       the same for a leader
-//!                             Options: ttl=MS, wait=MS, deadline=MS (for the whole call), max_hold=MS, once=ID, shared,
-//!                             reentrant (except in Rust), inside=OTHER (the work of OTHER makes this call, and awaits it),
+//!                             Options: ttl=MS, wait=MS, deadline=MS (for the whole call), max_hold=MS, once=ID, sequence=NUMBER,
+//!                             shared, reentrant (except in Rust), inside=OTHER (the work of OTHER makes this call, and awaits it),
 //!                             escalate (that work then ends with the error of this call),
 //!                             via=HOST:PORT (uses a new client with this server)
+//! with NAME KEY               runs the work in a `with` block (Python) or with `withLock` (TypeScript, Java). It prints `told`
+//!                             when the lock is reported as lost
 //! cancel NAME                 lets the caller cancel
 //! return NAME, fail NAME      end the work, which goes on until then, also after it was told to stop
+//! succeed NAME                lets the work of a `run` unlock its lock with a success (Rust: `mark_finished`), and then return
 //! close                       closes the client, and then prints `closed`
+//! close_in NAME               the same, from inside the work of a `with`
 //!
 //! NAME queued AHEAD
 //! NAME began GRANT…           KEY=TOKEN/LOWEST_VALID/PREVIOUS_STATUS for each key
@@ -28,13 +32,16 @@
 //! `told`.
 
 mod blockages;
+mod blocks;
 mod chain_scene;
 mod chains;
+mod known_ends;
 mod late_unlocks;
 mod leaders;
 mod nesting;
 mod scene;
 mod several_keys;
+mod stopped_jobs;
 mod stopping;
 mod table;
 mod transfers;
@@ -77,9 +84,24 @@ test_forms!(rust: Rust, python: Python, asyncio: Asyncio, typescript: TypeScript
         work_that_stalls_into_the_margin_renews_and_succeeds,
         work_that_ends_before_the_signal_is_judged_by_its_lease,
         work_renews_earlier_by_its_margin,
-        max_hold_has_no_margin,
         work_that_goes_on_after_a_loss_is_logged_once,
         a_nested_call_names_the_stop_of_its_enclosing_work,
+    },
+    known_ends::{
+        work_stops_before_max_hold,
+        work_stops_before_a_revoke_deadline,
+        a_lock_is_renewed_during_its_margin,
+        a_known_end_needs_no_server,
+        a_reconnect_does_not_shorten_the_margin,
+        work_that_ends_before_the_margin_succeeds,
+        a_leader_queues_again_before_max_hold,
+        the_known_end_of_any_key_stops_all_work,
+        work_does_not_begin_in_the_margin,
+    },
+    stopped_jobs::{
+        a_cancelled_job_that_returns_is_interrupted,
+        each_signal_interrupts_a_job,
+        a_cancelled_job_can_report_its_success,
     },
     nesting::{a_deadlock_by_hand_is_named},
     several_keys::{
@@ -110,5 +132,12 @@ mod except_event_loops {
 mod except_rust {
     test_forms!(python: Python, asyncio: Asyncio, typescript: TypeScript, java: Java, go: Go; [
         nesting::{a_lost_lock_is_not_entered_again, a_writer_can_read},
+    ]);
+}
+
+/// Rust and Go have no blocks besides their callbacks.
+mod with_blocks {
+    test_forms!(python: Python, asyncio: Asyncio, typescript: TypeScript, java: Java; [
+        blocks::{close_waits_for_a_block, close_inside_a_block_does_not_wait_for_it},
     ]);
 }

@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, Notify, mpsc};
 /// What the work does next.
 enum Step {
     End(Result<(), String>),
+    Succeed,
     Call(Arc<Call>),
 }
 
@@ -64,6 +65,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             ["cancel", name] => find(name)?.cancellation.notify_one(),
             ["return", name] => find(name)?.next_step.send(Step::End(Ok(())))?,
             ["fail", name] => find(name)?.next_step.send(Step::End(Err("as requested".to_owned())))?,
+            ["succeed", name] => find(name)?.next_step.send(Step::Succeed)?,
             ["close"] => {
                 let client = client.clone();
                 tokio::spawn(async move { println!("closed {:?}", client.close(Duration::from_secs(5)).await) });
@@ -102,6 +104,7 @@ impl Call {
                 "deadline" => request.timeout(milliseconds(value)),
                 "max_hold" => request.max_hold(milliseconds(value)),
                 "once" => request.once(value),
+                "sequence" => request.sequence(value.parse().expect("a number")),
                 "shared" => request.shared(),
                 _ => request,
             };
@@ -155,6 +158,10 @@ impl Call {
                 }
                 Some(step) = steps.recv() => match step {
                     Step::End(result) => break result,
+                    Step::Succeed => {
+                        guards.first().expect("a lock").mark_finished();
+                        break Ok(());
+                    }
                     Step::Call(inner) => {
                         let result = Arc::clone(&inner).make().await;
                         if result.is_err() && inner.options.contains_key("escalate") {

@@ -142,6 +142,20 @@ impl Scene {
         self.state(key).holders.first().map(|holder| holder.lease_left)
     }
 
+    /// Returns the fencing token of the key's first holder.
+    pub fn holder(&self, key: &str) -> Option<u64> {
+        self.state(key).holders.first().map(|holder| holder.fencing_token)
+    }
+
+    /// Waits until a job of this key has ended, and returns its line in `ticketlock history`.
+    pub fn last_run(&self, key: &str) -> String {
+        wait_until(&format!("{key} has a history"), || {
+            let history = String::from_utf8(self.server.run(&["history", key]).stdout).expect("text");
+            let is_run = |line: &&str| line.contains("once=") || line.contains("sequence=");
+            history.lines().rfind(is_run).map(str::to_owned)
+        })
+    }
+
     pub fn until_waiters(&self, key: &str, count: usize) {
         wait_until(&format!("{key} has {count} waiters"), || {
             self.state(key).waiters.len() == count
@@ -166,7 +180,7 @@ impl Scene {
     }
 
     pub fn revoke(&self, key: &str, within: Duration) {
-        let token = self.state(key).holders.first().expect("a holder").fencing_token;
+        let token = self.holder(key).expect("a holder");
         let revoking = self.operator.revoke(key, token, "test", "operator", within);
         self.runtime.block_on(revoking).expect("a response");
     }

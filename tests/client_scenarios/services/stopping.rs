@@ -111,16 +111,6 @@ pub fn work_renews_earlier_by_its_margin(form: Form) {
     assert!(left > 7 * SECOND, "{left:?}");
 }
 
-pub fn max_hold_has_no_margin(form: Form) {
-    let mut scene = Scene::new(form);
-    let requested_at = Instant::now();
-    scene.begin("run it k ttl=12000 max_hold=6000");
-    scene.set_link(Link::Reset);
-    scene.agent.expect("it", "told");
-    let held_for = requested_at.elapsed();
-    assert!(held_for > Duration::from_millis(5_800), "{held_for:?}");
-}
-
 pub fn work_that_goes_on_after_a_loss_is_logged_once(form: Form) {
     let mut scene = Scene::new(form);
     scene.begin("run prompt prompt-key");
