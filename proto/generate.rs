@@ -34,6 +34,7 @@ pub fn run(folder: &Path) -> Result<(), Box<dyn Error>> {
         .boxed("Refused.winner")
         .boxed("LockInfo.jobs")
         .boxed("LockRequest.enclosing")
+        .boxed("RenewResult.revoke_requested")
         .compile_fds(descriptors)?;
     let code = out.join("ticketlock.v1.rs");
     fs::write(&code, with_default_methods(&fs::read_to_string(&code)?)?)?;

@@ -425,6 +425,11 @@ pub struct UnlockRequest {
     /// retry. After one attempt releases the lock, retries get the same response for 60 s. Without this ID, retries get ALREADY_RELEASED.
     #[prost(bytes = "vec", tag = "11")]
     pub unlock_id: ::prost::alloc::vec::Vec<u8>,
+    /// For client libraries: set this if `outcome` is your default, and not the application's choice. A job with
+    /// `LockRequest.once` or `sequence` is then released with the FAILURE outcome, and the response has
+    /// `outcome_was_required`. Other locks record `outcome`. Default false.
+    #[prost(bool, tag = "12")]
+    pub outcome_is_default: bool,
 }
 /// The response to an unlock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -449,6 +454,11 @@ pub struct UnlockResponse {
     /// - Your `UnlockRequest` had a `request_id` or `unlock_id`.
     #[prost(enumeration = "ReleasedBy", tag = "5")]
     pub released_by: i32,
+    /// True if the server recorded FAILURE instead of your `outcome`, because you set `UnlockRequest.outcome_is_default` and
+    /// the lock was a job with `once` or `sequence`. Report this to the application as an error. Set only when `result` is
+    /// RELEASED.
+    #[prost(bool, tag = "6")]
+    pub outcome_was_required: bool,
 }
 /// The result of a holder's critical section.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -499,7 +509,7 @@ pub struct RenewResponse {
     pub results: ::prost::alloc::vec::Vec<RenewResult>,
 }
 /// The renewal result for one lock.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewResult {
     /// Whether the lease was renewed.
     #[prost(enumeration = "RenewStatus", tag = "1")]
@@ -511,6 +521,12 @@ pub struct RenewResult {
     /// 29.4 s after you sent the request, unless another renewal has succeeded.
     #[prost(message, optional, tag = "2")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Set if an operator has asked you to release the lock. It is revoked after `time_left`, even if `ttl` is longer, so stop
+    /// and unlock before then. Set only when `status` is RENEWED. A `Session` stream sends the request as an event instead.
+    #[prost(message, optional, boxed, tag = "3")]
+    pub revoke_requested: ::core::option::Option<
+        ::prost::alloc::boxed::Box<RevokeRequested>,
+    >,
 }
 /// A request to acquire a lock without waiting. The fields have the same meaning as in `LockRequest`. The lock survives
 /// disconnects and expires with its lease, so the client must renew the lease.
@@ -919,7 +935,7 @@ pub struct Holder {
     /// The time left before the lease expires.
     #[prost(message, optional, tag = "8")]
     pub lease_left: ::core::option::Option<::prost_types::Duration>,
-    /// True if the client has an open stream for this lock.
+    /// True if the client has an open stream for this lock. A healthy holder may have none, so also check `last_heard`.
     #[prost(bool, tag = "9")]
     pub connected: bool,
     /// The `metadata` of its LockRequest.
@@ -958,6 +974,10 @@ pub struct Holder {
     /// `GetLock`, `ExplainWait`, `GetKeyReport` and a session's `get` call.
     #[prost(message, optional, tag = "18")]
     pub withdrawn_in: ::core::option::Option<::prost_types::Duration>,
+    /// For a holder without an open stream: the time since the server last heard from it, through a request, a renewal or the
+    /// closing of its stream. Absent if `connected` or `recovered` is true.
+    #[prost(message, optional, tag = "19")]
+    pub last_heard: ::core::option::Option<::prost_types::Duration>,
 }
 /// A request that is waiting in a key's queue.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4775,6 +4795,10 @@ pub struct FreezeRequest {
     /// same keys: if that freeze expires later, it is kept. A server that does not support this field rejects the request.
     #[prost(message, optional, tag = "7")]
     pub at_least: ::core::option::Option<::prost_types::Duration>,
+    /// Allows `duration` to replace a freeze of the same keys that expires later. Without it, such a call fails with
+    /// WOULD_SHORTEN_FREEZE and changes nothing. Default false.
+    #[prost(bool, tag = "8")]
+    pub shorten: bool,
 }
 /// The response to a Freeze call.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -268,10 +268,11 @@ fn encode_event<'a>(fields: &'a mut Fields, event: &SessionEvent) -> &'a mut Fie
             hold_count,
             was_connected,
             released_by,
+            outcome_was_required,
         })) => fields.message(11, |nested| {
             nested.signed(1, *result).signed(2, *ended_by);
             nested.number(3, *hold_count).number(4, *was_connected);
-            nested.signed(5, *released_by)
+            nested.signed(5, *released_by).number(6, *outcome_was_required)
         }),
         Some(other) => {
             other.encode(&mut fields.0);
@@ -406,6 +407,7 @@ mod tests {
                 result: status,
                 was_connected: id == 1,
                 released_by: status,
+                outcome_was_required: id == 0,
                 ..Default::default()
             };
             let events = [

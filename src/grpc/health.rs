@@ -1,14 +1,28 @@
 //! The standard gRPC health service, which reports the lock service's current state.
 
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, stream};
 use ticketlock_proto::v1::{admin_service_server, lock_service_server};
 use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use tonic_health::server::{HealthReporter, HealthService, WatchStream};
+use tonic_health::server::{HealthReporter, HealthService};
 
+use super::locks::api::connection_of;
+use super::locks::streams::{CountedStream, stream_limits};
 use crate::service::Service;
+use crate::status::ApiError;
 use crate::sync::AsyncMutex;
+use crate::telemetry::Telemetry;
+
+/// How long a client can watch the lock service on a standby.
+const STANDBY_WATCH_MAX: Duration = Duration::from_secs(1);
+
+type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct State {
@@ -18,16 +32,18 @@ struct State {
 
 pub(super) struct HealthApi {
     service: Service,
+    telemetry: Arc<Telemetry>,
     reporter: HealthReporter,
     calls: HealthService,
     reported: AsyncMutex<Option<State>>,
 }
 
 impl HealthApi {
-    pub(super) fn new(service: Service) -> Self {
+    pub(super) fn new(service: Service, telemetry: Arc<Telemetry>) -> Self {
         let reporter = HealthReporter::new();
         Self {
             service,
+            telemetry,
             calls: HealthService::from_health_reporter(reporter.clone()),
             reporter,
             reported: AsyncMutex::new(None),
@@ -57,6 +73,13 @@ impl HealthApi {
         *reported = Some(state);
     }
 
+    /// Bound: a watch needs no access token, so it counts towards the long-lived streams of its connection.
+    fn count_watch(&self, request: &Request<HealthCheckRequest>) -> Result<CountedStream, ApiError> {
+        let connection = connection_of(request)?;
+        let limits = stream_limits(&self.service, request);
+        Ok(CountedStream::for_health_watch(&connection, &self.telemetry, &limits)?)
+    }
+
     /// Returns the current state. A standby is healthy, even during a takeover, but does not accept lock requests.
     fn state(&self) -> State {
         // Order: check for standby before readiness. Otherwise, a server whose takeover completes between the two
@@ -80,7 +103,33 @@ impl Health for HealthApi {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<WatchStream>, Status> {
+        let counted = self.count_watch(&request);
+        let counted = counted.map_err(|error| self.telemetry.error_status(error))?;
+        let is_for_locks = request.get_ref().service == lock_service_server::SERVICE_NAME;
         self.update().await;
-        self.calls.watch(request).await
+        let updates = self.calls.watch(request).await?.into_inner();
+
+        let service = self.service.clone();
+        let failure = stream::once(async move {
+            if !is_for_locks {
+                std::future::pending::<()>().await;
+            }
+            let error = until_not_active(&service).await;
+            // A client that waits for SERVING sends no calls, so nothing else would move it to the active server if a
+            // TCP load balancer has connected it to this one.
+            counted.connection().ask_to_reconnect();
+            Err(counted.final_status(error))
+        });
+        Ok(Response::new(Box::pin(stream::select(updates, failure))))
+    }
+}
+
+/// Waits until this server is found to be a standby or shutting down, and returns the error for a lock request.
+async fn until_not_active(service: &Service) -> ApiError {
+    loop {
+        service.clock().sleep(STANDBY_WATCH_MAX).await;
+        if let Err(error) = service.require_active() {
+            return error;
+        }
     }
 }

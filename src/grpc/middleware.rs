@@ -9,6 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
+use futures_util::future::Either;
 use http::header;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -20,19 +22,21 @@ use super::net::deadline::Deadline;
 use super::net::proxy_headers::is_from_other_site;
 use super::net::session_body_limit::limit_session;
 use crate::access::{Access, Caller};
-use crate::http_api::{HttpRefusal, error_response, is_grpc, is_http_api, read_rest};
+use crate::http_api::{HttpRefusal, error_response, is_grpc, is_http_api, read_rest, wrong_content_type};
 use crate::service::Service as LockService;
 use crate::status::{ErrorReason, Failure, REASON_TRAILER};
 use crate::store::BoxFuture;
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
 
-/// The health check paths. The second RPC does not exist, but AWS load balancers call it and expect `UNIMPLEMENTED`.
-const HEALTH_CHECKS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/AWS.ALB/healthcheck"];
+/// What the paths of all gRPC services begin with.
+const GRPC_PACKAGES: [&str; 2] = ["/ticketlock.", "/grpc."];
+const HEALTH_CALLS: &str = "/grpc.health.v1.Health/";
 const REFLECTION_CALLS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
+const UNKNOWN_CALL: &str = "this server does not support this RPC";
 const ACCEPTED_ENCODINGS: &str = "grpc-accept-encoding";
 const OPERATOR_CALLS: [&str; 3] = [
     "/ticketlock.v1.OperatorService/",
@@ -130,8 +134,12 @@ where
             Rpc::Other => Some(request.uri().clone()),
             _ => None,
         };
-        let deadline = Deadline::of(request.headers(), self.locks.clock(), &telemetry);
-        let responding = self.inner.call(request);
+        let deadline = Deadline::start(&mut request, self.locks.clock(), &telemetry);
+        let responding = if lacks_grpc_content_type(&request) {
+            Either::Left(wrong_content_type(request).map(Ok))
+        } else {
+            Either::Right(self.inner.call(request))
+        };
 
         Box::pin(async move {
             let response = match deadline {
@@ -213,7 +221,17 @@ impl<S> ObservedService<S> {
     }
 }
 
-/// Authenticates the caller. With an access file, also rejects every route except these:
+/// Returns true for a plain HTTP request to a gRPC path. gRPC reports errors with the HTTP status 200, which such a
+/// client would take for a success.
+fn lacks_grpc_content_type(request: &http::Request<Body>) -> bool {
+    !is_grpc(request.headers()) && is_grpc_path(request.uri().path())
+}
+
+fn is_grpc_path(path: &str) -> bool {
+    GRPC_PACKAGES.iter().any(|package| path.starts_with(package))
+}
+
+/// Authenticates the caller. With an access file, also treats every gRPC call as unknown, except these:
 ///
 /// - The lock, operator and HTTP APIs, whose handlers check permissions themselves.
 /// - `AdminService`, which checks no permissions, but is only served on listeners whose clients are all admins.
@@ -243,9 +261,9 @@ fn identify(access: Option<&Arc<Access>>, request: &http::Request<Body>, rpc: Rp
     }
 
     let is_for_operators = || OPERATOR_CALLS.iter().any(|service| path.starts_with(service));
-    if rpc == Rpc::Other && !is_for_operators() && !HEALTH_CHECKS.contains(&path) && !is_http_api(path) {
-        let text = "this RPC is not allowed on a server with an access file";
-        return Err(Failure::new(ErrorReason::PermissionDenied, text));
+    let is_known = rpc != Rpc::Other || is_for_operators() || path.starts_with(HEALTH_CALLS) || is_http_api(path);
+    if !is_known && is_grpc(request.headers()) {
+        return Err(Failure::new(ErrorReason::Unimplemented, UNKNOWN_CALL));
     }
     Ok(caller)
 }
@@ -295,7 +313,7 @@ fn missing_reason(rpc: Rpc, status: &Status) -> Option<Failure> {
              server's user. To run force-unlock, revoke or cancel from another host, use an access token with the \
              corresponding permission"
         }
-        (ErrorReason::Unimplemented, "") => "this server does not support this RPC",
+        (ErrorReason::Unimplemented, "") => UNKNOWN_CALL,
         (_, message) => message,
     };
     Some(Failure::new(reason, message))

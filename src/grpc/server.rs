@@ -222,6 +222,11 @@ impl Server {
         let config = self.service.config();
         let clock = self.service.clock();
         self.log_address(&*listener);
+        // HTTP/1.1 has no pings, so only TCP can notice that a holder of server-sent events is unreachable.
+        let silence_max = config.keepalive_interval.saturating_add(config.keepalive_timeout);
+        if let Err(error) = listener.set_ack_timeout(silence_max) {
+            tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT; unreachable HTTP/1.1 clients keep their locks longer");
+        }
         let api_port = listener.local_addr().map_or(0, |address| address.port());
         let connections = Connections::new(
             config.limits.connections_max,
@@ -229,7 +234,7 @@ impl Server {
             clock,
             Arc::clone(&self.telemetry),
         );
-        let health = Arc::new(HealthApi::new(self.service.clone()));
+        let health = Arc::new(HealthApi::new(self.service.clone(), Arc::clone(&self.telemetry)));
         let audit_log = self.open_audit_log()?;
         let admin_api = Arc::new(AdminApi::new(
             self.service.clone(),

@@ -23,13 +23,13 @@ use tower::Service as _;
 
 use super::locks::api::LockApi;
 use super::middleware::ObservedService;
-use super::net::connection::{Connections, Listen, RequestConnection, TrackedIo};
+use super::net::connection::{Connection, Connections, Listen, RequestConnection, TrackedIo};
 use super::net::tls::{ClientIo, Tls};
 use crate::config::ServerConfig;
 use crate::service::Service;
 use crate::status::{ErrorReason, REASON_TRAILER};
 use crate::store::Role;
-use crate::sync::{Notify, watch};
+use crate::sync::watch;
 
 /// The HTTP/2 flow control window of a connection. The number of small unread frames that the library accepts grows
 /// with it.
@@ -99,15 +99,15 @@ impl Transport {
             None => ClientIo::Plain(io),
         };
 
-        let refused = Arc::new(Notify::new());
-        let respond = |request| Box::pin(self.respond(request, connection.clone(), Arc::clone(&refused)));
+        let RequestConnection(connection) = connection;
+        let respond = |request| Box::pin(self.respond(request, Arc::clone(&connection)));
         let http = http_settings(self.service.config(), task);
         let mut serving = std::pin::pin!(http.serve_connection(TokioIo::new(io), hyper::service::service_fn(respond)));
         // Errors only concern this client.
         tokio::select! {
             biased;
             _ = &mut serving => return,
-            () = refused.notified() => {}
+            () = connection.until_asked_to_reconnect() => {}
             () = self.until_replaced() => {}
             () = self.until_stopped() => {}
         }
@@ -118,17 +118,17 @@ impl Transport {
         let _ = serving.await;
     }
 
-    /// Answers a request. Notifies `refused` if the client needs another connection.
+    /// Answers a request. Asks the client to reconnect if it needs another connection.
     fn respond(
         &self,
         mut request: Request<Incoming>,
-        connection: RequestConnection,
-        refused: Arc<Notify>,
+        connection: Arc<Connection>,
     ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
         let version = request.version();
-        let RequestConnection(client) = &connection;
-        let is_over_limit = client.refusal().is_some();
-        request.extensions_mut().insert(connection);
+        let is_over_limit = connection.refusal().is_some();
+        request
+            .extensions_mut()
+            .insert(RequestConnection(Arc::clone(&connection)));
 
         // Version 0.1 had this RPC in `AdminService`. Rewrite the path, because adding the method to the .proto file
         // would break existing implementations of that service.
@@ -152,7 +152,7 @@ impl Transport {
                         .headers_mut()
                         .insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                refused.notify_one();
+                connection.ask_to_reconnect();
             }
             Ok(response)
         }

@@ -203,6 +203,28 @@ pub async fn unknown_path(request: Request) -> Response {
     response
 }
 
+/// Answers a request to a gRPC method that lacks gRPC's content type.
+pub(crate) async fn wrong_content_type(request: http::Request<tonic::body::Body>) -> http::Response<tonic::body::Body> {
+    let response = Problem::not_grpc(request.uri().path()).into_response();
+    read_rest(Body::new(request.into_body())).await;
+    response.map(tonic::body::Body::new)
+}
+
+/// Returns true if the response to `call` says that the caller does not hold, or no longer held, a lock.
+fn is_conflict(call: &str, message: &Value) -> bool {
+    let has = |object: &Value, field, value: &str| object.get(field).is_some_and(|found| found == value);
+    match call {
+        "Unlock" => {
+            !has(message, "result", "UNLOCK_RESULT_RELEASED") && !has(message, "result", "UNLOCK_RESULT_CANCELLED")
+        }
+        "Renew" => {
+            let mut results = message.get("results").and_then(Value::as_array).into_iter().flatten();
+            results.any(|result| !has(result, "status", "RENEW_STATUS_RENEWED"))
+        }
+        _ => is_lock_failure(message),
+    }
+}
+
 /// Returns true if a lock request was rejected, or is a retry of one whose lock has since been lost.
 fn is_lock_failure(message: &Value) -> bool {
     message.get("refused").is_some() || message.get("lost").is_some()
@@ -254,7 +276,7 @@ impl HttpApi {
         }
         let message = self.call_for_result(call, request).await?;
         // The RPC succeeded, but shell scripts should notice that they do not hold the lock.
-        let status = if is_lock_failure(&message) {
+        let status = if is_conflict(call, &message) {
             StatusCode::CONFLICT
         } else {
             StatusCode::OK

@@ -79,10 +79,18 @@ fn operation(route: &Route, method: &MethodDescriptor) -> Value {
         },
     });
 
-    if ["Lock", "TryLock"].contains(&route.call) {
+    let conflict = match route.call {
+        "Lock" | "TryLock" => Some(
+            "The lock was not acquired (`refused`), a retried request has lost its lock (`lost`), or the request \
+             conflicts with an earlier one.",
+        ),
+        "Unlock" => Some("This call neither released a lock nor cancelled a request; `result` says why."),
+        "Renew" => Some("At least one lease was not renewed; `results` says which."),
+        _ => None,
+    };
+    if let Some(description) = conflict {
         let refused = json!({
-            "description": "The lock was not acquired (`refused`), a retried request has lost its lock (`lost`), or the \
-                request conflicts with an earlier one.",
+            "description": description,
             "content": {
                 "application/json": { "schema": reference(&method.output()) },
                 "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } },

@@ -65,6 +65,20 @@ impl Problem {
         }
     }
 
+    pub(super) fn not_grpc(path: &str) -> Self {
+        Self {
+            status: StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            reason: ErrorReason::MalformedRequest.name().to_owned(),
+            detail: format!(
+                "{path} is a gRPC method, which needs the content type application/grpc; to send JSON, use a path \
+                 under /v1/, as described in /openapi.json"
+            ),
+            metadata: Value::Null,
+            retry_after: None,
+            is_logged: false,
+        }
+    }
+
     pub(super) fn too_large(limit: usize) -> Self {
         Self {
             status: StatusCode::PAYLOAD_TOO_LARGE,

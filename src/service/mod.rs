@@ -48,7 +48,7 @@ use arc_swap::Guard;
 use futures_util::future::join_all;
 use ticketlock_core::command::{ForceReply, LockRequest, Renew, Reply, Unlock, UnlockReply};
 use ticketlock_core::options::WithOptions;
-use ticketlock_core::output::{KeyView, Obstacle, TokenView, UnlockDetails};
+use ticketlock_core::output::{KeyView, Obstacle, PendingRevoke, TokenView, UnlockDetails};
 use ticketlock_core::shard::Totals;
 use ticketlock_core::sharding::ShardCount;
 use ticketlock_core::types::{RefusedReason, TicketId, Time, Token};
@@ -86,6 +86,13 @@ pub struct Service {
     boot_id: [u8; 16],
     /// Notified when an operator requests a shutdown.
     drain_requested: Arc<Notify>,
+}
+
+/// The result of a successful renewal.
+pub(crate) struct RenewedLease {
+    pub left: Duration,
+    /// Set if an operator has asked the holder to release the lock (T9).
+    pub revoke: Option<PendingRevoke>,
 }
 
 impl Service {
@@ -194,10 +201,15 @@ impl Service {
     pub(crate) async fn renew_leases(
         &self,
         renewals: Vec<WithOptions<Renew>>,
-    ) -> Result<Vec<Option<Duration>>, ApiError> {
+    ) -> Result<Vec<Option<RenewedLease>>, ApiError> {
         let mut replies = Vec::with_capacity(renewals.len());
         for renew in renewals {
             let (sender, reply) = oneshot::channel();
+            let shard = self.shards.for_key(&renew.key);
+            let revoke = shard.peek(|rules| rules.pending_revoke(renew.token).cloned());
+            // If the shard is not open, the renewal reports that.
+            let revoke = revoke.unwrap_or_default();
+
             // After a restore, the journal may contain locks on keys that another partition can grant. Never renew
             // those.
             if let Some(partition) = self.store().partition()
@@ -205,17 +217,19 @@ impl Service {
             {
                 let not_held = self.require_active().map(|()| Reply::Renew(None));
                 drop(sender.send(not_held));
+            } else if revoke.is_some() {
+                // Avoid the fast path, whose reply could expose the request before it is committed (G1).
+                shard.call(renew.map(Command::Renew), |result| drop(sender.send(result)));
             } else {
-                let shard = self.shards.for_key(&renew.key);
                 shard.renew(renew, |result| drop(sender.send(result)));
             }
-            replies.push(reply);
+            replies.push((reply, revoke));
         }
 
         let mut leases = Vec::with_capacity(replies.len());
-        for reply in replies {
+        for (reply, revoke) in replies {
             match reply.await.unwrap_or(Err(ApiError::StoreUnavailable))? {
-                Reply::Renew(left) => leases.push(left),
+                Reply::Renew(left) => leases.push(left.map(|left| RenewedLease { left, revoke })),
                 _ => return Err(ApiError::Bug),
             }
         }

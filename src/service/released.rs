@@ -103,7 +103,8 @@ impl Service {
     /// Every item is attempted. If any fails, the whole call returns that error, since the batch is safe to retry.
     pub async fn renew(&self, renewals: Vec<Renew>) -> Result<Vec<Option<Duration>>, ServiceError> {
         let renewals = renewals.into_iter().map(Into::into).collect();
-        self.renew_leases(renewals).await.map_err(ServiceError::of)
+        let leases = self.renew_leases(renewals).await.map_err(ServiceError::of)?;
+        Ok(leases.into_iter().map(|lease| Some(lease?.left)).collect())
     }
 
     /// Revokes the hold with `token` on behalf of an operator, or clears the lock delay that the hold left behind.

@@ -127,6 +127,7 @@ reasons! {
         PoolInUse, "POOL_IN_USE", FailedPrecondition, CapacityMismatch;
         TooManyDefinitions, "TOO_MANY_DEFINITIONS", ResourceExhausted, Overloaded;
         AlreadyFrozen, "ALREADY_FROZEN", AlreadyExists, LockBySelf;
+        WouldShortenFreeze, "WOULD_SHORTEN_FREEZE", FailedPrecondition, CapacityMismatch;
         RulesChanged, "RULES_CHANGED", Unavailable, StoreUnavailable;
         LeftOut, "LEFT_OUT", Aborted, Superseded;
     }

@@ -289,11 +289,15 @@ impl Telemetry {
     }
 
     pub fn stream_opened(&self, rpc: Rpc) {
-        self.stream_gauge(rpc).increment(1.0);
+        if let Some(gauge) = self.stream_gauge(rpc) {
+            gauge.increment(1.0);
+        }
     }
 
     pub fn stream_closed(&self, rpc: Rpc) {
-        self.stream_gauge(rpc).decrement(1.0);
+        if let Some(gauge) = self.stream_gauge(rpc) {
+            gauge.decrement(1.0);
+        }
     }
 
     /// Sets the number of open connections.
@@ -500,11 +504,12 @@ impl Telemetry {
         }
     }
 
-    fn stream_gauge(&self, rpc: Rpc) -> &Gauge {
+    fn stream_gauge(&self, rpc: Rpc) -> Option<&Gauge> {
         match rpc {
-            Rpc::WatchLocks => &self.watch_streams,
-            Rpc::Session => &self.session_streams,
-            _ => &self.lock_streams,
+            Rpc::Lock => Some(&self.lock_streams),
+            Rpc::WatchLocks => Some(&self.watch_streams),
+            Rpc::Session => Some(&self.session_streams),
+            _ => None,
         }
     }
 

@@ -63,19 +63,18 @@ impl ClientState {
                 Err(error) if error.is_retryable() && self.clock.now() < give_up_at => {
                     tokio::time::sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
                 }
-                answer => return answer,
+                answer => return convert::renew(&answer?),
             }
         }
     }
 
-    async fn send_renew(&self, owner: String, item: v1::RenewItem) -> Result<RenewResult, Error> {
+    async fn send_renew(&self, owner: String, item: v1::RenewItem) -> Result<v1::RenewResult, Error> {
         let request = v1::RenewRequest {
             owner,
             items: vec![item],
         };
         let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
-        let response = self.unary(request, call).await?;
-        convert::renew(response.results.first().copied())
+        convert::only_renewal(self.unary(request, call).await?)
     }
 }
 
@@ -129,16 +128,35 @@ impl Client {
     /// # Errors
     /// Fails if the server does not respond. It is not an error if the lock is not held.
     pub async fn renew(&self, key: &str, token: u64, ttl: Option<Duration>) -> Result<RenewResult, Error> {
+        let (result, _revoke) = self.renew_and_check_revoke(key, token, ttl).await?;
+        Ok(result)
+    }
+
+    /// Implements [`renew`](Self::renew), and also returns an operator's request to release the lock, for the CLI.
+    #[doc(hidden)]
+    pub async fn renew_and_check_revoke(
+        &self,
+        key: &str,
+        token: u64,
+        ttl: Option<Duration>,
+    ) -> Result<(RenewResult, Option<operator::PendingRevoke>), Error> {
         let item = v1::RenewItem {
             key: key.to_owned(),
             fencing_token: token,
             ttl: ttl.map(convert::duration_to_wire),
             detach: false,
         };
-        self.run_for(key, item, move |inner, item| async move {
+        let renewing = self.run_for(key, item, move |inner, item| async move {
             inner.send_renew(inner.owner_for_tokens(), item).await
-        })
-        .await
+        });
+        let renewed = renewing.await?;
+        let result = convert::renew(&renewed)?;
+        let revoke = renewed.revoke_requested.map(|request| operator::PendingRevoke {
+            fencing_token: token,
+            by: request.by,
+            left: request.time_left.map(convert::duration).unwrap_or_default(),
+        });
+        Ok((result, revoke))
     }
 
     /// Releases a lock by its fencing token. Any client that knows the token can do this. The holder sees it as lock

@@ -225,8 +225,13 @@ pub(crate) fn token_check(wire: v1::CheckTokenResponse) -> TokenCheck {
     }
 }
 
-pub(crate) fn renew(wire: Option<v1::RenewResult>) -> Result<RenewResult, crate::Error> {
-    let wire = wire.ok_or_else(|| unknown_answer("RenewResponse"))?;
+/// Returns the result of a request that renewed one lock.
+pub(crate) fn only_renewal(wire: v1::RenewResponse) -> Result<v1::RenewResult, crate::Error> {
+    let first = wire.results.into_iter().next();
+    first.ok_or_else(|| unknown_answer("RenewResponse"))
+}
+
+pub(crate) fn renew(wire: &v1::RenewResult) -> Result<RenewResult, crate::Error> {
     match wire.status() {
         v1::RenewStatus::Renewed => Ok(RenewResult::Renewed {
             ttl: wire.ttl.map(duration).unwrap_or_default(),

@@ -153,7 +153,7 @@ impl<C: LockObserver> SessionState<C> {
                 _ => self.on_refused(id, wire),
             },
             Event::Unlock(answer) => self.on_unlock_response(id, answer),
-            Event::Renew(answer) => self.on_renewed(id, as_of, answer, now),
+            Event::Renew(answer) => self.on_renewed(id, as_of, &answer, now),
             Event::Error(wire) => self.on_error(id, Error::from(wire), now),
             Event::Unlocked(_) if self.locks.get(&id).is_some_and(|entry| !entry.is_unlocking()) => {
                 self.report_loss(id, LostReason::Unlocked);

@@ -84,7 +84,7 @@ impl<C: LockObserver> SessionState<C> {
     }
 
     /// Handles the response to the `renew` call `id`, which has also acknowledged the grant.
-    pub(super) fn on_renewed(&mut self, id: u64, as_of: u64, answer: v1::RenewResult, now: Duration) {
+    pub(super) fn on_renewed(&mut self, id: u64, as_of: u64, answer: &v1::RenewResult, now: Duration) {
         let Some(PendingCall::Renew(lock_id)) = self.pending_calls.remove(&id) else {
             return;
         };
@@ -93,7 +93,7 @@ impl<C: LockObserver> SessionState<C> {
             return;
         };
 
-        match convert::renew(Some(answer)) {
+        match convert::renew(answer) {
             Ok(RenewResult::Renewed { ttl: length }) => {
                 if let Some(hold) = entry.hold_mut() {
                     hold.is_last_lease = length < hold.ttl;

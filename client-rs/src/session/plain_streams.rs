@@ -202,7 +202,7 @@ impl PlainTransport {
                     let call = |channel, request| async move { LockServiceClient::new(channel).renew(request).await };
                     let answer = inner.unary(request, call).await;
                     let first = |response: v1::RenewResponse| {
-                        let result = response.results.first().copied().unwrap_or_default();
+                        let result = response.results.into_iter().next().unwrap_or_default();
                         Event::Renew(result)
                     };
                     (origin, Some(answer.map(first)))

@@ -238,6 +238,7 @@ fn after_an_error_for_a_lock_heartbeats_count_only_from_its_next_grant() {
         let renewed = v1::RenewResult {
             status: v1::RenewStatus::Renewed.into(),
             ttl: Some(convert::duration_to_wire(TTL)),
+            revoke_requested: None,
         };
         client.receive_event_of(renewal.expect("an ack"), client.send_message(4), Event::Renew(renewed));
         client.receive_heartbeat_done(client.send_message(6), None);

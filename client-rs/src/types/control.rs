@@ -352,6 +352,9 @@ pub struct LockDetails {
     /// The holders that waited for the lock and have not acknowledged the grant yet, keyed by ticket number. Each value
     /// is the time until the server withdraws the grant and serves the next waiter. Empty on older servers.
     pub unacknowledged_grants: BTreeMap<u64, Duration>,
+    /// The time since the server last heard from each holder that has no open stream, keyed by ticket number. Omits
+    /// holders that it has not heard from since a restart.
+    pub last_heard: BTreeMap<u64, Duration>,
 }
 
 impl LockDetails {
@@ -376,9 +379,13 @@ impl LockDetails {
         }
 
         let mut unacknowledged_grants = BTreeMap::new();
+        let mut last_heard = BTreeMap::new();
         for holder in &wire.holders {
             if let Some(left) = holder.withdrawn_in {
                 unacknowledged_grants.insert(holder.ticket, convert::duration(left));
+            }
+            if let Some(elapsed) = holder.last_heard {
+                last_heard.insert(holder.ticket, convert::duration(elapsed));
             }
         }
 
@@ -391,6 +398,7 @@ impl LockDetails {
             once_ids,
             sequences,
             unacknowledged_grants,
+            last_heard,
             availability: Availability::new(wire.availability()),
             jobs: wire.jobs.as_deref().cloned().map(JobRecord::new).unwrap_or_default(),
         }

@@ -10,7 +10,7 @@ use core::time::Duration;
 use crate::command::{Command, LockRequest, Renew, Unlock};
 use crate::job::Job;
 use crate::session::ClientSession;
-use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus, RequestId};
+use crate::types::{KeptBy, LockSpec, Outcome, OutcomeStatus, RequestId, Time};
 
 /// The options of a request. Each claim keeps the options of the attempt that attached to it most recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +20,11 @@ pub struct RequestOptions {
     pub is_manual: bool,
     /// For a lock: what keeps the hold alive besides the client's renewals (T6).
     pub kept_by: KeptBy,
+    /// For a lock whose spec has the `RELEASE` policy: the client did not ask for that policy, so the default one applies
+    /// (T11). Stores only see `RELEASE`.
+    pub outlives_stream: bool,
+    /// For a lock with the default policy: when a waiter leaves the queue, because its call's deadline is near (T11).
+    pub leaves_queue_at: Option<Time>,
     /// For a lock on a session: additional time to acknowledge the grant, as long as the stream is open (G3).
     pub ack_patience: Duration,
     /// For a lock on a session: the client will send a new request if this one misses its turn and is dropped (G10).
@@ -48,6 +53,8 @@ pub struct RequestOptions {
     pub detaches: bool,
     /// For an unlock: the outcome is replaced with a failure if the holder is still at work (G7).
     pub outcome_if_detached: bool,
+    /// For an unlock: the application chose no outcome, so a job with conditions is recorded as a failure (G7).
+    pub is_outcome_default: bool,
     /// For an unlock without a request ID: the ID that identifies retries of this unlock (C4).
     pub unlock_id: Option<RequestId>,
 }

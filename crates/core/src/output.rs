@@ -56,6 +56,8 @@ pub struct Step {
 pub struct UnlockDetails {
     /// The outcome was recorded as a failure because the holder was still at work (G7).
     pub was_at_work: bool,
+    /// The outcome was recorded as a failure because the job needed one that the application had chosen (G7).
+    pub was_outcome_required: bool,
     /// The unlock is a retry. An earlier attempt released the lock, and the reply is the one that attempt got (C4).
     pub is_repetition: bool,
     /// Whether someone else is known to have released the lock already (C4). Only set for an `AlreadyReleased` reply
@@ -469,6 +471,8 @@ pub struct HolderView {
     pub recovered: bool,
     /// True if a stream is attached to the ticket.
     pub connected: bool,
+    /// The time since the client's last sign of life. `None` if `connected` or `recovered` is true.
+    pub last_heard: Option<Duration>,
 }
 
 /// The state of a waiter, as returned by reads.

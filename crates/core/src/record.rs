@@ -193,6 +193,8 @@ pub struct TokenUnlock {
     pub unlock_id: Option<RequestId>,
     /// True if the hold ended as a failure because its client was still at work (G7).
     pub was_at_work: bool,
+    /// True if a job ended as a failure because the application chose no outcome (G7).
+    pub was_outcome_required: bool,
     /// How long the record is retained. This period restarts after a recovery.
     pub kept_for: Duration,
 }

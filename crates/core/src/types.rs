@@ -131,6 +131,8 @@ pub enum Mode {
 pub enum OnDisconnect {
     /// The request ends when the client closes the stream. If the client becomes unreachable instead, a hold lasts
     /// until the end of the lease that the client may rely on.
+    ///
+    /// With [`outlives_stream`](crate::options::RequestOptions::outlives_stream), this is the default policy (T11).
     Release,
     /// The request is kept for this duration, so that the client can resume it.
     Grace(Duration),

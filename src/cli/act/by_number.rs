@@ -12,7 +12,8 @@ use crate::cli::args::mix_ups::counterpart;
 use crate::cli::args::{ForceUnlockArgs, RenewArgs, RevokeArgs, UnlockArgs};
 use crate::cli::client::{connect, connect_as_identity};
 use crate::cli::exit;
-use crate::cli::output::{Format, print_json, printable, short_duration};
+use crate::cli::output::json::ms;
+use crate::cli::output::{Format, or_operator, print_json, printable, short_duration, with_field};
 use crate::cli::standby;
 
 /// The server's response, converted for printing.
@@ -60,10 +61,19 @@ impl Verdict {
 pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
     let client = connect_as_identity(&args.connection).await?;
     let mut ttl_ms = 0;
-    let verdict = match client.renew(&args.key, args.token, args.ttl).await? {
+    let (result, revoke) = client.renew_and_check_revoke(&args.key, args.token, args.ttl).await?;
+    let verdict = match result {
         RenewResult::Renewed { ttl } => {
             ttl_ms = u64::try_from(ttl.as_millis())?;
-            Verdict::success("RENEWED", &format!("renewed for {}", short_duration(ttl)))
+            let mut message = format!("renewed for {}", short_duration(ttl));
+            if let Some(revoke) = &revoke {
+                message += &format!(
+                    ", but {} asked you to release the lock; it will be revoked in {}",
+                    or_operator(&revoke.by),
+                    short_duration(revoke.left)
+                );
+            }
+            Verdict::success("RENEWED", &message)
         }
         RenewResult::NotHeld => {
             Verdict::failure("NOT_HELD", "the lock is not held with this fencing token", exit::LOST)
@@ -83,6 +93,7 @@ pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
 
     let verdict = verdict.with_counterpart(&client, &args.key, "renew").await;
     let object = json!({ "key": args.key, "fencing_token": args.token, "result": verdict.result, "ttl_ms": ttl_ms });
+    let object = with_field(object, "revoked_in_ms", revoke.map(|revoke| ms(revoke.left)));
     print_result(args.output, &args.key, &verdict.message, &object, verdict.exit_code)
 }
 
@@ -204,15 +215,19 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
     let info = client.get(&args.key).await?;
     let is_truncated = (info.holders.len() as u64) < info.holders_total;
     let mut asked = Vec::new();
+    let mut not_told_yet = Vec::new();
     for holder in info.holders {
         let token = holder.fencing_token;
         let result = client.revoke(&args.key, token, &args.reason, &by, args.within).await?;
         if let ForceUnlockResult::Requested { owner } = result {
+            if !holder.connected {
+                not_told_yet.push(owner.clone());
+            }
             asked.push(owner);
         }
     }
 
-    let object = json!({ "key": args.key, "asked": asked });
+    let object = json!({ "key": args.key, "asked": asked, "not_told_yet": not_told_yet });
     if is_truncated {
         if args.output == Format::Json {
             print_json(&object)?;
@@ -233,10 +248,15 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<ExitCode> {
         )
     } else {
         let within = short_duration(args.within);
-        (
-            format!("asked {} to release the lock within {within}", asked.join(", ")),
-            0,
-        )
+        let mut message = format!("asked {} to release the lock within {within}", asked.join(", "));
+        if !not_told_yet.is_empty() {
+            message += &format!(
+                ". Without an open stream, {} will only learn of this by renewing the lock or reconnecting; the \
+                 deadline applies regardless",
+                not_told_yet.join(", ")
+            );
+        }
+        (message, 0)
     };
     print_result(args.output, &args.key, &message, &object, code)
 }

@@ -81,6 +81,8 @@ pub fn detailed_info_json(info: &LockInfo, details: &LockDetails) -> Value {
         let object = with_field(holder_json(holder), "member", member);
         let object = with_field(object, "members", members);
         let object = with_field(object, "withdrawn_in_ms", withdrawn_in.map(ms));
+        let last_heard = details.last_heard.get(&holder.ticket).copied();
+        let object = with_field(object, "last_heard_ms", last_heard.map(ms));
         holders.push(with_job(object, holder.ticket, details));
     }
     let mut waiters = Vec::new();

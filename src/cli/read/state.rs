@@ -169,6 +169,9 @@ pub async fn show(args: ShowArgs) -> anyhow::Result<ExitCode> {
             writeln!(stdout, "{unacknowledged}")?;
         } else if holder.recovered {
             writeln!(stdout, "{}", recovered_hint(&info.key, holder))?;
+        } else if !holder.connected {
+            let contact = describe_last_contact(holder, &details);
+            writeln!(stdout, "{} {contact}", printable(&holder.owner))?;
         }
     }
     for revoke in revokes.iter().flatten() {
@@ -254,6 +257,15 @@ fn headline(info: &LockInfo, details: &LockDetails) -> Option<String> {
 fn similar_keys(key: &str) -> BTreeSet<String> {
     let key = key.trim();
     BTreeSet::from([format!("{key} "), key.nfkc().collect(), key.nfd().collect()])
+}
+
+/// Says what shows whether a holder without an open stream is alive.
+pub(super) fn describe_last_contact(holder: &Holder, details: &LockDetails) -> String {
+    match details.last_heard.get(&holder.ticket) {
+        Some(elapsed) => format!("was last heard from {} ago", short_duration(*elapsed)),
+        None if holder.recovered => "has not been heard from since the server restarted".to_owned(),
+        None => "has no open stream".to_owned(),
+    }
 }
 
 fn revoke_json(revoke: &PendingRevoke) -> Value {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde_json::json;
 use ticketlock_client::{Availability, Explanation, Mode, WaitStep};
 
-use super::state::{describe_unacknowledged, recorded_runs};
+use super::state::{describe_last_contact, describe_unacknowledged, recorded_runs};
 use crate::cli::args::WhyArgs;
 use crate::cli::client::connect_without_owner;
 use crate::cli::lock::progress::describe_holders;
@@ -133,7 +133,8 @@ fn describe_state(step: &WaitStep) -> String {
     let mut text = describe_holders(&lock.holders);
     if !holder.connected && !details.unacknowledged_grants.contains_key(&holder.ticket) {
         text += &format!(
-            "; the holder is disconnected and its lease expires in {}",
+            "; the holder {}, and its lease expires in {}",
+            describe_last_contact(holder, details),
             short_duration(holder.lease_left)
         );
     }

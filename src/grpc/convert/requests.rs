@@ -71,6 +71,8 @@ pub(in crate::grpc) fn take_lock(
 
     let mut options = RequestOptions::default();
     options.kept_by = kept_by(request);
+    // Also set for LEASE and GRACE, because a retry keeps the policy of its first attempt, which may be the default.
+    options.outlives_stream = request.on_disconnect() != v1::OnDisconnect::Release;
     options.reports_detach = request.reports_detach;
     options.queues_again = request.queues_again;
     options.job = job(&spec, request.once.as_deref(), request.sequence, request.record_run)?;
@@ -159,6 +161,7 @@ pub(in crate::grpc) fn take_unlock(
     let mut options = RequestOptions::default();
     options.unlock_id = unlock_id;
     options.outcome_if_detached = request.outcome_if_detached;
+    options.is_outcome_default = request.outcome_is_default;
     options.is_abandoned = request.abandoned;
     options.is_max_hold_reached = request.max_hold_reached;
     options.is_stopped = request.stopped;

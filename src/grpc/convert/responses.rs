@@ -94,6 +94,7 @@ pub fn renew_result(left: Option<Duration>) -> v1::RenewResult {
     v1::RenewResult {
         status: status.into(),
         ttl: left.and_then(duration_field),
+        revoke_requested: None,
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use prost::Message as _;
@@ -19,20 +20,21 @@ use super::calls::{self, ListParameters, REPLY_OVERHEAD_BYTES, WAITERS_PER_READ}
 use super::scope::{self, WatchedScope};
 use super::server_info::{is_own_address, server_info};
 use super::session::SessionResponses;
-use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses};
+use super::streams::{CountedStream, LockResponses, QuietTimer, WatchResponses, stream_limits};
 use crate::access::{Caller, Permission};
-use crate::config::limits::Limits;
 use crate::grpc::convert::requests::{self, ValidatedRenewal};
 use crate::grpc::convert::responses::{self, FIELD_OVERHEAD_BYTES};
 use crate::grpc::net::connection::{Connection, RequestConnection};
-use crate::grpc::net::proxy_headers;
+use crate::grpc::net::deadline::CallDeadline;
 use crate::http_api::FromHttpApi;
-use crate::service::{DetachProbe, HistoryFilter, Service};
+use crate::service::{DetachProbe, HistoryFilter, RenewedLease, Service};
 use crate::status::{ApiError, ErrorReason, Failure, Reason};
 use crate::telemetry::Telemetry;
 
 /// The maximum number of keys that are read at once for a page.
 const KEYS_PER_READ_MAX: usize = 64;
+/// How long a grant may take to reach a client whose call has a deadline.
+const GRANT_DELIVERY: Duration = Duration::from_millis(100);
 
 /// Implements the calls of `LockService`.
 pub struct LockApi {
@@ -106,29 +108,27 @@ impl LockApi {
         // within the usual proxy idle timeout of 60 s.
         let is_reading = request.get_ref().client_renews || request.extensions().get::<FromHttpApi>().is_some();
         let quiet_max = self.service.config().quiet_max() * if is_reading { 1 } else { 2 };
-        let limits = self.stream_limits(&request);
+        let limits = stream_limits(&self.service, &request);
+        let deadline = request.extensions().get::<CallDeadline>().copied();
+        let has_default_policy = request.get_ref().on_disconnect() == v1::OnDisconnect::Unspecified;
         let mut request = requests::lock_with_options(request.into_inner(), &limits)?;
+        if let Some(deadline) = deadline
+            && has_default_policy
+        {
+            end_wait_before(deadline, &mut request);
+        }
         self.identify(&connection, &caller, &mut request)?;
         let mut stream = CountedStream::for_lock(&connection, &self.telemetry, &limits)?;
         stream.require(&caller, Permission::Acquire, Some(&request.spec.key));
         let shard = self.service.shards().shard_of(&request.spec.key);
         let mode = request.spec.mode;
+        let leaves_queue_at = request.options.leaves_queue_at;
         let probe: DetachProbe = Arc::new(move || connection.detach_cause());
         let events = self.service.lock_with_options(request, probe).await?;
         let mut responses = LockResponses::new(events, self.service.store_id(), (shard, mode), stream, caller);
         responses.quiet = QuietTimer::new(self.service.clock(), quiet_max);
+        responses.leaves_queue_at = leaves_queue_at;
         Ok(responses)
-    }
-
-    /// Returns the limits for a long-lived stream. A proxy's connection reserves no streams for unary calls. The proxy
-    /// only opens another connection once every stream is in use, so with a reserve it would keep sending new clients
-    /// to a connection that rejects them.
-    fn stream_limits<T>(&self, request: &Request<T>) -> Limits {
-        let mut limits = Limits::clone(&self.service.limits());
-        if proxy_headers::is_from_proxy(request.metadata().as_ref()) {
-            limits.streams_reserved = 0;
-        }
-        limits
     }
 
     /// Acquires a lock at once, or returns the reason why that is not possible.
@@ -186,11 +186,21 @@ impl LockApi {
         }
         let mut leases = self.service.renew_leases(renewals).await?.into_iter();
         let result = |item| match item {
-            ValidatedRenewal::Valid(_) => calls::renew_result(&self.telemetry, leases.next().flatten()),
+            ValidatedRenewal::Valid(_) => self.renew_result(leases.next().flatten()),
             ValidatedRenewal::InvalidTtl => calls::invalid_ttl_result(&self.telemetry),
         };
         let results = items.into_iter().map(result).collect();
         Ok(v1::RenewResponse { results })
+    }
+
+    fn renew_result(&self, lease: Option<RenewedLease>) -> v1::RenewResult {
+        let mut result = calls::renew_result(&self.telemetry, lease.as_ref().map(|lease| lease.left));
+        if let Some(pending) = lease.and_then(|lease| lease.revoke) {
+            let left = pending.deadline.since(self.service.clock().now());
+            let request = responses::revoke_requested(left, &pending.revoke.by, &pending.revoke.message);
+            result.revoke_requested = Some(Box::new(request));
+        }
+        result
     }
 
     async fn read_key(&self, request: Request<v1::GetLockRequest>) -> Result<v1::GetLockResponse, ApiError> {
@@ -384,7 +394,7 @@ impl LockApi {
     }
 
     fn open_watch(&self, request: &Request<v1::WatchLocksRequest>) -> Result<WatchResponses, ApiError> {
-        let limits = &self.stream_limits(request);
+        let limits = &stream_limits(&self.service, request);
         let prefix = requests::prefix(&request.get_ref().prefix, limits)?;
         let caller = caller_of(request);
         calls::check_prefix(&self.service, &caller, &prefix)?;
@@ -407,7 +417,7 @@ pub(in crate::grpc) fn caller_of<T>(request: &Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
-fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
+pub(in crate::grpc) fn connection_of<T>(request: &Request<T>) -> Result<Arc<Connection>, Failure> {
     match request.extensions().get() {
         Some(RequestConnection(connection)) => Ok(Arc::clone(connection)),
         None => Err(Failure::new(
@@ -487,5 +497,17 @@ impl LockService for LockApi {
         request: Request<v1::GetServerInfoRequest>,
     ) -> Result<Response<v1::GetServerInfoResponse>, Status> {
         self.respond(self.describe_server(&request))
+    }
+}
+
+/// Makes a waiter leave the queue shortly before its call's deadline. A later grant might never reach the client, and
+/// would then block the key for a lease (T11).
+fn end_wait_before(deadline: CallDeadline, request: &mut WithOptions<LockRequest>) {
+    let CallDeadline { start, timeout } = deadline;
+    let wait_max = timeout.saturating_sub(GRANT_DELIVERY).max(timeout / 2);
+    match request.spec.wait_timeout {
+        // This client expects `WAIT_TIMEOUT` instead of an expired deadline.
+        Some(wait) if wait < timeout => Arc::make_mut(&mut request.spec).wait_timeout = Some(wait.min(wait_max)),
+        _ => request.options.leaves_queue_at = Some(start.after(wait_max)),
     }
 }

@@ -251,6 +251,7 @@ pub(in crate::grpc) fn unlock_result(
     };
     v1::UnlockResponse {
         was_connected: details.was_at_work,
+        outcome_was_required: details.was_outcome_required,
         released_by: released_by.into(),
         ..responses::unlock_response(reply)
     }
@@ -265,8 +266,10 @@ pub(in crate::grpc) fn renew_result(telemetry: &Telemetry, left: Option<Duration
 
 pub(in crate::grpc) fn invalid_ttl_result(telemetry: &Telemetry) -> v1::RenewResult {
     telemetry.count_renewal(Renewal::InvalidTtl);
-    let status = v1::RenewStatus::InvalidTtl.into();
-    v1::RenewResult { status, ttl: None }
+    v1::RenewResult {
+        status: v1::RenewStatus::InvalidTtl.into(),
+        ..v1::RenewResult::default()
+    }
 }
 
 /// Converts the state of a key into the response to `GetLock`, shortened so that it fits into a reply.

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_core::Stream;
 use ticketlock_core::command::Refusal;
 use ticketlock_core::output::Event;
-use ticketlock_core::types::Mode;
+use ticketlock_core::types::{Mode, RefusedReason, Time};
 use ticketlock_proto::v1;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::calls;
 use super::scope::WatchedScope;
@@ -21,9 +21,21 @@ use crate::access::{Caller, Permission};
 use crate::config::limits::Limits;
 use crate::grpc::convert::responses;
 use crate::grpc::net::connection::Connection;
-use crate::service::{Clock, LockStream, LockUpdate, WatchStream};
+use crate::grpc::net::proxy_headers;
+use crate::service::{Clock, LockStream, LockUpdate, Service, WatchStream};
 use crate::status::{ApiError, ErrorReason, Failure};
 use crate::telemetry::{RefusedCall, Rpc, Telemetry};
+
+/// Returns the limits for a long-lived stream. A proxy's connection reserves no streams for unary calls. The proxy
+/// only opens another connection once every stream is in use, so with a reserve it would keep sending new clients to a
+/// connection that rejects them.
+pub(in crate::grpc) fn stream_limits<T>(service: &Service, request: &Request<T>) -> Limits {
+    let mut limits = Limits::clone(&service.limits());
+    if proxy_headers::is_from_proxy(request.metadata().as_ref()) {
+        limits.streams_reserved = 0;
+    }
+    limits
+}
 
 /// Counts a long-lived stream towards the limits of its connection until it is dropped.
 pub struct CountedStream {
@@ -54,6 +66,15 @@ impl CountedStream {
         limits: &Limits,
     ) -> Result<Self, Failure> {
         Self::open(connection, telemetry, limits, Rpc::WatchLocks, TicketState::None)
+    }
+
+    /// Counts the stream of a `Watch` call of the health service.
+    pub(in crate::grpc) fn for_health_watch(
+        connection: &Arc<Connection>,
+        telemetry: &Arc<Telemetry>,
+        limits: &Limits,
+    ) -> Result<Self, Failure> {
+        Self::open(connection, telemetry, limits, Rpc::Other, TicketState::None)
     }
 
     /// Counts the stream of a `Session` call.
@@ -137,7 +158,7 @@ impl CountedStream {
     }
 
     /// Logs and counts the error that ends the stream.
-    pub(super) fn final_status(&self, error: ApiError) -> Status {
+    pub(in crate::grpc) fn final_status(&self, error: ApiError) -> Status {
         self.log_refusal(&error);
         self.telemetry.error_status(error)
     }
@@ -229,6 +250,10 @@ pub struct LockResponses {
     /// The last message or an error was sent.
     has_ended: bool,
     pub(super) quiet: QuietTimer,
+    /// When a waiter leaves the queue because the call's deadline is near.
+    pub(super) leaves_queue_at: Option<Time>,
+    /// The waiter has left the queue for that reason. The stream sends nothing more until the deadline ends it.
+    awaits_deadline: bool,
 }
 
 impl LockResponses {
@@ -250,6 +275,8 @@ impl LockResponses {
             caller,
             has_ended: false,
             quiet: QuietTimer::default(),
+            leaves_queue_at: None,
+            awaits_deadline: false,
         }
     }
 
@@ -257,6 +284,9 @@ impl LockResponses {
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<v1::LockResponse, Status>>> {
         if self.has_ended {
             return Poll::Ready(None);
+        }
+        if self.awaits_deadline {
+            return Poll::Pending;
         }
         if let Err(failure) = self.stream.check_access(context) {
             self.has_ended = true;
@@ -275,6 +305,13 @@ impl LockResponses {
                 Event::Superseded => {
                     return Poll::Ready(Some(Err(self.fail(ApiError::Refused(Refusal::Superseded)))));
                 }
+                Event::Refused {
+                    reason: RefusedReason::Disconnected,
+                    ..
+                } if self.is_deadline_near() => {
+                    self.awaits_deadline = true;
+                    return Poll::Pending;
+                }
                 _ => {}
             }
         }
@@ -283,6 +320,11 @@ impl LockResponses {
         let response = responses::lock_response(item, store_id, &self.caller);
         self.has_ended = response.is_none();
         Poll::Ready(response.map(Ok))
+    }
+
+    fn is_deadline_near(&self) -> bool {
+        let now = self.stream.connection.clock().now();
+        self.leaves_queue_at.is_some_and(|at| at <= now)
     }
 
     /// Ends the stream with an error status.

@@ -87,6 +87,8 @@ pub struct Connection {
     is_closed_by_client: AtomicBool,
     /// Set by `close`. The next read that would block then fails, which closes the connection.
     is_closing: AtomicBool,
+    /// Notified when the client should open another connection, which a load balancer may send to another server.
+    reconnect_wanted: Notify,
     /// Wakes a pending read, so that it sees `is_closing`.
     read_waker: Mutex<Option<Waker>>,
     /// A client from which no data has arrived for longer than this counts as unreachable.
@@ -265,6 +267,7 @@ impl Connection {
             last_read_ns: AtomicU64::new(clock.now().0),
             is_closed_by_client: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            reconnect_wanted: Notify::new(),
             read_waker: Mutex::new(None),
             silent_after,
             clock,
@@ -282,6 +285,16 @@ impl Connection {
             "too many {counted}: the limit is {limit} (determined by --connections-max or the server's open file limit)"
         );
         Some(Failure::new(ErrorReason::Overloaded, text).with("limit", limit))
+    }
+
+    /// Makes the server close this connection gracefully, with GOAWAY on HTTP/2.
+    pub(in crate::grpc) fn ask_to_reconnect(&self) {
+        self.reconnect_wanted.notify_one();
+    }
+
+    /// Waits for a call of [`ask_to_reconnect`](Self::ask_to_reconnect).
+    pub(in crate::grpc) async fn until_asked_to_reconnect(&self) {
+        self.reconnect_wanted.notified().await;
     }
 
     /// True if the client runs on this machine or in this process.

@@ -7,8 +7,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Request, Response};
 use http_body::Frame;
+use ticketlock_core::types::Time;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -18,20 +19,34 @@ use crate::status::{ErrorReason, Failure};
 use crate::store::BoxFuture;
 use crate::telemetry::Telemetry;
 
-/// The deadline of one call.
+/// Request extension: when a gRPC call arrived, and for how long its client waits.
+#[derive(Clone, Copy)]
+pub(in crate::grpc) struct CallDeadline {
+    pub start: Time,
+    pub timeout: Duration,
+}
+
+/// Ends one call at its deadline.
 pub(in crate::grpc) struct Deadline {
     passed: BoxFuture<'static, ()>,
     telemetry: Arc<Telemetry>,
 }
 
 impl Deadline {
-    /// Returns the deadline of a request that arrives now, if it has one.
-    pub(in crate::grpc) fn of(headers: &HeaderMap, clock: Clock, telemetry: &Arc<Telemetry>) -> Option<Self> {
-        let timeout = grpc_timeout(headers)?;
-        if !is_grpc(headers) {
+    /// Starts the deadline of a request that arrives now, if it has one, and adds a [`CallDeadline`] to the request.
+    pub(in crate::grpc) fn start(
+        request: &mut Request<Body>,
+        clock: Clock,
+        telemetry: &Arc<Telemetry>,
+    ) -> Option<Self> {
+        let timeout = grpc_timeout(request.headers())?;
+        if !is_grpc(request.headers()) {
             return None;
         }
-        let end = clock.now().after(timeout);
+
+        let start = clock.now();
+        request.extensions_mut().insert(CallDeadline { start, timeout });
+        let end = start.after(timeout);
         Some(Self {
             passed: Box::pin(async move { clock.sleep_until(end).await }),
             telemetry: Arc::clone(telemetry),

@@ -1,6 +1,7 @@
 //! The sources of new connections.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,6 +23,12 @@ pub trait Listen: Send + 'static {
 
     /// Returns the address of this listener.
     fn local_addr(&self) -> io::Result<SocketAddr>;
+
+    /// Makes new connections fail once data that they sent has gone unacknowledged for `timeout`, where the transport
+    /// supports that.
+    fn set_ack_timeout(&self, _timeout: Duration) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Listen for TcpListener {
@@ -37,6 +44,16 @@ impl Listen for TcpListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         TcpListener::local_addr(self)
     }
+
+    #[cfg(target_os = "linux")]
+    fn set_ack_timeout(&self, timeout: Duration) -> io::Result<()> {
+        // Accepted sockets inherit the option, which the kernel reads as a signed number.
+        let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
+        Ok(rustix::net::sockopt::set_tcp_user_timeout(
+            self,
+            millis.cast_unsigned(),
+        )?)
+    }
 }
 
 /// Accepts the connections of several listeners.
@@ -51,6 +68,10 @@ impl Listen for Vec<TcpListener> {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.first().ok_or(io::ErrorKind::NotConnected)?.local_addr()
+    }
+
+    fn set_ack_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.iter().try_for_each(|listener| listener.set_ack_timeout(timeout))
     }
 }
 

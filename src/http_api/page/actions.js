@@ -166,11 +166,16 @@ export const ACTIONS = {
     permission: "revoke",
     path: "force-unlock",
     inputs: ["within"],
-    effect: ({ owner }) =>
-      `${owner} will be asked to release the lock. At the deadline, the lock is revoked even if the holder is still running. ${STOP}`,
+    effect: ({ owner, connected }) =>
+      `${owner} will be asked to release the lock${connected ? "" : " when it next renews it or reconnects"}. At the deadline, the lock is revoked even if the holder is still running. ${STOP}`,
     fields: ({ fencing_token, time }) => ({ fencing_token, within: time }),
     options: ({ time }) => ["--within", time],
-    result: ({ owner }) => owner && `${owner} was asked to release the lock.`,
+    result({ owner }, { connected }) {
+      if (!owner) return undefined;
+      return connected
+        ? `${owner} was asked to release the lock.`
+        : `${owner} has no open stream. It learns of the deadline only if it renews the lock or reconnects.`;
+    },
   },
   "force-unlock": {
     label: "Force unlock",

@@ -472,7 +472,7 @@ impl Shard {
 
     /// Runs `read` on the current state without waiting for a commit. The result may be uncommitted, so it must not be
     /// sent to a client.
-    pub(super) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ApiError> {
+    pub(in crate::service) fn peek<T>(&self, read: impl FnOnce(&Rules) -> T) -> Result<T, ApiError> {
         Ok(read(&self.state.lock().open()?.rules))
     }
 

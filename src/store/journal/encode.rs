@@ -286,7 +286,8 @@ fn write_unlock<'a>(fields: &'a mut Fields, unlock: &TokenUnlock) -> &'a mut Fie
     write_request(fields, &unlock.key, &unlock.owner, unlock.request_id);
     fields.number(4, unlock.token.0);
     fields.bytes(5, unlock.unlock_id.as_ref().map(|RequestId(id)| id.as_slice()));
-    fields.number(6, unlock.was_at_work).number(7, nanos(unlock.kept_for))
+    fields.number(6, unlock.was_at_work).number(7, nanos(unlock.kept_for));
+    fields.number(8, unlock.was_outcome_required)
 }
 
 fn write_cause<'a>(fields: &'a mut Fields, cause: &Cause) -> &'a mut Fields {

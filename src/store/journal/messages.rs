@@ -239,6 +239,8 @@ pub(super) struct WireUnlock {
     pub(super) was_at_work: bool,
     #[prost(uint64, tag = "7")]
     pub(super) kept_for: u64,
+    #[prost(bool, tag = "8")]
+    pub(super) was_outcome_required: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -153,6 +153,7 @@ impl Timeline {
         let renewed = v1::RenewResult {
             status: v1::RenewStatus::Renewed.into(),
             ttl: Some(convert::duration_to_wire(millis(ttl_ms))),
+            revoke_requested: None,
         };
         self.receive(id, as_of, Event::Renew(renewed));
     }

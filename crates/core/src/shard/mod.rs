@@ -35,7 +35,8 @@
 //!   queued when the hold ended.
 //! - **G6** Each semaphore holder gets a `permit_slot` that is below the capacity and unique among the key's holders.
 //! - **G7** A holder can declare itself *at work* (inside its critical section) until it detaches the lock. During that
-//!   time, an unlock with `outcome_if_detached` records a failure, whether or not the holder is connected.
+//!   time, an unlock with `outcome_if_detached` records a failure, whether or not the holder is connected. So does an
+//!   unlock of a job with `once` or `sequence` whose outcome the application did not choose.
 //!
 //! ## Grant acknowledgements (G3, G8, G9, G10)
 //!
@@ -78,9 +79,9 @@
 //!
 //! - **T1** A hold expires with its lease, even if the timer has not fired yet. A lease's expiry never moves backward.
 //!   Leases that ran out while the server was stalled get another half TTL.
-//! - **T2** A client may rely on any lease that the server sent in response to one of its messages. Only an unlock, a
-//!   client-side disconnect or an operator can end the hold earlier. On a plain stream, the lease in a grant counts
-//!   only with the `LEASE` policy, or with `GRACE` if nothing but renewals keeps the hold (T6).
+//! - **T2** A client may rely on any lease that the server sent in response to one of its messages. Only an unlock, an
+//!   operator or, with `RELEASE`, closing the stream can end the hold earlier. On a plain stream, a grant's lease counts
+//!   only with the default policy, with `LEASE`, or with `GRACE` if nothing but renewals keeps the hold (T6).
 //! - **T3** `on_disconnect` determines how long a request outlives its stream.
 //! - **T4** A recovery restarts every lease in full, and gives clients `recovery_grace` to resume requests that depend
 //!   on a stream. If a client sent nothing during an entire period in which a server was active, that period is
@@ -95,9 +96,13 @@
 //! - **T8** A *manual* hold is taken by an operator and has no client. It queues like a connected request, and is
 //!   released at a fixed time as if by an unlock. Clients can neither renew nor unlock it.
 //! - **T9** When operators ask a holder to release its lock, the earliest deadline applies until the hold ends, even
-//!   across restarts. A run that stops for this reason records the operator.
+//!   across restarts. A client that resumes the hold is told again. A run that stops for this reason records the operator.
 //! - **T10** If failover is impossible, a renewal does not wait for pending commits, provided that it changes no record
 //!   and that a recovery from the committed record would give the hold at least the same lease.
+//! - **T11** With the *default* policy, a hold lasts until one TTL after its client's last sign of life: a renewal, or a
+//!   stream that keeps the hold alive (T6). It ends with its stream only if no client can have received the grant. A
+//!   waiter leaves the queue with its stream, or earlier if its call's deadline is near, so that it is not granted just
+//!   as it gives up. The policy is stored as `RELEASE`, which a recovery keeps for a lease (T4), and each retry reapplies it.
 //!
 //! ## Request identity and reentrancy
 //!
@@ -204,7 +209,7 @@
 //! | `rules/hold_end.rs` | when and why a hold ends | T1 to T3, T8, G3 |
 //! | `rules/timers.rs` | lease expiry and other deadlines | T1 to T3 |
 //! | `rules/end.rs` | removing holders and waiters | Q2, Q4, G4, G5, T7 |
-//! | `rules/disconnect.rs` | disconnects | T3 |
+//! | `rules/disconnect.rs` | disconnects | T3, T11 |
 //! | `rules/lock_delay.rs` | keeping a key locked after a hold | T5 |
 //! | `rules/ended_requests.rs` | results retained for retries | C1 |
 //! | `rules/token_unlocks.rs` | detached locks and third-party unlocks | G7, C4 |

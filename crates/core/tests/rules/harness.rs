@@ -21,7 +21,7 @@ use ticketlock_core::{Config, Shard, Step};
 use crate::step_report::StepReport;
 
 /// The time at which a new shard starts. It is greater than zero, because time spans can start before a recovery.
-const START: Time = Time(1 << 50);
+pub const START: Time = Time(1 << 50);
 
 /// An event and the stream that receives it.
 pub type SentEvent = (u64, Event);

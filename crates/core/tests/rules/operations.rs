@@ -85,6 +85,7 @@ pub struct RandomRequest {
     newest: bool,
     events: bool,
     kept_by: KeptBy,
+    outlives_stream: bool,
 }
 
 /// Returns operations for a server that handles every timer at its deadline.
@@ -245,8 +246,8 @@ fn lock_request(all_options: bool) -> impl Strategy<Value = RandomRequest> {
         true_in_ten(2),
     );
 
-    (identity, mode, on_disconnect, same_owner, times, kept_by).prop_map(
-        move |(identity, mode, on_disconnect, same_owner, times, kept_by)| {
+    (identity, mode, on_disconnect, same_owner, times, kept_by, any::<bool>()).prop_map(
+        move |(identity, mode, on_disconnect, same_owner, times, kept_by, outlives_stream)| {
             let (key, owner, request_id, attach_number, attach_only, stream_kind) = identity;
             let (ttl, wait_timeout, lock_delay, max_hold, min_hold, newest) = times;
             // Short timeouts become 0, so that some requests do not wait at all.
@@ -269,6 +270,7 @@ fn lock_request(all_options: bool) -> impl Strategy<Value = RandomRequest> {
                 newest,
                 events: all_options,
                 kept_by,
+                outlives_stream,
             }
         },
     )
@@ -380,6 +382,7 @@ impl Operation {
         if let Self::Lock(request) | Self::TryLock(request) = self {
             command.options.job = request.job(matches!(self, Self::Lock(_)));
             command.options.kept_by = request.kept_by;
+            command.options.outlives_stream = request.outlives_stream;
         }
 
         // The shard first handles the timers that are due. The model does the same.

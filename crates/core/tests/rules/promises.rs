@@ -10,8 +10,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, LockRequest, Renew, Reply, TryReply, UnlockReply};
-use ticketlock_core::options::WithOptions;
+use ticketlock_core::options::{RequestOptions, WithOptions};
 use ticketlock_core::output::{KeyEvent, KeyEventKind};
+use ticketlock_core::record::TicketRecord;
 use ticketlock_core::types::{
     DetachCause, KeptBy, LockSpec, LostReason, OnDisconnect, RequestId, StreamId, StreamKind, Time, Token,
 };
@@ -84,16 +85,29 @@ struct Attachment {
     on_disconnect: OnDisconnect,
     kind: StreamKind,
     kept_by: KeptBy,
+    outlives_stream: bool,
+    /// The token of the latest grant on this stream.
+    token: Option<Token>,
+    /// The end of `max_hold`, according to that grant.
+    max_hold_end: Time,
 }
 
 impl Attachment {
+    fn has_default_policy(&self) -> bool {
+        self.on_disconnect == OnDisconnect::Release && self.outlives_stream
+    }
+
+    fn is_sign_of_life(&self) -> bool {
+        self.kind == StreamKind::Plain && self.kept_by == KeptBy::StreamAndGrace
+    }
+
     /// Returns true if the client may rely on the lease in a grant. Otherwise, the hold lasts as long as the stream.
     fn promises_lease(&self) -> bool {
         match self.on_disconnect {
             _ if self.kind == StreamKind::Session => true,
             OnDisconnect::Lease => true,
             OnDisconnect::Grace(_) => self.kept_by == KeptBy::Nothing,
-            OnDisconnect::Release => false,
+            OnDisconnect::Release => self.outlives_stream,
         }
     }
 }
@@ -135,7 +149,7 @@ impl Ledger {
 
     fn note_reply(&mut self, command: &WithOptions<Command>, reply: &Reply) {
         match (&command.request, reply) {
-            (Command::Lock(request), Reply::Lock(Ok(Some(_)))) => self.attach(request, command.options.kept_by),
+            (Command::Lock(request), Reply::Lock(Ok(Some(_)))) => self.attach(request, &command.options),
             (Command::TryLock(request), Reply::TryLock(Ok(TryReply::Granted(granted)))) => {
                 let claim = Claim::of(request);
                 let lasts_with_stream = |open: &Attachment| open.claim == claim && !open.promises_lease();
@@ -155,14 +169,17 @@ impl Ledger {
         }
     }
 
-    fn attach(&mut self, request: &LockRequest, kept_by: KeptBy) {
+    fn attach(&mut self, request: &LockRequest, options: &RequestOptions) {
         let claim = Claim::of(request);
         let stream = request.stream.unwrap();
         let attachment = Attachment {
             claim: claim.clone(),
             on_disconnect: self.first_spec(&request.spec).on_disconnect,
             kind: stream.kind,
-            kept_by,
+            kept_by: options.kept_by,
+            outlives_stream: options.outlives_stream,
+            token: None,
+            max_hold_end: Time::NEVER,
         };
         if !attachment.promises_lease() {
             self.waive(&claim);
@@ -187,11 +204,27 @@ impl Ledger {
         let Some(attachment) = self.streams.remove(&stream) else {
             return false;
         };
+        if attachment.has_default_policy() {
+            self.note_last_sign_of_life(&attachment);
+            return false;
+        }
         let releases = attachment.on_disconnect == OnDisconnect::Release && cause == DetachCause::Closed;
         if releases {
             self.waive(&attachment.claim);
         }
         releases
+    }
+
+    /// With the default policy, a stream that keeps a hold alive promises one more TTL when it ends (T11).
+    fn note_last_sign_of_life(&mut self, attachment: &Attachment) {
+        let Some(token) = attachment.token else { return };
+        let is_held = |ticket: &&TicketRecord| ticket.hold.as_ref().is_some_and(|hold| hold.token == token);
+        if let Some(ticket) = self.harness.records.tickets.iter().find(is_held)
+            && attachment.is_sign_of_life()
+        {
+            let length = ticket.ttl.min(attachment.max_hold_end.since(self.harness.now));
+            self.promise(token, self.harness.now.after(length), Some(attachment.claim.clone()));
+        }
     }
 
     fn note_renewal(&mut self, renew: &Renew, left: Option<Duration>) {
@@ -203,16 +236,20 @@ impl Ledger {
     /// Counts each lease from its grant. A client counts from an earlier time, at which it sent a request.
     fn note_grants(&mut self, report: &StepReport) {
         for (stream, granted) in &report.grants {
-            let Some(attachment) = self.streams.get(stream).filter(|open| open.promises_lease()) else {
+            let Some(attachment) = self.streams.get_mut(stream).filter(|open| open.promises_lease()) else {
                 continue;
             };
+            attachment.token = Some(granted.token);
+            attachment.max_hold_end = granted.max_hold_left.map_or(Time::NEVER, |left| report.now.after(left));
+
             let needs_ack = attachment.kind == StreamKind::Session && report.withdrawn_in(granted.ticket).is_some();
             let length = if needs_ack {
                 granted.ttl.min(Config::default().ack_timeout)
             } else {
                 granted.ttl
             };
-            self.promise(granted.token, report.now.after(length), Some(attachment.claim.clone()));
+            let claim = attachment.claim.clone();
+            self.promise(granted.token, report.now.after(length), Some(claim));
         }
     }
 

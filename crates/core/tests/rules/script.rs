@@ -7,10 +7,10 @@
 //!
 //! Commands of clients, whose first argument is the name of the stream or owner:
 //! - `lock` and `try` request a lock: `shared` or `permits=1 of=3`, `ttl=`, `wait=` (wait timeout), `on=` (`release`,
-//!   `lease` or a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=`
+//!   `default`, `lease` or a grace period), `id=` (request id), `attach=` (attach number), `only`, `reenter` or `refuse`, `delay=`
 //!   (lock delay), `max=` and `min=` (duration of the hold), `newest`, `events` (all optional events), `session` (the
 //!   kind of the stream), `kept=` (`grace` or `nothing`: what keeps the hold besides renewals), `patience=` (further
-//!   time to acknowledge), `job`, `once=` and `sequence=`.
+//!   time to acknowledge), `leave=` (when a waiter leaves, from the start of the example), `job`, `once=` and `sequence=`.
 //! - `unlock`, `renew`, `ack` (the same as `renew`) and `beat` (a heartbeat) refer to a hold by `token=` or `id=`. An
 //!   unlock can have `outcome=`, `stopped`, and `overtime` if `max_hold` has ended the work.
 //! - `close` ends the stream, and `cut` makes the client unreachable.

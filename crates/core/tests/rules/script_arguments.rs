@@ -11,7 +11,7 @@ use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{EventOptions, KeptBy, LockSpec, Mode, OnDisconnect, Outcome, OutcomeStatus, SameOwner};
 
 use crate::control::{Control, notice};
-use crate::harness::{request, request_id};
+use crate::harness::{START, request, request_id};
 
 /// The arguments of a command: `name` or `name=value`.
 pub struct Arguments<'a>(BTreeMap<&'a str, &'a str>);
@@ -93,6 +93,8 @@ pub fn with_options(command: Command, arguments: &Arguments<'_>) -> WithOptions<
     job.once = arguments.0.get("once").map(|it| Arc::from(*it));
     job.sequence = arguments.number("sequence");
     command.options.job = (arguments.has("job") || job.has_conditions()).then(|| Arc::new(job));
+    command.options.outlives_stream = arguments.text("on", "release") != "release";
+    command.options.leaves_queue_at = arguments.duration("leave").map(|time| START.after(time));
     command.options.kept_by = match arguments.text("kept", "") {
         "grace" => KeptBy::Grace,
         "nothing" => KeptBy::Nothing,
@@ -112,7 +114,7 @@ pub fn lock_request(name: &str, options: &Arguments<'_>) -> LockRequest {
         _ => Mode::Exclusive,
     };
     let on_disconnect = match options.text("on", "release") {
-        "release" => OnDisconnect::Release,
+        "release" | "default" => OnDisconnect::Release,
         "lease" => OnDisconnect::Lease,
         grace => OnDisconnect::Grace(duration(grace)),
     };

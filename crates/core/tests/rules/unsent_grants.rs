@@ -1,10 +1,11 @@
-//! Goal: `min_hold` applies to each grant that a client may have used, and not to a request that was given up before
-//! (T5).
+//! Goal: `min_hold` and the default disconnect policy apply to each grant that a client may have used, and not to a
+//! request that was given up before (T5, T11).
 
 use std::time::Duration;
 
 use ticketlock_core::Config;
 use ticketlock_core::command::{Command, Reply, Unlock};
+use ticketlock_core::options::WithOptions;
 use ticketlock_core::types::{DetachCause, LockSpec, OnDisconnect, Outcome, Stream, StreamKind, TicketId};
 
 use crate::harness::{ShardHarness, request, request_id};
@@ -81,4 +82,51 @@ fn a_grant_that_was_sent_blocks_although_its_repetition_was_not() {
         lock_and_give_up(&mut harness, cancel);
         assert!(is_blocked(&harness));
     }
+}
+
+fn with_default_policy(command: Command) -> WithOptions<Command> {
+    let mut command = WithOptions::from(command);
+    command.options.outlives_stream = true;
+    command
+}
+
+/// Sends the same request on each stream and closes the last one, all before anything is committed.
+fn close_before_commit(harness: &mut ShardHarness, stream_count: usize) {
+    let streams = Vec::from_iter((0..stream_count).map(|_| harness.new_stream(StreamKind::Plain)));
+    harness.change(|shard, now, step| {
+        let mut last = None;
+        for stream in streams {
+            let reply = shard.apply_with_options(with_default_policy(lock(stream)), now, step);
+            let Reply::Lock(Ok(Some(ticket))) = reply else {
+                unreachable!("the key is free: {reply:?}");
+            };
+            last = Some(close_stream(ticket, stream));
+        }
+        shard.apply_with_options(last.unwrap().into(), now, step);
+    });
+}
+
+#[test]
+fn the_default_policy_releases_a_grant_that_was_never_sent() {
+    let mut harness = ShardHarness::new(Config::default());
+    close_before_commit(&mut harness, 1);
+    assert!(!is_blocked(&harness));
+}
+
+#[test]
+fn the_default_policy_keeps_a_grant_that_an_earlier_stream_may_receive() {
+    let mut harness = ShardHarness::new(Config::default());
+    close_before_commit(&mut harness, 2);
+    assert_eq!(harness.shard.totals().holders, 1);
+}
+
+#[test]
+fn the_default_policy_keeps_a_recovered_grant() {
+    let mut harness = ShardHarness::new(Config::default());
+    let stream = harness.new_stream(StreamKind::Plain);
+    harness.apply(with_default_policy(lock(stream)));
+    harness.restart();
+
+    close_before_commit(&mut harness, 1);
+    assert_eq!(harness.shard.totals().holders, 1);
 }

@@ -115,6 +115,7 @@ pub(in crate::grpc) fn holder(view: &HolderView) -> v1::Holder {
         once: None,
         sequence: None,
         withdrawn_in: None,
+        last_heard: view.last_heard.and_then(duration_field),
     }
 }
 

@@ -169,18 +169,19 @@ function actionButtons(lock, client) {
   );
 }
 
+/** Says what shows whether a client without an open stream is alive. */
+function lastContact({ recovered, last_heard }) {
+  if (recovered) return "not seen since a server restart or failover";
+  if (last_heard) return `last heard from ${age(seconds(last_heard))} ago`;
+  return "no open connection";
+}
+
 /**
  * Returns the columns for the holders or the waiters of a key. `length` returns for how long a client has held or waited, and `title` names
  * that column. `details` returns the notes below the mode of a client.
  */
 function clientColumns(lock, title, length, details) {
-  const connection = (client) =>
-    !client.connected &&
-    note(
-      client.recovered
-        ? "not seen since a server restart or failover"
-        : "no open connection",
-    );
+  const connection = (client) => !client.connected && note(lastContact(client));
   return [
     {
       title: "Client",
@@ -295,7 +296,7 @@ export const keyView = {
     const { key } = summary;
     const hidden = (total, shown) =>
       total > shown.length && `and ${count(total - shown.length)} more`;
-    // Only show the lease's expiry for a disconnected holder. A connected one keeps renewing it.
+    // Only show the lease's expiry for a holder without a stream. A connected one keeps renewing it.
     const lease = (client) => [
       note(membersText(client.members)),
       note(`fencing token ${client.fencing_token}`, "minor"),

@@ -329,6 +329,7 @@ fn every_field_is_written() {
         token: 2,
         unlock_id: vec![3; 16],
         was_at_work: true,
+        was_outcome_required: true,
         kept_for: 4,
     };
     check_round_trip(&WireChange {

@@ -50,6 +50,7 @@ pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<Extra, Unreadable> {
         unlock_id,
         was_at_work,
         kept_for,
+        was_outcome_required,
     } = wire;
 
     let mut unlock = TokenUnlock::default();
@@ -59,6 +60,7 @@ pub(super) fn unlock_from_wire(wire: WireUnlock) -> Result<Extra, Unreadable> {
     unlock.token = Token(token);
     unlock.unlock_id = request_id_from_wire(&unlock_id)?;
     unlock.was_at_work = was_at_work;
+    unlock.was_outcome_required = was_outcome_required;
     unlock.kept_for = Duration::from_nanos(kept_for);
     Ok(Extra::PutUnlock(Arc::new(unlock)))
 }

@@ -167,6 +167,7 @@ fn records() -> Vec<Extra> {
     unlock.token = Token(37);
     unlock.unlock_id = Some(RequestId([2; 16]));
     unlock.was_at_work = true;
+    unlock.was_outcome_required = true;
     unlock.kept_for = Duration::from_secs(90);
 
     vec![

@@ -165,6 +165,7 @@ impl Shard {
     pub(crate) fn holder_view(&self, index: TicketIndex, now: Time) -> HolderView {
         let ticket = &self.tickets[index];
         let hold = ticket.hold();
+        let connected = ticket.is_connected();
         HolderView {
             spec: ticket.spec.clone(),
             ticket: ticket.id,
@@ -174,7 +175,8 @@ impl Shard {
             lease_left: ticket.lease_left(now),
             permit_slot: hold.permit_slot,
             recovered: hold.recovered,
-            connected: ticket.is_connected(),
+            connected,
+            last_heard: (!connected && !hold.recovered).then(|| now.since(hold.heard_at)),
         }
     }
 

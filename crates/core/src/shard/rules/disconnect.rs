@@ -1,10 +1,10 @@
-//! Handles closed streams, and ends the claims of clients that are gone (rules T3, T6, T7).
+//! Handles closed streams, and ends the claims of clients that are gone (rules T3, T6, T7, T11).
 
 use crate::output::Event;
 use crate::record::EndReason;
 use crate::shard::rules::grant::GrantCause;
 use crate::shard::state::ack::Ack;
-use crate::shard::state::{Claim, Hold, TicketIndex};
+use crate::shard::state::{Claim, Hold, Ticket, TicketIndex};
 use crate::shard::{Shard, Step};
 use crate::types::{
     DetachCause, KeptBy, LostReason, OnDisconnect, Outcome, OutcomeStatus, RefusedReason, StreamId, StreamKind,
@@ -26,11 +26,17 @@ impl Shard {
 
         let key = ticket.key;
         let is_holder = ticket.hold.is_some();
+        let kept_until = ticket.kept_after_detach(&ticket.claims[claim_index], cause, now);
         let claim = &mut ticket.claims[claim_index];
-        claim.kept_until = claim.kept_after_detach(ticket.hold.as_deref(), cause, now);
+        if let Some(hold) = &mut ticket.hold
+            && (cause == DetachCause::Closed || claim.is_kept_by_stream())
+        {
+            hold.heard_at = now;
+        }
+        claim.kept_until = kept_until;
         claim.stream = None;
 
-        if claim.kept_until > now {
+        if kept_until > now {
             self.arm_ticket_timer(index, now);
             if !is_holder {
                 // If earlier disconnects have used up this ticket's `away_wait`, the next waiter can be granted
@@ -69,21 +75,32 @@ impl Shard {
     }
 }
 
-impl Claim {
-    /// Returns until when the claim is kept if its stream closes now (T3, T6).
-    fn kept_after_detach(&self, hold: Option<&Hold>, cause: DetachCause, now: Time) -> Time {
+impl Ticket {
+    /// Returns until when a claim is kept if its stream closes now (T3, T6, T11).
+    fn kept_after_detach(&self, claim: &Claim, cause: DetachCause, now: Time) -> Time {
         let promised_end = |hold: &Hold| match hold.ack {
             // Until the grant is acknowledged, the client may only rely on it for `ack_timeout` (G3).
             Ack::Pending { deadline, .. } => deadline,
             // On a session, every lease is sent in response to a client message, so the client may rely on it. On a
             // plain stream, that is true only for the client's own renewals (T2).
-            Ack::Settled | Ack::Final if self.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
+            Ack::Settled | Ack::Final if claim.has_stream(StreamKind::Session) => hold.promised_end.max(hold.lease_end),
             Ack::Settled | Ack::Final => hold.promised_end,
         };
 
-        match (self.spec.on_disconnect, hold) {
+        match (claim.spec.on_disconnect, self.hold.as_deref()) {
+            (OnDisconnect::Release, Some(hold)) if claim.has_default_policy() => {
+                if self.is_grant_unknown_to_client() {
+                    now
+                } else if hold.ack.is_pending() {
+                    promised_end(hold)
+                } else if claim.is_kept_by_stream() {
+                    hold.lease_end.max(now.after(self.ttl))
+                } else {
+                    hold.lease_end
+                }
+            }
             (OnDisconnect::Grace(_), Some(hold))
-                if self.options.kept_by == KeptBy::Nothing && !hold.ack.is_pending() =>
+                if claim.options.kept_by == KeptBy::Nothing && !hold.ack.is_pending() =>
             {
                 promised_end(hold).max(hold.lease_end)
             }
@@ -93,5 +110,12 @@ impl Claim {
             (OnDisconnect::Release, Some(hold)) if cause == DetachCause::Unreachable => promised_end(hold),
             (OnDisconnect::Release | OnDisconnect::Lease, _) => now,
         }
+    }
+
+    /// Returns true if closing a holder's stream keeps its grant from reaching any client. After a retry, the grant is
+    /// also on its way to the earlier stream, whose client may still read it.
+    fn is_grant_unknown_to_client(&self) -> bool {
+        let hold = self.hold();
+        hold.is_unannounced && hold.unsent_grants == 1 && self.claims.len() == 1
     }
 }

@@ -120,6 +120,9 @@ impl Shard {
         if unlock.options.outcome_if_detached {
             self.fail_if_at_work(index, claim_index, &mut unlock, step);
         }
+        if unlock.options.is_outcome_default {
+            self.fail_if_outcome_required(index, &mut unlock, step);
+        }
         if unlock.request_id.is_none() {
             // An unlock without a request ID may come from a third party that knows the token. It needs an fsync,
             // because the holder may still be renewing and could revive the hold after a power loss (S1).

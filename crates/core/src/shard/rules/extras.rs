@@ -8,11 +8,11 @@ use core::time::Duration;
 
 use crate::command::ForceReply;
 use crate::control::ActiveFreeze;
-use crate::output::PendingRevoke;
+use crate::output::{Event, PendingRevoke};
 use crate::record::{Change, Extra, Revoke, ShardExtras, TicketExtras};
 use crate::shard::state::TicketIndex;
 use crate::shard::{Shard, Step};
-use crate::types::{Outcome, TicketId, Time, Token};
+use crate::types::{Outcome, StreamId, TicketId, Time, Token};
 
 impl Shard {
     /// Asks a holder to release its lock, and records the deadline unless the hold already has an earlier one. At the
@@ -48,6 +48,25 @@ impl Shard {
     /// Returns the holds whose clients have been asked to release them, in token order.
     pub fn pending_revokes(&self) -> impl Iterator<Item = &PendingRevoke> {
         self.revokes.values()
+    }
+
+    /// Returns the request to release the hold with this token, if an operator has made one.
+    #[must_use]
+    pub fn pending_revoke(&self, token: Token) -> Option<&PendingRevoke> {
+        self.revokes.get(&token)
+    }
+
+    /// Sends a holder's pending revoke request to its new stream, because the client may have missed it (T9).
+    pub(crate) fn repeat_revoke_request(&self, index: TicketIndex, stream: StreamId, step: &mut Step) {
+        let ticket = &self.tickets[index];
+        if let Some(PendingRevoke { revoke, deadline, .. }) = self.pending_revoke(ticket.hold().token) {
+            let request = Event::RevokeRequested {
+                left: deadline.since(step.now),
+                by: revoke.by.clone(),
+                message: revoke.message.clone(),
+            };
+            Self::push_event(step, stream, ticket.id, request);
+        }
     }
 
     /// Restores the extras that a store persists alongside the records: freezes, pools, runs, promotions, revokes, and

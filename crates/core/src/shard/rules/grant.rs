@@ -195,6 +195,7 @@ impl Shard {
         ticket.hold = Some(self.spare_holds.boxed(Hold {
             token,
             since: now,
+            heard_at: now,
             waited: waited.unwrap_or_default(),
             min_hold_end: now.after(ticket.spec.min_hold),
             lease_end: if ticket.is_manual {

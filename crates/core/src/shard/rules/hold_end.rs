@@ -38,7 +38,9 @@ impl Ticket {
 
         let ack = self.withdrawal_at(lease).unwrap_or(Time::NEVER);
 
-        let is_leased = |claim: &Claim| claim.spec.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
+        let is_leased = |claim: &Claim| {
+            claim.stream.is_some() || claim.spec.on_disconnect == OnDisconnect::Lease || claim.has_default_policy()
+        };
         let at = lease.min(ack).max(now);
         let reason = if fixed_end <= at {
             LostReason::MaxHold

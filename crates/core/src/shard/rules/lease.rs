@@ -117,6 +117,7 @@ impl Shard {
         hold.ack.acknowledge();
         hold.is_expiring_sent = false;
         hold.recovered = false;
+        hold.heard_at = now;
         let left = hold.lease_end.since(now);
 
         self.arm_ticket_timer(index, now);

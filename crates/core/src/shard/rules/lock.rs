@@ -157,6 +157,8 @@ impl Shard {
         };
         let is_ack_to_store = hold.ack.is_stored_as_unacked();
         hold.ack.acknowledge();
+        hold.is_unannounced = false;
+        hold.heard_at = step.now;
         if is_ack_to_store {
             self.mark_lease_dirty(index, step);
         }
@@ -364,12 +366,16 @@ impl Shard {
         }
         if let Some(hold) = &mut ticket.hold {
             hold.recovered = false;
+            hold.heard_at = step.now;
         }
         self.adopt_holder_state(index, claim_index);
         self.arm_ticket_timer(index, step.now);
 
         if self.tickets[index].hold.is_some() {
             self.push_granted(index, step);
+            if let Some(stream) = stream {
+                self.repeat_revoke_request(index, stream.id, step);
+            }
             return;
         }
 
@@ -438,6 +444,7 @@ impl Shard {
         ticket.seen_in = self.period;
         if let Some(hold) = &mut ticket.hold {
             hold.lease_end = hold.lease_end.max(step.now.after(ticket.ttl));
+            hold.heard_at = step.now;
             // The client receives this grant in response to its request, so no acknowledgment is needed (G3).
             hold.ack.acknowledge();
         }

@@ -96,8 +96,8 @@ impl Shard {
         hold.ack.extend_deadline(now.after(self.config.ack_timeout));
     }
 
-    /// Removes a waiter if its job has become unnecessary, its wait has timed out, or its client is disconnected (T3)
-    /// or unresponsive (G10).
+    /// Removes a waiter if its job has become unnecessary, its wait has timed out, its call is about to (T11), or its
+    /// client is disconnected (T3) or unresponsive (G10).
     fn handle_wait_timer(&mut self, index: TicketIndex, step: &mut Step) {
         let now = step.now;
         let wait = &self.tickets[index].wait;
@@ -115,7 +115,7 @@ impl Shard {
                 .filter(|_| ticket.promotion.is_none())
                 .or_else(|| self.paused_cause());
             self.end_wait_because(index, RefusedReason::WaitTimeout, None, cause, step);
-        } else if is_dropped_at_turn || ticket.claims.iter().all(is_gone) {
+        } else if is_dropped_at_turn || ticket.leaves_queue_at() <= now || ticket.claims.iter().all(is_gone) {
             self.end_wait(index, RefusedReason::Disconnected, step);
         } else {
             // The queue may now skip this disconnected waiter and grant the next ticket.
@@ -240,7 +240,8 @@ impl Shard {
             }
             let disconnect = away.map(|claim| claim.kept_until).max().unwrap_or(Time::NEVER);
             let skip_at = ticket.wait.skip_at.filter(|until| *until > now).unwrap_or(Time::NEVER);
-            return ticket.wait.timeout_at.min(disconnect).min(skip_at);
+            let wait_end = ticket.wait.timeout_at.min(ticket.leaves_queue_at());
+            return wait_end.min(disconnect).min(skip_at);
         };
 
         if hold.unsent_grants > 0 {

@@ -52,6 +52,19 @@ impl Shard {
         }
     }
 
+    /// Turns an outcome that the application did not choose into a failure, if a success would make other requests skip
+    /// the job (G7).
+    pub(crate) fn fail_if_outcome_required(&self, index: TicketIndex, unlock: &mut Unlock, step: &mut Step) {
+        let job = self.tickets[index].job.as_ref();
+        step.unlock.was_outcome_required = job.is_some_and(|job| job.has_conditions());
+        if step.unlock.was_outcome_required && unlock.outcome.status != OutcomeStatus::Failure {
+            unlock.outcome = Outcome {
+                status: OutcomeStatus::Failure,
+                note: "released without saying whether the job succeeded".into(),
+            };
+        }
+    }
+
     /// Remembers an unlock without a request ID, just before it ends a hold's only claim (C4). Stores nothing if the
     /// unlock has no `unlock_id` and the holder has not declared itself at work, because neither would look it up.
     pub(crate) fn remember_unlock(&mut self, index: TicketIndex, unlock: &WithOptions<Unlock>, step: &mut Step) {
@@ -73,6 +86,7 @@ impl Shard {
             token: ticket.hold().token,
             unlock_id: unlock.options.unlock_id,
             was_at_work: step.unlock.was_at_work,
+            was_outcome_required: step.unlock.was_outcome_required,
             kept_for,
         });
 
@@ -116,6 +130,7 @@ impl Shard {
         {
             step.unlock.is_repetition = true;
             step.unlock.was_at_work = earlier.was_at_work;
+            step.unlock.was_outcome_required = earlier.was_outcome_required;
             return UnlockReply::Released { claims: 0 };
         }
 

@@ -174,6 +174,8 @@ impl Shard {
 fn is_transient_claim(claim: &Claim, grace_max: Duration) -> bool {
     let harmless = RequestOptions {
         kept_by: claim.options.kept_by,
+        outlives_stream: claim.options.outlives_stream,
+        leaves_queue_at: claim.options.leaves_queue_at,
         ack_patience: claim.options.ack_patience,
         queues_again: claim.options.queues_again,
         session: claim.options.session.clone(),

@@ -30,7 +30,7 @@ use crate::record::{ActivePeriod, ClaimRecord, DelayRecord, EndRecord, HoldRecor
 use crate::shard::state::ack::Ack;
 use crate::shard::state::queue::Queue;
 use crate::shard::state::ticket_list::{Links, TicketList};
-use crate::types::{EventOptions, LockSpec, Mode, Outcome, Stream, StreamKind, TicketId, Time, Token};
+use crate::types::{EventOptions, LockSpec, Mode, OnDisconnect, Outcome, Stream, StreamKind, TicketId, Time, Token};
 
 /// The index of a ticket in [`Shard::tickets`](super::Shard).
 pub(crate) type TicketIndex = usize;
@@ -344,6 +344,16 @@ impl Ticket {
         !self.is_connected() && self.wait.skip_at.is_some_and(|until| until <= now)
     }
 
+    /// Returns when this waiter leaves the queue because the deadline of its call is near, or `NEVER` (T11).
+    pub(crate) fn leaves_queue_at(&self) -> Time {
+        // A waiter has exactly one claim.
+        let claim = &self.claims[0];
+        match claim.options.leaves_queue_at {
+            Some(at) if claim.has_default_policy() => at,
+            _ => Time::NEVER,
+        }
+    }
+
     #[inline]
     pub(crate) fn record(&self) -> TicketRecord {
         TicketRecord {
@@ -407,6 +417,11 @@ impl Claim {
         self.stream.is_some_and(|stream| stream.kind == kind)
     }
 
+    /// Returns true if the default disconnect policy applies (T11).
+    pub(crate) fn has_default_policy(&self) -> bool {
+        self.options.outlives_stream && self.spec.on_disconnect == OnDisconnect::Release
+    }
+
     pub(crate) fn wants_updates(&self) -> bool {
         self.events.queue_updates || self.events.contended
     }
@@ -457,6 +472,8 @@ pub(crate) struct Hold {
     pub token: Token,
     /// The time of the grant. No lease depends on it, because after a recovery it is derived from the wall clock.
     pub since: Time,
+    /// The client's last sign of life. Only views use it.
+    pub heard_at: Time,
     pub min_hold_end: Time,
     /// The time that the ticket spent in the queue, or zero if it was granted immediately.
     pub waited: Duration,
@@ -475,7 +492,8 @@ pub(crate) struct Hold {
     /// The number of this hold's `Granted` events in unreleased steps. The lease starts when they are sent, so the hold
     /// cannot expire while this is nonzero.
     pub unsent_grants: u32,
-    /// True until the first `Granted` event is sent. Until then, no client can have entered its critical section (T5).
+    /// True until the first `Granted` event is sent. Until then, no client can have entered its critical section (T5,
+    /// T11).
     pub is_unannounced: bool,
     /// True if `Expiring` was sent for the current lease.
     pub is_expiring_sent: bool,

@@ -188,6 +188,7 @@ impl Model {
         }
 
         claim.attach_number = request.attach_number;
+        claim.has_default_policy = request.options.outlives_stream && claim.on_disconnect == OnDisconnect::Release;
         claim.kept_until = None;
         ticket.restarted_at = None;
         if let Some(until) = ticket.skip_at.take() {
@@ -469,6 +470,8 @@ impl Model {
             None => hold.promised_end,
         });
         claim.kept_until = Some(match (claim.on_disconnect, &ticket.hold) {
+            (_, Some(_)) if claim.has_default_policy && session => promised_end,
+            (_, Some(hold)) if claim.has_default_policy => hold.lease_end.max(now.after(ticket.ttl)),
             (OnDisconnect::Grace(grace), Some(_)) => promised_end.max(now.after(grace)),
             (OnDisconnect::Grace(grace), None) => now.after(grace),
             (OnDisconnect::Release, Some(_)) if cause == DetachCause::Unreachable => promised_end,
@@ -498,6 +501,7 @@ fn new_claim(request: &Request) -> ModelClaim {
         attach_number: request.attach_number,
         stream: request.stream,
         on_disconnect: request.spec.on_disconnect,
+        has_default_policy: request.options.outlives_stream && request.spec.on_disconnect == OnDisconnect::Release,
         same_owner: request.spec.same_owner,
         ttl: request.ttl,
         kept_until: None,

@@ -76,6 +76,8 @@ pub struct ModelClaim {
     attach_number: u64,
     pub stream: Option<Stream>,
     on_disconnect: OnDisconnect,
+    /// True if the default policy replaces `RELEASE` (T11).
+    has_default_policy: bool,
     same_owner: SameOwner,
     ttl: Duration,
     /// For a claim without a stream, the time until which it is kept. `None` if there is no such limit.
@@ -225,7 +227,9 @@ impl ModelTicket {
 
     fn lost_reason(&self, now: Time) -> Option<LostReason> {
         let hold = self.hold.as_ref()?;
-        let is_leased = |claim: &ModelClaim| claim.on_disconnect == OnDisconnect::Lease || claim.stream.is_some();
+        let is_leased = |claim: &ModelClaim| {
+            claim.on_disconnect == OnDisconnect::Lease || claim.has_default_policy || claim.stream.is_some()
+        };
         if hold.max_hold_end.is_some_and(|max| max <= now) {
             Some(LostReason::MaxHold)
         } else if hold.ack_deadline.is_some_and(|ack| ack <= now) {

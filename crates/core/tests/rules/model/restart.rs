@@ -42,6 +42,7 @@ impl Model {
 
             for claim in &mut ticket.claims {
                 claim.stream = None;
+                claim.has_default_policy = false;
                 claim.kept_until = match claim.on_disconnect {
                     OnDisconnect::Grace(grace) => Some(recovered.max(now.after(grace)).max(promised)),
                     OnDisconnect::Lease if ticket.hold.is_some() => None,
