@@ -2,7 +2,7 @@
 # format.sh [--check] [LANGUAGE…]: formats the code in these languages, or in all of them. With --check, it changes nothing, and fails if a
 # file is not formatted. `scripts/prepare.sh lint` installs the formatters.
 #
-# It leaves out the files in tools/lint/unchecked.txt, the bundle of the action, and the programs of earlier releases, which have checksums.
+# It leaves out the files in tools/lint/unchecked.txt, the bundle of the action, and the programs in tests/released, which have checksums.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

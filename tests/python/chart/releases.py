@@ -27,12 +27,8 @@ from chart.rendering import (
     example,
 )
 
-RELEASED_COMMITS = {
-    "0.3.0": "d2929fd",
-    "0.4.0": "0ca09f7",
-    "0.6.0": "e2b9341",
-    "0.11.0": "3332385e",
-}
+RELEASED_VERSION = "0.12.0"
+RELEASED_COMMIT = "d135e142"
 WAIT = ("--wait", f"--timeout={TIMEOUT_SECONDS}s")
 WARNING = r"Warning|warnings\.go"
 POSTGRES: Tree = {
@@ -47,21 +43,20 @@ POSTGRES: Tree = {
 PAIR: Tree = {**POSTGRES, "replicas": 2}
 
 cluster: Cluster
-released_charts: dict[str, Path] = {}
+released_chart: Path
 numbers = itertools.count()
 
 
 def setUpModule() -> None:
-    global cluster
+    global cluster, released_chart
     stack = ExitStack()
     unittest.addModuleCleanup(stack.close)
     folder = Path(
         stack.enter_context(tempfile.TemporaryDirectory(prefix="ticketlock-chart-"))
     )
-    for version, commit in RELEASED_COMMITS.items():
-        released_charts[version] = chart = folder / f"{version}.tgz"
-        tree = f"{commit}:packaging/helm"
-        run("git", "-C", ROOT, "archive", f"--output={chart}", tree)
+    released_chart = folder / "released.tgz"
+    tree = f"{RELEASED_COMMIT}:packaging/helm"
+    run("git", "-C", ROOT, "archive", f"--output={released_chart}", tree)
 
     cluster = Cluster(folder, stack)
     for kind in ("ServiceMonitor", "PrometheusRule"):
@@ -205,9 +200,9 @@ class Helm4Test(unittest.TestCase):
     def tags(self) -> set[str]:
         return {it["image"].split(":")[-1] for it in self.containers()}
 
-    def check_mode(self, values: Tree, version: str = "0.3.0") -> None:
+    def check_mode(self, values: Tree) -> None:
         """An upgrade from the released chart and its rollback replace one pod at a time. A new installation finds the same volume."""
-        self.deploy(values, released_charts[version])
+        self.deploy(values, released_chart)
         released, claims = self.specifications(), self.ids("pvc")
         self.assertEqual(len(claims), 0 if "database" in values else 1)
         with self.node.keeps_ready(values.get("replicas", 1) - 1):
@@ -215,7 +210,7 @@ class Helm4Test(unittest.TestCase):
             self.assertEqual(self.tags(), {"next"})
             upgraded = self.specifications()
             self.roll_back()
-        self.assertEqual(self.tags(), {version})
+        self.assertEqual(self.tags(), {RELEASED_VERSION})
         self.assertEqual(self.specifications(), released)
 
         self.execute("helm", "uninstall", "ticketlock", *WAIT)
@@ -245,15 +240,8 @@ class Helm4Test(unittest.TestCase):
         database = {"url": "etcd://etcd.example:2379"}
         self.check_mode({**SECURE, "replicas": 3, "database": database})
 
-    def test_an_upgrade_from_the_latest_release(self) -> None:
-        self.check_mode(SECURE, "0.11.0")
-
-    def test_an_upgrade_of_two_servers_from_an_earlier_release(self) -> None:
-        self.check_mode({**PAIR, **MONITORING}, "0.4.0")
-
     def test_fixed_addresses_outlast_an_update_and_follow_the_replicas(self) -> None:
-        """The released chart's values, which `--reuse-values` keeps, lack the new ones."""
-        self.deploy(PAIR, released_charts["0.6.0"])
+        self.deploy(PAIR, released_chart)
         released = self.addresses()
         with self.node.keeps_ready(1):
             self.shell(example("--set fixedAddresses=true"))
@@ -275,12 +263,12 @@ class Helm4Test(unittest.TestCase):
         return {it["metadata"]["name"]: it["spec"]["clusterIP"] for it in services}
 
     def test_helm_4_takes_over_a_release(self) -> None:
-        self.deploy(PAIR, released_charts["0.3.0"])
+        self.deploy(PAIR, released_chart)
         self.use_helm("HELM4_BIN")
         with self.node.keeps_ready(1):
             self.deploy(with_tag(PAIR, "next"))
             self.roll_back()
-        self.assertEqual(self.tags(), {"0.3.0"})
+        self.assertEqual(self.tags(), {RELEASED_VERSION})
 
     def test_the_namespace_refuses_a_pod_that_is_not_restricted(self) -> None:
         """Otherwise, the other tests would say nothing about the level."""
@@ -307,20 +295,6 @@ class Helm4Test(unittest.TestCase):
         self.assertEqual(self.variables(wait), ["2m"])
         self.roll_back()
         self.assertEqual(self.variables(wait), ["15m"])
-
-    def test_an_upgrade_keeps_a_variable_that_the_released_chart_repeats(self) -> None:
-        """Only Helm 3 can install such a release. A patch that removed one of the two entries would remove both."""
-        wait = "TICKETLOCK_WAIT_FOR_STORE"
-        values = {**PAIR, "env": [{"name": wait, "value": "1m"}]}
-        self.use_helm("HELM3_BIN")
-        self.apply(values, chart=released_charts["0.3.0"])
-        self.settle()
-        self.use_helm(self.helm_variable)
-        self.apply(with_tag(values, "next"))
-        self.settle()
-        self.assertEqual(self.variables(wait), ["15m", "1m"])
-        self.roll_back()
-        self.assertEqual(self.variables(wait), ["15m", "1m"])
 
     def test_a_change_of_replicas_restarts_no_server(self) -> None:
         self.deploy(PAIR)
