@@ -7,6 +7,7 @@ import logging
 import os
 import pathlib
 import queue
+import ssl
 import sys
 import tempfile
 import threading
@@ -220,7 +221,9 @@ class LogTest(BlockageTest):
                 await lock.lost()
 
         asyncio.run(lose())
-        self.client.lock("job", once="%F").unlock()
+        unverified = ssl.create_default_context()
+        unverified.check_hostname = False
+        ticketlock.Client("https://localhost:1", ssl_context=unverified)
         self.assertEqual(threads, [threading.current_thread()] * 2)
 
 

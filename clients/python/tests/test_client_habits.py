@@ -1,7 +1,9 @@
 """Goal: the Python clients take the values and forms that Python programs use, and name the option of each value that they refuse."""
 
 import asyncio
+import contextlib
 import contextvars
+import functools
 import gc
 import math
 import os
@@ -106,6 +108,62 @@ class HabitTest(AsyncTestCase):
         )
         self.assertRaisesRegex(TypeError, "^ttl: ", self.aio.locked, "k", ttl="1")
 
+    async def test_a_body_that_would_run_unlocked_is_an_error(self) -> None:
+        def wrap(function, convert=lambda result: result):
+            return functools.wraps(function)(lambda *_: convert(function()))
+
+        def generator():
+            yield self.fail()
+
+        async def stream():
+            yield self.fail()
+
+        async def coroutine() -> None:
+            pass
+
+        async def without_await(*_: object):
+            return coroutine()
+
+        for function in (
+            contextlib.contextmanager(generator),
+            contextlib.asynccontextmanager(stream),
+            wrap(generator),
+            wrap(stream),
+            wrap(coroutine),
+            wrap(coroutine, asyncio.ensure_future),
+            lambda: coroutine(),
+        ):
+            with self.subTest(function), self.assertRaisesRegex(TypeError, "^locked: "):
+                self.client.locked("k", once="1")(function)()
+        for client in (self.client, self.aio):
+            with self.assertRaisesRegex(TypeError, "^locked: "):
+                await client.locked("k", once="1")(without_await)()
+            with self.assertRaisesRegex(TypeError, r"^locked: .*locked\(key\)"):
+                client.locked(coroutine)("the first argument")
+        with self.assertRaisesRegex(TypeError, "^work: "):
+            self.client.run("k", wrap(generator), once="1")
+        for work in (wrap(stream), without_await):
+            with self.assertRaisesRegex(TypeError, "^work: "):
+                await self.aio.run("k", work, once="1")
+        self.assertIsNotNone(self.client.try_lock("k", once="1"))
+
+    def test_a_decorator_may_run_a_generator_or_coroutine_to_its_end(self) -> None:
+        def generator():
+            yield self.holders("k")
+
+        async def coroutine() -> list[int]:
+            return [self.holders("k")]
+
+        def eager():
+            return (count for count in [self.holders("k")])
+
+        for function in (
+            functools.wraps(generator)(lambda: list(generator())),
+            functools.wraps(coroutine)(lambda: asyncio.run(coroutine())),
+            eager,
+        ):
+            self.assertEqual(list(self.client.locked("k")(function)()), [1])
+
     def test_times_can_be_timedeltas_and_infinite(self) -> None:
         with ticketlock.Client(self.server.grpc, timeout=math.inf) as client:
             lock = client.lock(
@@ -146,7 +204,7 @@ class HabitTest(AsyncTestCase):
             "max_hold": [timedelta(seconds=-1)],
             "lock_delay": [1e30],
             "capacity": [-1, 1.5, "2", 2**32],
-            "shared": ["false"],
+            "shared": ["false", "exclusive", ["reader"], print],
             "metadata": [{"a": 1}, {1: "a"}, "a"],
             "on_lost": ["print", asyncio.sleep],
             "cancel": [True],

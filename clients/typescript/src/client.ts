@@ -20,6 +20,7 @@ import { toLockInfo, type LockInfo } from "./info.js";
 import { certainUntil } from "./leases.js";
 import { ignoreUnavailable, newRequestId, type Lock } from "./lock.js";
 import { Metadata } from "./metadata.js";
+import { CLIENT_OPTIONS } from "./option-names.js";
 import {
   checkCallback,
   toDuration,
@@ -127,6 +128,7 @@ export class Client {
 
   constructor(endpoints?: string | string[] | null, options?: ClientOptions) {
     options = toObject("options", options);
+    CLIENT_OPTIONS.check(options);
     checkCredentials(options);
     const urls = listEndpoints(endpoints);
     this.owner = toText(
@@ -193,7 +195,7 @@ export class Client {
     third?: StoppableWork<Lock, T>,
   ): Promise<T> {
     try {
-      const { options, work } = toRunArguments(second, third);
+      const { options, work } = toArguments(second, third);
       const plan = this[DISPATCHER].plan(
         [toKey(key)],
         options,
@@ -229,7 +231,7 @@ export class Client {
     second: WithLockOptions | StoppableWork<LocksByKey, T> | undefined,
     third?: StoppableWork<LocksByKey, T>,
   ): Promise<T> {
-    const { options, work } = toRunArguments(second, third);
+    const { options, work } = toArguments(second, third);
     const plan = this[DISPATCHER].plan(
       toSortedKeys(keys),
       options,
@@ -267,7 +269,7 @@ export class Client {
     second: LeadOptions | StoppableWork<Lock, T> | undefined,
     third?: StoppableWork<Lock, T>,
   ): Promise<T> {
-    const { options, work } = toRunArguments<StoppableWork<Lock, T>>(
+    const { options, work } = toArguments<StoppableWork<Lock, T>>(
       second,
       third,
     );
@@ -416,10 +418,12 @@ export class Client {
     fencingToken: number,
     options?: UnlockOptions,
   ): Promise<boolean> {
+    // The lock may belong to a job.
+    const { status, note } = toOutcome(options, true);
     const request = {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
-      outcome: toOutcome(options),
+      outcome: { status: status ?? "SUCCESS", note },
       // With this ID, the server gives a retry the same response as the first attempt.
       unlockId: newRequestId(),
     };
@@ -475,27 +479,19 @@ function toArguments<Callback extends (...parameters: never[]) => unknown>(
   second: WithLockOptions | Callback | undefined,
   third: Callback | undefined,
 ): { options: WithLockOptions; work: Callback } {
-  if (typeof second === "function" && !third) {
-    return { options: {}, work: second };
-  }
-  const options = toObject("options", second as WithLockOptions);
+  const hasOptions = typeof second !== "function" || Boolean(third);
+  const options = hasOptions
+    ? toObject("options", second as WithLockOptions)
+    : {};
+  const work = (hasOptions ? third : second) as Callback;
   // `checkCallback` accepts a missing callback, but this one is required. Substituting a string makes the check fail.
-  checkCallback("work", third || "nothing");
-  return { options, work: third! };
-}
+  checkCallback("work", work || "nothing");
 
-/** Like `toArguments`, for `run`, `runMany` and `lead`. Also rejects generator functions. */
-function toRunArguments<Callback extends (...parameters: never[]) => unknown>(
-  second: WithLockOptions | Callback | undefined,
-  third: Callback | undefined,
-): { options: WithLockOptions; work: Callback } {
-  const checked = toArguments(second, third);
   // Unlike `util.types`, the string tag also detects a bound generator function.
-  const tag = Object.prototype.toString.call(checked.work);
-  if (tag.includes("GeneratorFunction")) {
+  if (Object.prototype.toString.call(work).includes("GeneratorFunction")) {
     throw new TypeError(
       "work: the body of a generator function would not run under the lock; pass a plain or async function",
     );
   }
-  return checked;
+  return { options, work };
 }

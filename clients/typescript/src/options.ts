@@ -1,11 +1,12 @@
 // Lock options, and runtime validation of all arguments, since plain JavaScript callers can pass anything.
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 import type { LockRequest, Outcome } from "./api.js";
 import type { ReleaseRequest, Request } from "./ticket.js";
 import { TicketlockError } from "./errors.js";
 import type { WaitDetails } from "./info.js";
+import { LOCK_OPTIONS, UNLOCK_OPTIONS } from "./option-names.js";
 
 /** The longest duration that Protocol Buffers allow: 10,000 years. */
 const DURATION_MAX_MS = 315_576_000_000_000;
@@ -17,20 +18,14 @@ const JOB_BYTES = 20;
 const ENTRY_BYTES = 12;
 /** Strings that people use to mean "no", but that are truthy in JavaScript. */
 const NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
-/** Maps common wrong option names to the intended ones. An entry is removed after its first warning. */
-const MISTAKES = new Map([
-  ["ttl", "ttlMs"],
-  ["waitTimeout", "waitTimeoutMs"],
-  ["minHold", "minHoldMs"],
-  ["maxHold", "maxHoldMs"],
-  ["lockDelay", "lockDelayMs"],
-  ["timeout", "waitTimeoutMs"],
-  ["timeoutMs", "waitTimeoutMs"],
-  ["wait", "waitTimeoutMs"],
-  ["record_run", "recordRun"],
-]);
-/** The non-string key types that `toKey` has already warned about. */
-const warnedKeyTypes = new Set<string>();
+/** The strings that count as true in a flag. */
+const POSITIVE_TEXT = /^\s*(1|on|t|true|y|yes)\s*$/i;
+/**
+ * A job ID that a shell, a template engine or `strftime` should have expanded. File names such as `$100-invoice.pdf`, `50%discount.pdf` and
+ * `photo-%F0%9F.jpg` must not match.
+ */
+const TEMPLATE =
+  /^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])/;
 
 export interface LockOptions {
   /**
@@ -139,7 +134,12 @@ export function toRequest(
   now: number,
   waitMode: WaitMode,
 ): Request {
-  checkNames(options);
+  if (options instanceof AbortSignal) {
+    throw new TypeError(
+      "options: expected an object, got an AbortSignal; pass { signal }",
+    );
+  }
+  LOCK_OPTIONS.check(options);
   const permits = toCount("permits", options.permits);
   const capacity = toCount("capacity", options.capacity);
   const isShared = toFlag("shared", options.shared);
@@ -257,11 +257,15 @@ export function toOutcome(
   isJob = false,
 ): Outcome {
   // `unlock(true)` means the default options. For a job, the default is not success, so the call is rejected, as `unlock(false)` always is.
-  const isDefault = !isJob && Boolean(options) && typeof options !== "object";
-  const { success, note } = toObject(
-    "options",
-    isDefault ? undefined : options,
-  );
+  const isDefault = !isJob && (options as unknown) === true;
+  const checked = toObject("options", isDefault ? undefined : options);
+  if (isError(checked)) {
+    throw new TypeError(
+      "options: expected an object, got an error; pass { success: false }",
+    );
+  }
+  UNLOCK_OPTIONS.check(checked);
+  const { success, note } = checked;
   const isSuccess = toSuccess(success, isJob);
   let status: Outcome["status"];
   if (isSuccess !== undefined) {
@@ -272,17 +276,28 @@ export function toOutcome(
   return { status, note: note ? String(note) : undefined };
 }
 
-/** Converts the `success` option. JavaScript callers may pass their operation's result, such as a row count, an object or `null`. */
+/**
+ * Converts the `success` option. A job needs a boolean, because an error, a message or a nonzero exit status would mark it as done. For
+ * other locks, JavaScript callers may pass their operation's result, such as a row count or an object.
+ */
 function toSuccess(value: unknown, isJob: boolean): boolean | undefined {
-  if (value === undefined) {
-    return undefined;
+  if (value === undefined || typeof value === "boolean") {
+    return value;
   }
-  // A promise is invalid, because its operation has not finished. For a job, so is any other object: it could be a caught error, which must
-  // not mark the job as done.
-  if (typeof value === "object" && !(value instanceof Promise) && !isJob) {
-    return value !== null;
+  const isNegative = typeof value === "string" && NEGATIVE_TEXT.test(value);
+  const isNoResult =
+    isError(value) || types.isPromise(value) || typeof value === "function";
+  if (value !== null && (isJob || isNegative || isNoResult)) {
+    const type = isError(value) ? "an error" : typeof value;
+    throw new TypeError(
+      `success: expected true or false, got ${type}; pass a condition, such as { success: error === undefined }`,
+    );
   }
-  return toFlag("success", value) ?? false;
+  return Boolean(value);
+}
+
+function isError(value: unknown): boolean {
+  return value instanceof Error || types.isNativeError(value);
 }
 
 export function toObject<T extends object>(
@@ -310,30 +325,37 @@ export function toText(name: string, value: unknown): string {
   return text;
 }
 
-/** Converts a key to a string. Warns once per non-string type, because an array, for example, becomes one key instead of several. */
+/** Converts a key to a string. Accepts integers and ID objects, but nothing whose string form could differ from the intended key. */
 export function toKey(value: unknown): string {
-  const key = toText("key", value);
-  const type = Array.isArray(value) ? "array" : typeof value;
-  if (type !== "string" && !warnedKeyTypes.has(type)) {
-    warnedKeyTypes.add(type);
-    process.emitWarning(
-      `key: the ${type} that you passed was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
-      { code: "TICKETLOCK_KEY_TYPE" },
+  if (typeof value === "string") {
+    return value;
+  }
+  if (Array.isArray(value) || types.isSet(value)) {
+    throw new TypeError(
+      "key: expected a string, got a list; use runMany to lock several keys",
     );
   }
-  return key;
+  const isInteger = Number.isSafeInteger(value) || typeof value === "bigint";
+  const isId =
+    typeof value === "object" &&
+    !types.isDate(value) &&
+    !types.isNativeError(value);
+  if (!isInteger && !isId) {
+    throw wrongType("key", value, "a string");
+  }
+  return toText("key", value);
 }
 
 /**
- * Converts a boolean option. Flags often come from environment variables, so strings and numbers count by truthiness, and an empty string
- * means unset. Ambiguous strings such as "false" are rejected.
+ * Converts a boolean option. Flags often come from environment variables, so numbers and strings such as "true" are accepted, and an empty
+ * string means unset. Other strings, such as "false" or "exclusive", are rejected because they would be truthy.
  */
 export function toFlag(name: string, value: unknown): boolean | undefined {
   if (value === undefined || value === null || value === "") {
     return undefined;
   }
-  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
-  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
+  const isPositive = typeof value === "string" && POSITIVE_TEXT.test(value);
+  if (!isPositive && typeof value !== "boolean" && typeof value !== "number") {
     throw wrongType(name, value, "true or false");
   }
   return Boolean(value);
@@ -395,23 +417,6 @@ export function toWaitMs(value: unknown): number {
   return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
 }
 
-/** Warns about unknown options whose names are common mistakes. */
-function checkNames(options: object): void {
-  for (const name in options) {
-    const meant = MISTAKES.get(name);
-    if (meant && !(meant in options)) {
-      MISTAKES.delete(name);
-      const alternative = name.startsWith("timeout")
-        ? ", or `signal: AbortSignal.timeout(ms)` for the whole call"
-        : "";
-      process.emitWarning(
-        `${name}: ignoring this unknown lock option; use ${meant}${alternative}`,
-        { code: "TICKETLOCK_UNKNOWN_OPTION" },
-      );
-    }
-  }
-}
-
 function toOnce(value: unknown): string | undefined {
   if (value === undefined || value === null) {
     return undefined;
@@ -423,10 +428,10 @@ function toOnce(value: unknown): string | undefined {
       'the job ID as a non-empty string, such as "2026-12-24"',
     );
   }
-  if (value.includes("$(") || value.includes("%F")) {
-    process.emitWarning(
-      `once: the ID ${JSON.stringify(value)} looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date`,
-      { code: "TICKETLOCK_UNEXPANDED_ID" },
+  if (TEMPLATE.test(value)) {
+    throw new TypeError(
+      `once: the ID ${JSON.stringify(value)} is an unexpanded template, so the job would be skipped forever after its first success; ` +
+        'pass the actual value, such as "2026-12-24", or percent-encode an ID that is meant literally',
     );
   }
   return value;

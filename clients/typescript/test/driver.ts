@@ -48,18 +48,19 @@ export class Driver {
     this.open(welcome);
   }
 
-  request(key: string, options: Options = {}): Ticket {
+  request(
+    key: string,
+    { isForWork = false, ...options }: Options = {},
+  ): Ticket {
     const request = toRequest(
       key,
       { ttlMs: 9_000, ...options },
       this.now,
       "wait",
     );
-    const ticket = new Ticket(
-      { ...request, isForWork: options.isForWork ?? false },
-      randomBytes(16),
-      { onNotification() {} },
-    );
+    const ticket = new Ticket({ ...request, isForWork }, randomBytes(16), {
+      onNotification() {},
+    });
     this.session.lock(ticket);
     return ticket;
   }

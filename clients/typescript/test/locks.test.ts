@@ -315,18 +315,63 @@ test("a task that waits for its own lock gets a warning", async (t) => {
   );
 });
 
-test("an array as a key and an unexpanded id work with a warning", async (t) => {
+test("a key that would turn into another one is rejected, but an ID works", async (t) => {
   const client = connect(t, (await serve(t)).url);
-  const warned = once(process, "warning");
-  const keys = ["a", "b"] as unknown as string;
-  assert.equal(await client.withLock(keys, (lock) => lock.key), "a,b");
-  assert.match((await warned)[0].message, /the single key "a,b"/);
-
-  for (const id of ["$(date)", "day-%F"]) {
-    const warnedOfId = once(process, "warning");
-    await client.withLock("k", { once: id }, () => undefined);
-    assert.equal((await warnedOfId)[0].code, "TICKETLOCK_UNEXPANDED_ID");
+  const keyOf = (key: unknown) => client.run(key as string, (lock) => lock.key);
+  for (const key of [["a", "b"], ["a"], new Set(["a"])]) {
+    await assert.rejects(keyOf(key), /key: .*runMany/);
   }
+  await assert.rejects(
+    client.runMany([["a", "b"]] as never, () => {}),
+    /key: /,
+  );
+  for (const key of [NaN, 2 ** 53, false, new Date(), new Error(), {}]) {
+    await assert.rejects(keyOf(key), /key: expected a string/);
+  }
+  const ids = [7, 7n, { toString: () => "7" }];
+  assert.deepEqual(await Promise.all(ids.map(keyOf)), ["7", "7", "7"]);
+  assert.equal(await keyOf("a,b"), "a,b");
+});
+
+test("an unknown option is rejected with the name to use", async (t) => {
+  const { url } = await serve(t);
+  const client = connect(t, url);
+  const cases: [object, RegExp][] = [
+    [{ ttl: 5 }, /ttl: .*use ttlMs/],
+    [{ max_hold_seconds: 5 }, /use maxHoldMs/],
+    [{ onLost() {} }, /lock.signal/],
+    [{ onec: "today" }, /onec: .*one of .*once/],
+    [
+      new (class {
+        waitTimeout = 5;
+      })(),
+      /use waitTimeoutMs/,
+    ],
+    [AbortSignal.abort(), /pass { signal }/],
+  ];
+  for (const [options, message] of cases) {
+    await assert.rejects(client.lock("k", options), message);
+    await assert.rejects(
+      client.run("k", options, () => {}),
+      message,
+    );
+  }
+  for (const options of [{ sucess: false }, new Error(), "failed"]) {
+    const lock = await client.lock("k", { ttl: undefined } as never);
+    await assert.rejects(lock.unlock(options as never), /success|options/);
+  }
+  assert.throws(
+    () => new Client(null, { endpoint: url } as never),
+    /first argument/,
+  );
+  assert.throws(
+    () => new Client(url, { token_file: "t" } as never),
+    /use tokenFile/,
+  );
+  assert.equal(
+    new Client(url, { owner: "ann", ofSubclass: 1 } as never).owner,
+    "ann",
+  );
 });
 
 test("each odd value has an error that names its option", async (t) => {
@@ -346,7 +391,7 @@ test("each odd value has an error that names its option", async (t) => {
         "onWaitDetails",
         "onContended",
         "onReleaseRequested",
-      ].map((name) => [name, ["false"]]),
+      ].map((name) => [name, ["false", "exclusive"]]),
     ),
     ttlMs: [...numbers, Infinity],
     permits: [...numbers, 0.5],
@@ -462,6 +507,7 @@ test("the result of the work can serve as its success", async (t) => {
     false,
     { success: "false" },
     { success: "f" },
+    { success: new Error() },
     { success: "None" },
     { success: Promise.resolve(false) },
   ]) {

@@ -245,8 +245,10 @@ test("a generator is refused, and the hint for timeoutMs names signal", async (t
     await assert.rejects(client.run<unknown>("k", work), refusal);
     await assert.rejects(client.runMany<unknown>(["k"], work), refusal);
     await assert.rejects(client.lead<unknown>("k", work), refusal);
+    await assert.rejects(client.withLock<unknown>("k", work), refusal);
   }
-  const warn = t.mock.method(process, "emitWarning", () => {});
-  await client.run("k", { timeoutMs: 5 } as never, () => {});
-  assert.match(String(warn.mock.calls[0]?.arguments[0]), /signal/);
+  await assert.rejects(
+    client.run("k", { timeoutMs: 5 } as never, () => {}),
+    /timeoutMs: .*signal/,
+  );
 });

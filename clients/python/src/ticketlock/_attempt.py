@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from ticketlock import _callers
+from ticketlock import _bodies, _callers
 from ticketlock._ending import Cause, Ending, judge_release
 from ticketlock._plan import NEEDS_ASYNCIO, Plan, Work
 from ticketlock._steps import Acquisition, Unlocks, Working
@@ -26,6 +26,10 @@ from ticketlock._waits import ask, new_event
 from ticketlock.errors import LockLost
 
 _T = TypeVar("_T")
+_NEEDS_AWAIT = (
+    "work: the callback returned a coroutine, which would run after the lock is "
+    "released; await it inside the callback"
+)
 
 
 def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending:
@@ -41,10 +45,8 @@ def attempt_in_thread(plan: Plan, work: Work[threading.Event, object]) -> Ending
         # `Working` captures the callback's exception. The block raises only if the
         # callback must not start.
         with working:
-            working.value = work(plan.claims, tickets, event)
-            if inspect.iscoroutine(working.value):
-                working.value.close()
-                raise TypeError(NEEDS_ASYNCIO)
+            result = work(plan.claims, tickets, event)
+            working.value = _bodies.check_coroutine(result, NEEDS_ASYNCIO)
     except Exception as error:
         refusal = error
     finally:
@@ -114,7 +116,9 @@ async def _call(
     with working:
         result = work(plan.claims, tickets, event)
         # A synchronous callback has already finished, so there is nothing to await.
-        working.value = await result if inspect.isawaitable(result) else result
+        if inspect.isawaitable(result):
+            result = await result
+        working.value = _bodies.check_coroutine(result, _NEEDS_AWAIT)
 
 
 class _CallingTask:

@@ -9,11 +9,12 @@ from __future__ import annotations
 import datetime
 import functools
 import inspect
-import logging
 import math
 import operator
 import os
-from collections.abc import Callable, Iterable, Mapping
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from numbers import Real
 from typing import TYPE_CHECKING, Any, NamedTuple, SupportsFloat
 
 from ticketlock import _api
@@ -23,15 +24,22 @@ from ticketlock.info import ReleaseRequest, WaitDetails
 if TYPE_CHECKING:
     from ticketlock import _messages
 
-_log = logging.getLogger("ticketlock")
 Seconds = float | datetime.timedelta
 # The maximum value of `google.protobuf.Duration`.
 _SECONDS_MAX = 315_576_000_000
 # Replaces a slightly negative wait timeout. With 0, the request would fail with
 # `WOULD_WAIT` instead of `WAIT_TIMEOUT`.
 _WAIT_MIN_SECONDS = 0.001
-# Strings that mean "false" in a configuration.
+# The strings that mean "false" in a configuration, although they are truthy.
 _NEGATIONS = ("0", "f", "false", "n", "no", "none", "null", "off")
+# The strings that count as true in a flag, which often comes from the environment.
+_AFFIRMATIONS = ("1", "on", "t", "true", "y", "yes")
+# A job ID that a shell, a template engine or `strftime` should have expanded. File names
+# such as `$100-invoice.pdf`, `50%discount.pdf` and `photo-%F0%9F.jpg` must not match.
+_TEMPLATE = re.compile(
+    r"^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}"
+    r"|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])"
+)
 # Sentinel for an omitted `success` in `unlock` and `release`. `None` cannot be used,
 # because it reports a failure.
 UNSTATED: Any = object()
@@ -263,6 +271,17 @@ def key_function(
     return lambda *_, **__: checked.key
 
 
+def check_decorated(function: object) -> None:
+    """Rejects the first argument of a call if `locked` was used without parentheses. The
+    decorated function then serves as the key, and would never run.
+    """
+    if not callable(function):
+        raise TypeError(
+            f"locked: expected a function to decorate, got {type(function).__name__}; "
+            "pass the key, as in `@client.locked(key)`"
+        )
+
+
 def check_names(
     lock: Callable[..., object], options: Mapping[str, Any], hint: str = ""
 ) -> None:
@@ -318,7 +337,7 @@ def outcome(success: bool, note: str, is_job: bool = False) -> _messages.Outcome
         return _SUCCESS
     if success is UNSTATED:
         status = "OUTCOME_STATUS_UNSPECIFIED"
-    elif flag("success", success):
+    elif _success(success, is_job):
         status = "OUTCOME_STATUS_SUCCESS"
     else:
         status = "OUTCOME_STATUS_FAILURE"
@@ -373,13 +392,37 @@ def count(name: str, value: Any, bits: int) -> int:
 
 
 def flag(name: str, value: object) -> bool:
-    """Converts to `bool`, but rejects configuration strings such as "false", which
-    would be truthy.
+    """Converts to `bool`. Accepts numbers and configuration strings such as "true", but
+    rejects other values that would be truthy, such as "false" or "exclusive".
     """
     word = value.decode("latin-1") if isinstance(value, bytes) else value
-    if isinstance(word, str) and word.strip().lower() in _NEGATIONS:
-        raise TypeError(f"{name}: expected True or False, got {value!r}")
+    if isinstance(word, str) and word.strip().lower() in _AFFIRMATIONS:
+        return True
+    if value is None or isinstance(value, Real) or _is_bool(value) or word == "":
+        return bool(value)
+    raise TypeError(f"{name}: expected True or False, got {value!r}")
+
+
+def _success(value: object, may_be_job: bool) -> bool:
+    """Converts `success`. A job needs a boolean, because an error, a message or a nonzero
+    exit status would mark it as done. For other locks, a result counts by its truth.
+    """
+    if value is None or _is_bool(value):
+        return bool(value)
+    word = value.decode("latin-1") if isinstance(value, bytes) else value
+    is_negation = isinstance(word, str) and word.strip().lower() in _NEGATIONS
+    is_no_result = isinstance(value, BaseException | Awaitable) or callable(value)
+    if may_be_job or is_negation or is_no_result:
+        raise TypeError(
+            f"success: expected True or False, got {type(value).__name__}; "
+            "pass a condition, such as `success=error is None`"
+        )
     return bool(value)
+
+
+def _is_bool(value: object) -> bool:
+    """Also true for NumPy's booleans, which comparisons in pandas return."""
+    return type(value).__name__ in ("bool", "bool_")
 
 
 def text(name: str, value: object) -> str:
@@ -439,11 +482,11 @@ def _once(value: object) -> str | None:
             "once: the ID is empty; pass the job ID, or None to run the job every time"
         )
     once = text("once", value)
-    if "$(" in once or "%F" in once:
-        _log.warning(
-            "once: the ID %r looks like an unexpanded template, "
-            "so the job will be skipped after its first success; pass the actual date",
-            once,
+    if _TEMPLATE.search(once):
+        raise ValueError(
+            f"once: the ID {once!r} is an unexpanded template, so the job would be "
+            "skipped forever after its first success; pass the actual value, such as "
+            "`day.isoformat()`, or percent-encode an ID that is meant literally"
         )
     return once
 

@@ -8,7 +8,7 @@ import types
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-from ticketlock import _process
+from ticketlock import _bodies, _process
 from ticketlock._client import Sessions
 from ticketlock._lock import Claim
 from ticketlock._ticket import Ticket
@@ -56,11 +56,8 @@ def check_work(work: object, *, is_blocking: bool) -> None:
             "work: expected a function that takes two arguments, "
             f"got {type(work).__name__}"
         )
-    if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
-        raise TypeError(
-            f"work: {work!r} is a generator function, so its body would run after the "
-            "lock is released; pass a regular function"
-        )
+    if _bodies.is_generator_function(work):
+        raise _bodies.generator_error("work", work)
     if is_blocking and inspect.iscoroutinefunction(work):
         raise TypeError(NEEDS_ASYNCIO)
 
@@ -68,7 +65,11 @@ def check_work(work: object, *, is_blocking: bool) -> None:
 def for_one_key(
     work: Callable[[_Lock, _Event], _T], new_lock: Callable[[Claim, Ticket], _Lock]
 ) -> Work[_Event, _T]:
-    return lambda claims, tickets, stop: work(new_lock(claims[0], tickets[0]), stop)
+    def call(claims: list[Claim], tickets: list[Ticket], stop: _Event) -> _T:
+        lock = new_lock(claims[0], tickets[0])
+        return _bodies.check_generator("work", work, work(lock, stop))
+
+    return call
 
 
 def for_all_keys(
@@ -78,6 +79,6 @@ def for_all_keys(
     def call(claims: list[Claim], tickets: list[Ticket], stop: _Event) -> _T:
         grants = zip(claims, tickets, strict=True)
         locks = {ticket.key: new_lock(claim, ticket) for claim, ticket in grants}
-        return work(locks, stop)
+        return _bodies.check_generator("work", work, work(locks, stop))
 
     return call

@@ -27,7 +27,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
-from ticketlock import _callers, _options, _process
+from ticketlock import _bodies, _callers, _options, _process
 from ticketlock._attempt import attempt_in_task
 from ticketlock._client import CLOSE_SECONDS, Configuration, Sessions, closed
 from ticketlock._ending import conclude, queues_again
@@ -505,6 +505,7 @@ class Client:
         def decorate(
             function: Callable[_P, Coroutine[Any, Any, _T]],
         ) -> Callable[_P, Coroutine[Any, Any, _T]]:
+            _options.check_decorated(function)
             if not inspect.iscoroutinefunction(function):
                 raise TypeError(
                     f"locked: {function!r} is not a coroutine function; "
@@ -516,6 +517,7 @@ class Client:
             async def call(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
                 async with self.lock(key_of(*arguments, **keywords), **options) as lock:
                     result: _T = await function(*arguments, **keywords)
+                    _bodies.check_locked(function, result)
                     lock._claim.check_not_closed()
                 return result
 
@@ -556,7 +558,7 @@ class Client:
         key, fencing_token = _options.held(key, fencing_token)
         self._sessions().callers.notice_unlock(_callers.this_task(), key, fencing_token)
         try:
-            outcome = _options.outcome(success, note)
+            outcome = _options.outcome(success, note, is_job=True)
         except Exception:
             # Release the lock anyway: an invalid argument must not keep it held.
             await self._ask(Sessions.unlock_token, key, fencing_token, None)

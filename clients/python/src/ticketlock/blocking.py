@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from ticketlock import _options, _process, aio
+from ticketlock import _bodies, _options, _process, aio
 from ticketlock._attempt import attempt_in_thread
 from ticketlock._client import Configuration, Sessions
 from ticketlock._ending import conclude, queues_again
@@ -283,8 +283,8 @@ class Client:
         If the lock is lost or `Client.close` releases it while your function runs, the
         call raises `LockLost` after your function returns.
 
-        Do not put it above `@contextmanager`: the lock would be released before the
-        body runs. Use `with client.lock(key)` inside the function instead.
+        Raises `TypeError` if the function's body would run after the call has returned,
+        as with a generator, `@contextmanager` or a decorator that hides an `async def`.
         """
         key_of = _options.key_function(self.lock, key, options)
 
@@ -296,6 +296,7 @@ class Client:
                     claim = lock._claim
                     try:
                         result = function(*arguments, **keywords)
+                        _bodies.check_locked(function, result)
                     finally:
                         if claim.is_closed():
                             # Skip the unlock: on a closed client it raises
@@ -311,6 +312,7 @@ class Client:
                 try:
                     async with aio.Request(claim):
                         result = await function(*arguments, **keywords)
+                        _bodies.check_locked(function, result)
                         claim.check_not_closed()
                     return result
                 finally:
@@ -322,14 +324,9 @@ class Client:
                             functools.partial(claim.withdraw, lambda _: None)
                         )
 
-            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(
-                function
-            ):
-                raise TypeError(
-                    f"locked: {function!r} is a generator function, "
-                    "so its body would run after the lock is released; "
-                    "use `with client.lock(key)` inside the function"
-                )
+            _options.check_decorated(function)
+            if _bodies.is_generator_function(function):
+                raise _bodies.generator_error("locked", function)
             if not inspect.iscoroutinefunction(function):
                 return cast(_Function, functools.wraps(function)(call))
             if options.get("cancel"):
@@ -376,7 +373,7 @@ class Client:
         callers = sessions.callers
         callers.notice_unlock(callers.this_thread(), key, fencing_token)
         try:
-            outcome = _options.outcome(success, note)
+            outcome = _options.outcome(success, note, is_job=True)
         except Exception:
             # Release the lock anyway: an invalid argument must not keep it held.
             ask(sessions, sessions.unlock_token, key, fencing_token, None)
