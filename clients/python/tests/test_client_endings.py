@@ -67,7 +67,7 @@ def refusal_and_error(work: str) -> tuple[Exception | None, BaseException | None
 
 def release(lock: str) -> Release:
     match lock.split(":"):
-        case ["held"]:
+        case ["held"] | ["ending", _]:
             return judge_release("k", None, True)
         case ["unconfirmed"]:
             return judge_release("k", None, None)
@@ -85,6 +85,7 @@ def release(lock: str) -> Release:
 def ending_of(row: dict[str, str]) -> Ending:
     refusal, error = refusal_and_error(row["work"])
     locks = [] if row["locks"] == "-" else row["locks"].split(",")
+    ends = [lock.partition(":")[2] for lock in locks if lock.startswith("ending:")]
     return Ending(
         refusal=refusal,
         is_lost_reentry=row["work"].startswith("reentry:"),
@@ -95,6 +96,7 @@ def ending_of(row: dict[str, str]) -> Ending:
         has_reported_success=False,
         stop=CAUSES[row["stop"]],
         revocation=NotAcquired("REVOKED", "text") if FLAGS[row["revoked"]] else None,
+        near_end=LockLost(ends[0], "text") if ends else None,
         releases=[release(lock) for lock in locks],
         is_job=JOBS[row["job"]],
         is_skippable=row["job"] == "yes",
@@ -110,7 +112,7 @@ class EndingsTest(unittest.TestCase):
         except ticketlock.WorkInterrupted as interruption:
             if ending.error:
                 self.assertIs(interruption.__cause__, ending.error)
-            elif any(release.loss for release in ending.releases):
+            elif ending.near_end or any(release.loss for release in ending.releases):
                 self.assertIsInstance(interruption.__cause__, LockLost)
             return f"interrupted:{interruption.reason}"
         except ticketlock.WorkUnconfirmed as unconfirmed:

@@ -497,10 +497,13 @@ class SessionTest(SessionCase):
 class MarginTest(SessionCase):
     """The locks of work. Unless a test answers, no renewal is confirmed."""
 
-    def begin(self, ttl: int = 30, delay: float = 0, **grant: object) -> None:
+    def begin(
+        self, ttl: int = 30, delay: float = 0, auto_renew: bool = True, **grant: object
+    ) -> None:
         self.start = self.now
-        self.ticket = self.request(ttl=ttl)
-        self.ticket.needs_margin = True
+        self.ticket = self.request(ttl=ttl, auto_renew=auto_renew)
+        self.ticket.is_for_work = True
+        self.ticket.needs_margin = auto_renew
         (self.call,) = self.calls()
         self.now += delay
         grant = {"fencing_token": 7, "ttl": {"seconds": ttl}, **grant}
@@ -514,6 +517,12 @@ class MarginTest(SessionCase):
         self.assertFalse(self.is_lost())
         self.run_for(0.12)
         self.assertTrue(self.is_lost())
+
+    def check_near_end_at(self, seconds: float, reason: str) -> None:
+        self.run_for(self.start + seconds - 0.06 - self.now)
+        self.assertNotIn(f"on_near_end {reason}", self.events(self.ticket))
+        self.run_for(0.12)
+        self.assertEqual(self.events(self.ticket), [f"on_near_end {reason}"])
 
     def check_heartbeat_at(self, seconds: float) -> None:
         self.run_for(self.start + seconds - 0.01 - self.now)
@@ -565,7 +574,36 @@ class MarginTest(SessionCase):
         self.pause(2)
         self.assertTrue(self.is_lost())
 
-    def test_a_lease_that_no_renewal_can_extend_has_no_margin(self) -> None:
+    def test_a_known_end_has_a_sixth_of_its_limit_within_limits(self) -> None:
+        for auto_renew in (True, False):
+            for limit, margin in ((2, 2 / 6), (12, 2), (60, 5)):
+                self.setUp()
+                self.begin(limit, 0, auto_renew, max_hold_left={"seconds": limit})
+                self.check_near_end_at(0.98 * limit - margin, "MAX_HOLD")
+
+    def test_the_earliest_margin_wins_and_the_unlock_names_it(self) -> None:
+        self.begin(max_hold_left={"seconds": 600})
+        for pause, time_left in ((0, 12), (0, 120), (9, 3)):
+            self.run_for(pause)
+            revoke = {"time_left": {"seconds": time_left}}
+            self.answer(self.call, revoke_requested=revoke)
+        self.check_near_end_at(10, "REVOKED")
+
+        self.session.requests.unlock(self.ticket, None, self.now)
+        (call,) = self.calls()
+        self.assertTrue(call.unlock.stopped_by_revoke)
+        self.assertFalse(call.unlock.max_hold_reached)
+
+    def test_the_last_lease_corrects_the_end_of_a_grant_that_was_read_late(
+        self,
+    ) -> None:
+        self.begin(delay=10, max_hold_left={"seconds": 35})
+        self.session.requests.extend(self.ticket, None, lambda _: None)
+        (call,) = self.calls()
+        self.answer(call, renew={"status": _api.RENEWED, "ttl": {"seconds": 25}})
+        self.check_near_end_at(10 + 0.98 * 25 - 5, "MAX_HOLD")
+
+    def test_the_last_lease_is_not_given_up_early(self) -> None:
         self.begin(max_hold_left={"seconds": 30})
         self.check_loss_at(29.4)
 

@@ -188,6 +188,16 @@ class BlockingTest(WorkCase):
         for key in "abc":
             self.assertRaises(ticketlock.AlreadyDone, self.client.lock, key, once="1")
 
+    def test_an_explicit_success_counts_within_the_margin(self) -> None:
+        def work(lock, stop: threading.Event) -> bool:
+            self.operate("revoke", "k", "--within=12s", "--reason=test")
+            is_told = stop.wait(BOUND_SECONDS)
+            lock.unlock(success=True)
+            return is_told
+
+        self.assertTrue(self.client.run("k", work, once="1"))
+        self.assertRaises(ticketlock.AlreadyDone, self.client.lock, "k", once="1")
+
     def test_the_work_may_detach_its_lock(self) -> None:
         token = self.client.run("k", lambda lock, _: lock.detach())
         self.assertTrue(self.other.unlock_token("k", token))

@@ -110,6 +110,8 @@ const unlockRequest = message({
   requestId: [4, bytes],
   outcome: [5, outcome],
   abandoned: [6, flag],
+  maxHoldReached: [7, flag],
+  stoppedByRevoke: [10, flag],
   unlockId: [11, bytes],
 });
 const unlockResponse = message({

@@ -168,7 +168,8 @@ export class Client {
    *
    * Your callback should stop when its `signal` is aborted, which happens when:
    *
-   * - the lock is lost (in an outage, this is reported shortly before the lease expires, to give you time to stop);
+   * - the lock is lost, or is one margin away from `maxHoldMs`, a revoke deadline or, in an outage, the expiry of its lease (the margin is a
+   *   sixth of that limit, at most 5 s);
    * - you abort `options.signal` or close the client;
    * - this call is nested in another `run`, `runMany` or `lead` callback, and that outer callback is cancelled.
    *
@@ -177,8 +178,8 @@ export class Client {
    * If the callback never started, the call throws the same errors as `Client.lock`, or an `AbortError` if an outer callback was cancelled.
    * Once the callback has started, the call can throw:
    *
-   * - `WorkInterrupted`: the lock was lost, the callback threw after its signal was aborted, or the callback threw a Ticketlock error. A job
-   *   with `once` or `sequence` is also interrupted if it returns after its signal was aborted, unless it has called
+   * - `WorkInterrupted`: the lock was lost or reached its margin, the callback threw after its signal was aborted, or the callback threw a
+   *   Ticketlock error. A job with `once` or `sequence` is also interrupted if it returns after its signal was aborted, unless it has called
    *   `lock.unlock({ success: true })`.
    * - `WorkUnconfirmed`: the callback succeeded, but no server acknowledged that. Only with the `once`, `sequence` or `recordRun` option.
    * - Any other error that the callback threw, unchanged.
@@ -246,9 +247,9 @@ export class Client {
   /**
    * Joins a leader election, and runs `work` each time this caller becomes the leader (the holder of `key`).
    *
-   * You stop being the leader if the lock is lost or an operator runs `ticketlock revoke`. The client then aborts the callback's signal,
-   * waits for the callback to exit and rejoins the election. It keeps retrying through server outages. Errors that it recovers from are
-   * emitted as process warnings with the code `TICKETLOCK_LEADER`.
+   * You stop being the leader if the lock is lost or about to reach `maxHoldMs`, or an operator runs `ticketlock revoke`. The client then
+   * aborts the callback's signal, waits for the callback to exit and rejoins the election. It keeps retrying through server outages. Errors
+   * that it recovers from are emitted as process warnings with the code `TICKETLOCK_LEADER`.
    *
    * The call leaves the election, and returns or throws like `run`, when:
    *

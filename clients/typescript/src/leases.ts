@@ -47,6 +47,12 @@ export class Leases {
       ticket.renewAt = sentAt + delayMs;
     }
     this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
+    this.watchKnownEnd(ticket);
+  }
+
+  /** Schedules a check for the margin of the lock's known end. */
+  watchKnownEnd({ margin }: Ticket): void {
+    this.checkAt = Math.min(this.checkAt, margin?.stopAt ?? Infinity);
   }
 
   /** Returns the delay from the start of a lease until its renewal. */
@@ -96,7 +102,7 @@ export class Leases {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(next, endCheckAt);
+      next = Math.min(next, endCheckAt, ticket.margin?.stopAt ?? Infinity);
       if (now < ticket.renewFrom) {
         next = Math.min(next, ticket.renewAt);
       } else if (ticket.attachment === "granted" || ticket.isAwaitingRetry) {

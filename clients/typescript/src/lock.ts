@@ -53,6 +53,8 @@ export interface Owner {
 /** A `run`, `runMany` or `lead` call that is using a lock. `close` does not release a lock while it has a guard. */
 export interface Guard {
   onLost(loss: LockLost, key: string): void;
+  /** The lock is still held, but will end with `loss` after one margin. */
+  onNearEnd(loss: LockLost): void;
   onReleaseRequested(request: ReleaseRequest): void;
 }
 
@@ -107,6 +109,8 @@ export class Lock {
   private guards: Set<Guard> | undefined;
   /** Set if the client was closed, but the lock stays held because it has guards. Only the signal reports this error. */
   private closeNotice: LockLost | undefined;
+  /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
+  private nearEnd: LockLost | undefined;
   /** True if the lock was released without reporting success or failure. */
   private lacksOutcome = false;
   /** True if the first unlock explicitly reported a success. */
@@ -208,13 +212,14 @@ export class Lock {
   }
 
   /**
-   * A signal that is aborted with a `LockLost` error when the lock is lost or the client is closed. Pass it to operations that must not
-   * outlive the lock, such as `fetch`. While the lock is held, a listener on this signal keeps the Node.js event loop alive.
+   * A signal that is aborted with a `LockLost` error when the lock is lost or the client is closed. In `run`, it is also aborted one
+   * margin before `maxHoldMs` or a revoke deadline. Pass it to operations that must not outlive the lock, such as `fetch`. While the lock is
+   * held, a listener on this signal keeps the Node.js event loop alive.
    */
   get signal(): AbortSignal {
     if (!this.controller) {
       this.controller = new AbortController();
-      const reason = this.closeNotice ?? this.loss;
+      const reason = this.closeNotice ?? this.loss ?? this.nearEnd;
       if (reason) {
         this.controller.abort(reason);
       } else if (this.state === "held") {
@@ -399,6 +404,8 @@ export class Lock {
     this.guards.add(guard);
     if (this.loss) {
       guard.onLost(this.loss, this.key);
+    } else if (this.nearEnd) {
+      guard.onNearEnd(this.nearEnd);
     }
   }
 
@@ -520,6 +527,8 @@ export class Lock {
       case "unlocked":
       case "lost":
         return this.onEnded(notification.error);
+      case "nearEnd":
+        return this.onNearEnd(notification.error);
       case "queued":
         return this.onQueued(notification.ahead, notification.details);
       case "full":
@@ -568,6 +577,14 @@ export class Lock {
   private onReleaseRequested(request: ReleaseRequest): void {
     this.guards?.forEach((guard) => guard.onReleaseRequested(request));
     this.options.onReleaseRequested?.(request);
+  }
+
+  private onNearEnd(loss: LockLost): void {
+    if (this.state === "held") {
+      this.nearEnd = loss;
+      this.guards?.forEach((guard) => guard.onNearEnd(loss));
+      outsideOfScopes(() => this.controller?.abort(loss));
+    }
   }
 
   private onGranted(): void {

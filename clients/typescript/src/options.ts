@@ -66,7 +66,7 @@ export interface LockOptions {
   permits?: number;
   /** Keeps other requests blocked for at least this long after the grant, even if the lock is released earlier. */
   minHoldMs?: number;
-  /** Limits how long the lock can be held. After this time it is lost, regardless of renewals. */
+  /** Limits how long the lock can be held. After this time it is lost, regardless of renewals. `run` aborts its signal one margin earlier. */
   maxHoldMs?: number;
   /** Keeps other requests blocked for this long after the lock is lost, which gives the former holder time to stop. */
   lockDelayMs?: number;

@@ -375,8 +375,18 @@ function toSessionCall(
   if (isDetach) {
     return { id, renew: { key, fencingToken, detach: true } };
   }
-  const abandoned = isAbandoned || undefined;
-  return { id, unlock: { key, fencingToken, requestId, outcome, abandoned } };
+  const isStopped = !isAbandoned && outcome?.status !== "SUCCESS";
+  const stoppedBy = isStopped ? ticket.margin?.nearEnd?.reason : undefined;
+  const unlock = {
+    key,
+    fencingToken,
+    requestId,
+    outcome,
+    abandoned: isAbandoned || undefined,
+    maxHoldReached: stoppedBy === "MAX_HOLD" || undefined,
+    stoppedByRevoke: stoppedBy === "REVOKED" || undefined,
+  };
+  return { id, unlock };
 }
 
 /**

@@ -321,6 +321,7 @@ export class Session {
     this.tickedAt = now;
     this.outbox.runRetries(now);
     if (now >= this.leases.checkAt) {
+      this.announceEnds(now);
       const expired = this.leases.check(this.tickets, now);
       for (const ticket of expired) {
         this.expire(ticket, now);
@@ -376,6 +377,7 @@ export class Session {
     }
     if (now >= this.leases.checkAt) {
       // Start due renewals without waiting for `tick`. Expired locks are ignored here, because only `tick` gives them up.
+      this.announceEnds(now);
       this.leases.check(this.tickets, now);
     }
     const calls = this.outbox.take(now);
@@ -443,6 +445,18 @@ export class Session {
       }
     }
     this.hasProgress = false;
+  }
+
+  /** Notifies the holders whose locks have reached the margin of a known end. */
+  private announceEnds(now: number): void {
+    for (const ticket of this.tickets) {
+      const end = ticket.phase === "held" && ticket.margin?.takeNearEnd(now);
+      if (end) {
+        const text = `lock ${ticket.request.key} is about to ${end.text}`;
+        const error = new LockLost(end.reason, text);
+        this.notify(ticket, { kind: "nearEnd", error });
+      }
+    }
   }
 
   private startTimeout({ unlock }: Ticket): void {
@@ -594,7 +608,13 @@ export class Session {
       });
     } else if (revokeRequested) {
       const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
-      ticket.margin?.onRevokeRequested(now + timeLeft);
+      ticket.margin?.onKnownEnd({
+        reason: "REVOKED",
+        text: `be revoked by ${by}: ${reason}`,
+        at: now + timeLeft,
+        limitMs: timeLeft,
+      });
+      this.leases.watchKnownEnd(ticket);
       this.notify(ticket, {
         kind: "releaseRequested",
         request: { by, message: reason, withinMs: timeLeft },
@@ -635,7 +655,7 @@ export class Session {
       lowestValid = 0,
       previousOutcome,
       ttl = 0,
-      maxHoldLeft = Infinity,
+      maxHoldLeft,
       slot,
       member,
       members,
@@ -654,7 +674,15 @@ export class Session {
       // Older servers only report a single pool member.
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
-      ticket.margin?.onGranted(now + maxHoldLeft);
+      ticket.margin?.onGranted();
+      if (maxHoldLeft !== undefined) {
+        ticket.margin?.onKnownEnd({
+          reason: "MAX_HOLD",
+          text: "reach its maximum hold time",
+          at: now + maxHoldLeft,
+          limitMs: ticket.request.message.maxHold ?? maxHoldLeft,
+        });
+      }
       if (finalAsOf !== undefined) {
         this.onFinalGrant(ticket, finalAsOf, now);
         return;

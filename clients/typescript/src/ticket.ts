@@ -42,6 +42,8 @@ export type Notification =
   | { kind: "contended"; waiters: number }
   | { kind: "releaseRequested"; request: ReleaseRequest }
   | { kind: "extended"; renewal: Renewal; error?: TicketlockError }
+  /** The lock is still held, but will end with `error` after one margin. */
+  | { kind: "nearEnd"; error: LockLost }
   | { kind: "lost"; error: LockLost }
   /** The unlock, detach or cancellation has finished. A `LockLost` error means that the lock was already lost. */
   | { kind: "unlocked"; error?: TicketlockError }
@@ -143,7 +145,7 @@ export class Ticket {
   confirmedAfter = Infinity;
   expiryReason = "EXPIRED";
   unlock: Unlock | undefined;
-  /** Only set for a `run`, `runMany` or `lead` lock that is renewed automatically. */
+  /** Only set for a `run`, `runMany` or `lead` lock. */
   readonly margin: Margin | undefined;
 
   constructor(
@@ -152,7 +154,7 @@ export class Ticket {
     public observer: Observer,
   ) {
     this.ttlMs = request.message.ttl ?? 0;
-    if (request.isForWork && request.autoRenew) {
+    if (request.isForWork) {
       this.margin = new Margin(this);
     }
   }

@@ -127,6 +127,7 @@ function toUnlockError(word: string): Error | undefined {
   const [kind] = word.split(":");
   switch (kind) {
     case "held":
+    case "ending":
       return undefined;
     case "forgotten":
       return toLoss("forgotten:DISCONNECTED");
@@ -147,12 +148,14 @@ function toLoss(word: string): LockLost {
 }
 
 function toEnding({ work, stop, revoked, job, locks }: Row): Ending<string> {
+  const near = locks.split(",").find((word) => word.startsWith("ending:"));
   const isRevoked = meaningOf(revoked, FLAGS);
   return {
     result: toResult(work),
     signals: {
       stop: meaningOf(stop, STOPS),
       revocation: isRevoked ? new TicketlockError("REVOKED", "") : undefined,
+      nearEnd: near ? toLoss(near) : undefined,
       isSkippable: job === "yes",
       hasReportedSuccess: false,
     },
@@ -180,7 +183,10 @@ function resultOf(ending: Ending<string>): string {
     assert(error instanceof WorkInterrupted);
     if (result.kind === "threw") {
       assert.equal(error.cause, result.error);
-    } else if (ending.releases.some(({ kind }) => kind === "lost")) {
+    } else if (
+      ending.signals.nearEnd ||
+      ending.releases.some(({ kind }) => kind === "lost")
+    ) {
       assert(error.cause instanceof LockLost);
     }
     return `interrupted:${error.reason}`;

@@ -242,3 +242,13 @@ test("only a boolean marks a job as done", async (t) => {
   }
   assert(await client.tryLock("k", JOB));
 });
+
+test("both signals announce maxHoldMs, and an explicit success still counts", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  await client.run("k", { ...JOB, maxHoldMs: 12_000 }, async (lock, signal) => {
+    assert.equal(await lossOf(lock), "MAX_HOLD");
+    assert(signal.aborted && lock.isHeld);
+    await lock.unlock({ success: true });
+  });
+  await assert.rejects(client.lock("k", JOB), AlreadyDone);
+});

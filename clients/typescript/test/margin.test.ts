@@ -11,9 +11,10 @@ import { Driver, GRANT, RENEWED } from "./driver.js";
 const WORK = { isForWork: true };
 
 /** Lets time pass without any response, and returns how long it has taken until the loss. */
-function timeUntilLoss(driver: Driver): number {
+function timeUntilLoss(driver: Driver, event = "lost"): number {
   const start = driver.now;
-  while (!driver.told().some((it) => it.includes("lost"))) {
+  while (!driver.told().some((it) => it.includes(event))) {
+    assert(driver.now - start < 600_000, `no ${event}`);
     driver.wait(10);
   }
   return driver.now - start;
@@ -128,7 +129,7 @@ test("the end of the work sends that unlock once, before the next request", () =
   assert.deepEqual(driver.sent(), []);
 });
 
-test("a lease that reaches the end of maxHoldMs or of a revoke has no margin", () => {
+test("a lease that reaches the end of maxHoldMs or of a revoke is not given up early", () => {
   const whole = new Driver();
   whole.request("k", { ...WORK, maxHoldMs: 9_000 });
   whole.answer({ granted: { ...GRANT.granted, maxHoldLeft: 9_000 } });
@@ -166,4 +167,62 @@ test("work does not begin with a final grant whose renewal is due, nor when a la
   assert.deepEqual(driver.told(), ["k queued"]);
   driver.answer(RENEWED);
   assert.deepEqual(driver.told(), ["k granted"]);
+});
+
+test("a known end has a margin of a sixth of its limit, whatever the lease", () => {
+  for (const autoRenew of [true, false]) {
+    for (const [limitMs, marginMs] of [
+      [2_400, 400],
+      [12_000, 2_000],
+      [60_000, 5_000],
+    ] as const) {
+      const driver = new Driver();
+      driver.request("k", {
+        ...WORK,
+        autoRenew,
+        ttlMs: limitMs,
+        maxHoldMs: limitMs,
+      });
+      driver.answer({
+        granted: { fencingToken: 7, ttl: limitMs, maxHoldLeft: limitMs },
+      });
+      assertAbout(
+        timeUntilLoss(driver, "nearEnd MAX_HOLD"),
+        0.98 * limitMs - 10 - marginMs,
+      );
+    }
+  }
+});
+
+test("the earliest margin wins, and the unlock names it", () => {
+  const driver = new Driver();
+  const ticket = driver.hold("k", { ...WORK, ttlMs: 30_000 });
+  driver.push(ticket, { revokeRequested: { timeLeft: 12_000 } });
+  driver.push(ticket, { revokeRequested: { timeLeft: 120_000 } });
+  driver.wait(9_000);
+  driver.push(ticket, { revokeRequested: { timeLeft: 3_000 } });
+  assertAbout(timeUntilLoss(driver, "nearEnd REVOKED"), 1_000);
+
+  driver.session.unlock(ticket, { status: "FAILURE" }, driver.now);
+  const { unlock } = driver.calls().at(-1)!;
+  assert(
+    unlock?.stoppedByRevoke && !unlock.maxHoldReached && !unlock.abandoned,
+  );
+});
+
+test("the last lease corrects the end of a grant that was read late", () => {
+  const driver = new Driver();
+  const ticket = driver.request("k", {
+    ...WORK,
+    ttlMs: 30_000,
+    maxHoldMs: 35_000,
+  });
+  driver.calls();
+  driver.block(10_000);
+  driver.push(ticket, {
+    granted: { fencingToken: 7, ttl: 30_000, maxHoldLeft: 35_000 },
+  });
+  driver.session.extend(ticket, undefined);
+  driver.answer({ renew: { status: "RENEWED", ttl: 25_000 } });
+  assertAbout(timeUntilLoss(driver, "nearEnd MAX_HOLD"), 24_490 - 5_000);
 });

@@ -197,6 +197,7 @@ def _ending(
         has_reported_success=working.has_reported_success,
         stop=stop.cause,
         revocation=stop.revocation,
+        near_end=working.near_end,
         releases=releases,
         is_job=first.options.terms.is_job,
         is_skippable=first.options.terms.is_skippable,

@@ -272,6 +272,9 @@ class _ChainedRequest:
     def on_release_requested(self, request: ReleaseRequest) -> None:
         self.buffered_events.append(lambda hold: hold.on_release_requested(request))
 
+    def on_near_end(self, loss: LockLost) -> None:
+        self.buffered_events.append(lambda hold: hold.on_near_end(loss))
+
     def on_lost(self, _: LockLost) -> None:
         self.on_interrupted(None)
 

@@ -66,6 +66,8 @@ class Ending(NamedTuple):
     stop: Cause | None
     # Set if an operator had asked the leader to release its lock by then.
     revocation: NotAcquired | None
+    # Set if the callback was cancelled because this loss was one margin away.
+    near_end: LockLost | None
     # One per lock, or empty if the callback never started.
     releases: list[Release]
     is_job: bool
@@ -119,7 +121,7 @@ def queues_again(ending: Ending) -> bool:
         return False
     if ending.refusal is not None:
         return isinstance(ending.refusal, Error) and ending.refusal._is_retryable()
-    if ending.revocation:
+    if ending.revocation or ending.near_end:
         return True
     return any(release.loss for release in ending.releases)
 
@@ -136,6 +138,10 @@ def _interruption(ending: Ending) -> WorkInterrupted | None:
             return _interrupted(release.key, loss.reason, loss._message, cause)
 
     key = ending.releases[0].key
+    if (end := ending.near_end) and not ending.has_reported_success:
+        return _interrupted(
+            key, end.reason, end._message, end if error is None else error
+        )
     if error is None:
         may_be_unfinished = ending.was_cancelled and not ending.has_reported_success
         if not (ending.is_skippable and may_be_unfinished):

@@ -65,11 +65,11 @@ class Candidate:
             self._delay_seconds = max(self._delay_seconds, requested)
 
     def _report(self, ending: Ending) -> None:
-        if ending.revocation:
+        if cause := ending.revocation or ending.near_end:
             _log.warning(
                 "leader election for %s: requeuing after %s",
                 self._key,
-                ending.revocation,
+                cause,
                 exc_info=ending.error,
             )
         elif ending.error is not None:

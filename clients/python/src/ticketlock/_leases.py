@@ -38,10 +38,13 @@ class Leases:
 
     def add(self, ticket: Ticket) -> None:
         self._held.add(ticket)
-        if ticket.check_at < self.expiry_at:
-            self.expiry_at = ticket.check_at
+        self.watch(ticket)
         if not ticket.auto_renew:
             self._excluded.add(ticket)
+
+    def watch(self, ticket: Ticket) -> None:
+        """Schedules the next scan in time for this lock."""
+        self.expiry_at = min(self.expiry_at, ticket.check_at, ticket.stop_at)
 
     def exclude(self, ticket: Ticket) -> None:
         """Stops renewing a lock, although it may still be attached to the stream."""
@@ -58,10 +61,9 @@ class Leases:
         ticket.lease_end = max(ticket.lease_end, now + length)
         if length < ticket.ttl * LEASE_PART and ticket.request.HasField("max_hold"):
             ticket.expiry_reason = "MAX_HOLD"
-        if ticket.needs_margin:
-            _margins.start(ticket, _margins.of_lease(ticket, length, now))
-            if ticket.check_at < self.expiry_at:
-                self.expiry_at = ticket.check_at
+        if ticket.is_for_work:
+            _margins.on_confirmed(ticket, length, now)
+            self.watch(ticket)
         else:
             ticket.check_at = ticket.deadline
 
@@ -146,6 +148,14 @@ class Leases:
                 ):
                     self.plan_round(ticket, now)
 
+    def near_end(self, now: float) -> list[Ticket]:
+        """Returns the locks that have reached the margin of their known end. Call this
+        before `expired`, which schedules the next scan.
+        """
+        if now < self.expiry_at:
+            return []
+        return [ticket for ticket in self._held if now >= ticket.stop_at]
+
     def expired(self, now: float) -> list[Ticket]:
         """Returns the locks that are lost, and schedules an immediate round if any lock
         needs a last-chance renewal.
@@ -160,7 +170,7 @@ class Leases:
                     lost.append(ticket)
                     continue
                 self.round_at = now
-            earliest = min(earliest, ticket.check_at)
+            earliest = min(earliest, ticket.check_at, ticket.stop_at)
         self.expiry_at = max(earliest, now + _INTERVAL_MIN_SECONDS)
         return lost
 

@@ -13,7 +13,7 @@ import copy
 import logging
 import math
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, cast
 
 from ticketlock import _api, _callers, _exits, _options, _process
@@ -134,6 +134,7 @@ class Claim:
         "has_reported_success",
         "lost_claims",
         "outlasts_close",
+        "on_near_end",
         "_lacks_outcome",
         "_answer",
         "_unlocking",
@@ -163,6 +164,8 @@ class Claim:
         # Set for a `run` callback's claim. It is released when the callback exits,
         # never by `close`.
         self.outlasts_close = False
+        # Set for a `run` callback's claim. See `Observer.on_near_end`.
+        self.on_near_end: Callable[[LockLost], None] | None = None
         # Whether a job's first unlock reported neither success nor failure.
         self._lacks_outcome = False
         # The functions waiting for the grant, for the unlock, and for the claim to end.
@@ -301,6 +304,7 @@ class Claim:
             wait_end=options.wait_end or clock() + terms.wait_timeout,
         )
         if options.is_for_work:
+            ticket.is_for_work = True
             ticket.needs_margin = terms.auto_renew
         if terms.wait_timeout:
             ticket.enclosing = enclosing
@@ -451,6 +455,7 @@ class Claim:
             done(None)
         self._answer = None
         self._watching = ()
+        self.on_near_end = None
 
     def notify(self, name: str, value: object) -> None:
         try:
@@ -636,6 +641,11 @@ class Hold:
 
     def on_release_requested(self, request: ReleaseRequest) -> None:
         self._notify("on_release_requested", request)
+
+    def on_near_end(self, loss: LockLost) -> None:
+        for claim in self.claims.copy():
+            if claim.on_near_end and not claim.is_stopped:
+                claim.on_near_end(loss)
 
     def on_lost(self, error: LockLost) -> None:
         error = self.explain(error)

@@ -1,16 +1,21 @@
-"""The safety margin: if renewals go unconfirmed, a callback is cancelled this long
-before its lease expires, so that it can stop before the next holder starts.
+"""The safety margin: a callback is cancelled this long before its lock ends, so that it
+can stop before the next holder starts.
 
-Shortly before the margin, the client attempts a *last-chance renewal*. It gives up the
-lock early only if that renewal is not confirmed either, so a process that was merely
-stalled can still renew.
+`max_hold` and a revoke deadline are *known ends*. At their margin, the callback is
+cancelled, but the lock stays held and renewed. At the margin of a lease whose renewals
+go unconfirmed, the lock is given up.
+
+Shortly before that, the client attempts a *last-chance renewal*. It gives up the lock
+early only if that renewal is not confirmed either, so a process that was merely stalled
+can still renew.
 """
 
 from __future__ import annotations
 
 import math
 
-from ticketlock._ticket import Ticket
+from ticketlock._ticket import KnownEnd, Ticket
+from ticketlock.errors import LockLost
 
 # Leases shorter than this have no margin.
 _LEASE_MIN_SECONDS = 3.0
@@ -27,28 +32,32 @@ def of_lease(ticket: Ticket, length: float, now: float) -> float:
     """Returns the margin for a lease that the server has just granted or renewed."""
     if not ticket.needs_margin or length < _LEASE_MIN_SECONDS:
         return 0.0
-    if ticket.hold_end < math.inf:
-        # The final lease before `hold_end` cannot be extended, so it has no margin. The
-        # tolerance is for the server's rounding to milliseconds.
-        if now + length >= ticket.hold_end or length < ticket.ttl - 0.001:
-            return 0.0
-    return min(length / 6, _MARGIN_MAX_SECONDS)
+    # No renewal can extend the last lease, so the known end's margin applies instead.
+    return 0.0 if _is_last_lease(ticket, length, now) else _of_limit(length)
 
 
-def start(ticket: Ticket, margin: float) -> None:
-    """Sets the margin, ends any last-chance renewal, and schedules the next one."""
-    ticket.margin = margin
-    ticket.last_chance_renewals = 0
-    ticket.check_at = ticket.deadline - margin - _last_chance_timeout(margin)
+def on_confirmed(ticket: Ticket, length: float, now: float) -> None:
+    """Sets the margins for a lease that the server has just granted or renewed."""
+    _start(ticket, of_lease(ticket, length, now))
+    _plan_stop(ticket, _is_last_lease(ticket, length, now))
 
 
-def on_hold_end(ticket: Ticket, at: float) -> None:
-    """Records that the lock ends at `at`, because of `max_hold` or a revoke deadline.
-    Removes the margin if the current lease already reaches that time.
+def on_known_end(ticket: Ticket, loss: LockLost, at: float, limit: float) -> None:
+    """Records that the lock ends with `loss` at `at`, after a limit of `limit` seconds.
+
+    The earliest stop time wins, so a request that the server repeats after a reconnect,
+    with less time left, does not shorten the margin.
     """
     ticket.hold_end = min(ticket.hold_end, at)
-    if ticket.lease_end >= at:
-        start(ticket, 0.0)
+    end = KnownEnd(loss, at, _of_limit(limit))
+    earlier = ticket.known_end
+    if not earlier or end.at - end.margin < earlier.at - earlier.margin:
+        ticket.known_end = end
+
+    is_last_lease = ticket.lease_end >= ticket.hold_end
+    if is_last_lease:
+        _start(ticket, 0.0)
+    _plan_stop(ticket, is_last_lease)
 
 
 def try_start_last_chance(ticket: Ticket, now: float) -> bool:
@@ -71,6 +80,33 @@ def try_start_last_chance(ticket: Ticket, now: float) -> bool:
     )
     ticket.check_at = min(loss_at, ticket.deadline)
     return True
+
+
+def _of_limit(limit: float) -> float:
+    return min(limit / 6, _MARGIN_MAX_SECONDS)
+
+
+def _is_last_lease(ticket: Ticket, length: float, now: float) -> bool:
+    if ticket.hold_end == math.inf:
+        return False
+    # The tolerance is for the server's rounding to milliseconds.
+    return now + length >= ticket.hold_end or length < ticket.ttl - 0.001
+
+
+def _start(ticket: Ticket, margin: float) -> None:
+    """Sets the lease's margin, ends any last-chance renewal, and schedules the next."""
+    ticket.margin = margin
+    ticket.last_chance_renewals = 0
+    ticket.check_at = ticket.deadline - margin - _last_chance_timeout(margin)
+
+
+def _plan_stop(ticket: Ticket, is_last_lease: bool) -> None:
+    end = ticket.known_end
+    if end and not ticket.is_near_end:
+        # `end.at` is late if this process read the event late, or if its clock is slow.
+        # The last lease corrects that, because the server cuts it off at the end.
+        at = min(end.at, ticket.deadline) if is_last_lease else end.at
+        ticket.stop_at = at - end.margin
 
 
 def _last_chance_timeout(margin: float) -> float:

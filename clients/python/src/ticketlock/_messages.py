@@ -112,6 +112,8 @@ class EventOptions(Message, Protocol):
 class UnlockRequest(Message, Protocol):
     fencing_token: int
     outcome: Outcome
+    max_hold_reached: bool
+    stopped_by_revoke: bool
 
 
 class Outcome(Message, Protocol):

@@ -151,6 +151,10 @@ class Requests:
             request_id=ticket.request.request_id,
             outcome=outcome,
         )
+        is_stopped = ticket.is_near_end and body.outcome.status != _api.OUTCOME_SUCCESS
+        if is_stopped and ticket.known_end:
+            body.max_hold_reached = ticket.known_end.loss.reason == "MAX_HOLD"
+            body.stopped_by_revoke = not body.max_hold_reached
         self._add(Call("unlock", body, ticket, started=now))
 
     def extend(self, ticket: Ticket, ttl: float | None, done: Done[None]) -> None:
@@ -237,6 +241,12 @@ class Requests:
         ticket.is_renewing = True
         item = _api.RenewItem(key=ticket.key, fencing_token=ticket.token)
         self._outbox.add(Call("renew", item, ticket))
+
+    def announce_end(self, ticket: Ticket) -> None:
+        assert ticket.known_end
+        ticket.is_near_end = True
+        ticket.stop_at = math.inf
+        self._notifications.append((ticket.observer.on_near_end, ticket.known_end.loss))
 
     def give_up(self, ticket: Ticket) -> None:
         """Reports a lock as lost because its local lease deadline or margin was
@@ -501,8 +511,14 @@ class Requests:
             request = ReleaseRequest(
                 asked.by, asked.reason, _api.seconds(asked.time_left)
             )
-            if ticket.needs_margin:
-                _margins.on_hold_end(ticket, now + _api.seconds(asked.time_left))
+            if ticket.is_for_work and not ticket.is_near_end:
+                text = f"lock {ticket.key} is about to be revoked by {asked.by}"
+                loss = LockLost("REVOKED", f"{text}: {asked.reason}")
+                _margins.on_known_end(
+                    ticket, loss, now + request.within, request.within
+                )
+                if ticket.phase is HELD:
+                    self._leases.watch(ticket)
             self._notifications.append((ticket.observer.on_release_requested, request))
 
     def _on_granted(
@@ -520,14 +536,19 @@ class Requests:
         ticket.was_in_queue = True
         if not ticket.has_new_ttl:
             ticket.lease = length
-        if ticket.needs_margin and granted.HasField("max_hold_left"):
-            _margins.on_hold_end(ticket, now + _api.seconds(granted.max_hold_left))
         if ticket.phase is HELD:
             # Resending the request for a held lock also renews its lease.
             if call and ticket.auto_renew:
                 self._leases.confirm(ticket, call.sent, length, now)
                 self._leases.plan_round(ticket, now)
             return
+        if ticket.is_for_work and granted.HasField("max_hold_left"):
+            # The server may have withdrawn an earlier grant, along with its end.
+            ticket.forget_known_end()
+            text = f"lock {ticket.key} is about to reach its maximum hold time"
+            left = _api.seconds(granted.max_hold_left)
+            limit = _api.seconds(ticket.request.max_hold) or left
+            _margins.on_known_end(ticket, LockLost("MAX_HOLD", text), now + left, limit)
         ticket.phase = GRANTED
         ticket.token = granted.fencing_token
         ticket.lowest_valid = granted.lowest_valid

@@ -110,6 +110,8 @@ class Session:
     def tick(self, now: float) -> None:
         self.requests.run_time += min(now - self._last_tick, _STEP_MAX_SECONDS)
         self._last_tick = now
+        for ticket in self._leases.near_end(now):
+            self.requests.announce_end(ticket)
         for ticket in self._leases.expired(now):
             self.requests.give_up(ticket)
         while call := self._outbox.pop_retry(now):

@@ -126,6 +126,7 @@ class Acquisition:
             return
 
         self._tickets.append(answer)
+        claim.on_near_end = self._on_near_end
         claim.watch(lambda _: self._on_claim_ended(claim))
         if len(self._tickets) < len(claims):
             if not self._chain:
@@ -144,6 +145,12 @@ class Acquisition:
             self._fail(self._with_key(claim.reason, claim))
         elif claim.reason:
             self._stop.on_loss(claim.options.key)
+
+    def _on_near_end(self, loss: LockLost) -> None:
+        if self._done:
+            self._fail(loss)
+        else:
+            self._stop.on_near_end(loss)
 
     def _on_give_up(self, cause: Cause) -> None:
         # Order: abort the chain first, which hands the claim the ticket that the error
@@ -193,6 +200,8 @@ class Working:
         self.lapsed: set[Claim] = set()
         # Whether the callback was cancelled, for any reason, before it finished.
         self.was_cancelled = False
+        # The loss that the callback was cancelled ahead of, if any.
+        self.near_end: LockLost | None = None
         # Whether the callback itself unlocked all its locks with `success=True`.
         self.has_reported_success = False
         # The outcome to report to the server.
@@ -209,8 +218,8 @@ class Working:
         for claim in self._plan.claims:
             if claim.has_lapsed():
                 raise claim.not_held()
-        if self._stop.revocation:
-            raise self._stop.revocation
+        if refusal := self._stop.revocation or self._stop.near_end:
+            raise refusal
 
         self._began = clock()
         self._token = self._stop.begin_work()
@@ -223,7 +232,8 @@ class Working:
             if claim.has_lapsed():
                 self.lapsed.add(claim)
         self._stop.end_work(self._token)
-        self.was_cancelled = self._stop.is_due()
+        self.near_end = self._stop.near_end
+        self.was_cancelled = self.near_end is not None or self._stop.is_due()
         self.has_reported_success = all(
             claim.has_reported_success for claim in self._plan.claims
         )
@@ -240,7 +250,7 @@ class Working:
         if self.error is not None:
             return False
         is_skippable = self._plan.claims[0].options.terms.is_skippable
-        return self.has_reported_success or not is_skippable
+        return self.has_reported_success or not (is_skippable or self.near_end)
 
 
 class Unlocks:

@@ -1,8 +1,8 @@
 """Cancellation of `run`, `run_many` and `lead` callbacks.
 
-A callback is cancelled when its caller aborts the call (see `Cause`), a lock is lost,
-or an operator asks a leader to release its lock. Each of these sets the callback's
-`stop` event and cancels the runs nested in the callback.
+A callback is cancelled when its caller aborts the call (see `Cause`), a lock is lost
+or about to end (see `_margins`), or an operator asks a leader to release its lock. Each
+of these sets the callback's `stop` event and cancels the runs nested in the callback.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ class Stop:
         # Why the caller aborted the run. Only the first cause is kept.
         self.cause: Cause | None = None
         self.revocation: NotAcquired | None = None
+        # The first loss by `max_hold` or a revoke deadline that is one margin away.
+        self.near_end: LockLost | None = None
         # True once the callback has finished or can no longer start. After that,
         # `cause` and `revocation` do not change.
         self.is_over = False
@@ -106,6 +108,10 @@ class Stop:
             self._warning_timer = self._plan.sessions.loop.call_later(
                 _WARNING_SECONDS, lambda: self._warn_if_working(key)
             )
+
+    def on_near_end(self, loss: LockLost) -> None:
+        self.near_end = self.near_end or loss
+        self._signal()
 
     def on_close(self) -> None:
         self.give_up(Cause.CLOSED)

@@ -11,7 +11,7 @@ import math
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
 from ticketlock import _api
 from ticketlock.errors import AlreadyDone, Error, LockLost, NotAcquired, Unavailable
@@ -69,6 +69,9 @@ class Observer(Protocol):
 
     def on_release_requested(self, request: ReleaseRequest, /) -> None: ...
 
+    def on_near_end(self, loss: LockLost, /) -> None:
+        """The lock is still held, but will end with `loss` after one margin."""
+
     def on_lost(self, error: LockLost, /) -> None: ...
 
     def on_unlock_overdue(self, error: Error, /) -> None:
@@ -124,6 +127,14 @@ DETACHED = Phase.DETACHED
 ENDED = Phase.ENDED
 
 
+class KnownEnd(NamedTuple):
+    """The end of a lock by `max_hold` or a revoke deadline, which no renewal prevents."""
+
+    loss: LockLost
+    at: float
+    margin: float
+
+
 @dataclass(eq=False, slots=True)
 class Ticket:
     """The state of one lock request, from the `lock` call until it has ended."""
@@ -136,7 +147,9 @@ class Ticket:
     auto_renew: bool
     wait_timeout: float
     wait_end: float
-    # True if the lock was first requested for a callback and is renewed automatically.
+    # True if the lock was first requested for a callback.
+    is_for_work: bool = False
+    # True if such a lock is renewed automatically, so that its lease has a margin.
     needs_margin: bool = False
     phase: Phase = WAITING
     # The ID of the `lock` call on the current stream. 0 before that call is sent and
@@ -172,8 +185,13 @@ class Ticket:
     # expires slightly later, by `lease_end` at the latest.
     deadline: float = 0.0
     lease_end: float = 0.0
-    # When `max_hold` or a revocation ends the hold. Tracked only if `needs_margin`.
+    # When `max_hold` or a revocation ends the hold. Tracked only if `is_for_work`.
     hold_end: float = math.inf
+    # The end whose margin starts first, and when it does. `stop_at` is infinite again
+    # once the observer has been told, which sets `is_near_end`.
+    known_end: KnownEnd | None = None
+    stop_at: float = math.inf
+    is_near_end: bool = False
     # See `_margins`. Unless a renewal is confirmed by `check_at`, the client then
     # starts a last-chance renewal or gives up the lock. Without a margin, `check_at`
     # equals `deadline`. `last_chance_renewals` counts the last-chance renewals for the
@@ -208,7 +226,7 @@ class Ticket:
         self.previous_outcome = _NO_OUTCOME
         self.deadline = 0.0
         self.check_at = 0.0
-        self.hold_end = math.inf
+        self.forget_known_end()
         self.may_exist = False
         self.was_in_queue = False
         self.was_free = False
@@ -216,6 +234,12 @@ class Ticket:
         self.request.ClearField("attach")
         # An unsent acknowledgment is dropped, so no response would clear this flag.
         self.is_renewing = False
+
+    def forget_known_end(self) -> None:
+        self.hold_end = math.inf
+        self.known_end = None
+        self.stop_at = math.inf
+        self.is_near_end = False
 
     def is_awaited_cancel(self) -> bool:
         """True if a chain is waiting for this request to be cancelled.

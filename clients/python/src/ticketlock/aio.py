@@ -205,16 +205,17 @@ class Client:
         done. The client waits for the callback, and keeps renewing the lease meanwhile.
         It sets `stop` when:
 
-        - the lock is lost;
+        - the lock is lost, or about to end;
         - `timeout` expires, the calling task is cancelled, or the client is closed;
         - this call is nested in another lock callback whose `stop` is set.
 
         `timeout` covers both the wait for the lock and the callback, even during an
         outage. See `lock` for the other options.
 
-        If no server acknowledges its renewals, the client sets `stop` before the lease
-        expires, so that you can stop before the next holder starts. You get one sixth
-        of the TTL, at most 5 s. This requires `auto_renew` and a TTL of at least 3 s.
+        The client sets `stop` one margin before the earliest of `max_hold`, a revoke
+        deadline and the expiry of a lease whose renewals go unacknowledged, so that you
+        can stop before the next holder starts. The margin is one sixth of that limit, at
+        most 5 s. A lease has a margin only with `auto_renew` and a TTL of at least 3 s.
 
         A job with `once` or `sequence` that returns after `stop` is set counts as
         interrupted, and runs again. If it has finished anyway, call
@@ -233,10 +234,9 @@ class Client:
         which cancels all remaining tasks, including the callback's.
 
         Raises:
-            WorkInterrupted: The lock was lost before the callback finished, or the
-                callback raised after `stop` was set, or it raised a Ticketlock error.
-                Its other exceptions propagate unchanged. Also raised for an interrupted
-                job, as described above.
+            WorkInterrupted: The lock was lost or reached its margin before the callback
+                finished, the callback raised (or a job's returned) after `stop` was set,
+                or it raised a Ticketlock error. Its other exceptions propagate unchanged.
             WorkUnconfirmed: The callback of a job (a lock with `once`, `sequence` or
                 `record_run`) completed, but no server acknowledged the success, so the
                 job may run again.
@@ -288,9 +288,9 @@ class Client:
         """Joins a leader election, and runs `work(lock, stop)` whenever elected.
 
         The leader is whoever holds `key`. You stop being the leader if the lock is lost
-        or an operator runs `ticketlock revoke`. The client then sets `stop`, awaits the
-        callback and logs any error from it. It rejoins the election after a backoff of
-        up to 5 s, and keeps retrying through server outages.
+        or about to reach `max_hold`, or an operator runs `ticketlock revoke`. The client
+        then sets `stop`, awaits the callback and logs any error from it. It rejoins the
+        election after a backoff of up to 5 s, and keeps retrying through server outages.
 
         The call leaves the election, and returns or raises like `run`, when:
 
@@ -367,7 +367,7 @@ class Client:
             min_hold: Keeps other requests blocked for at least this long after the
                 grant, even if the lock is released earlier.
             max_hold: Limits how long the lock can be held. After this time it is lost,
-                regardless of renewals.
+                regardless of renewals. `run` cancels its callback one margin earlier.
             lock_delay: Keeps other requests blocked for this long after the lock is
                 lost, which gives the former holder time to stop.
             once: An ID that prevents a job from running again after it has succeeded,

@@ -65,6 +65,7 @@ export async function attempt<T>(
   const signals = {
     stop: cancellation.cause?.reason,
     revocation: stop.revocation,
+    nearEnd: stop.nearEnd,
     isSkippable: group.isSkippable,
     hasReportedSuccess: group.hasReportedSuccess,
   };

@@ -44,6 +44,8 @@ export interface Signals {
   readonly stop: "CANCELLED" | "CLOSED" | undefined;
   /** For `lead`: set if an operator had requested the lock's release. */
   readonly revocation: TicketlockError | undefined;
+  /** Set if this loss by `maxHoldMs` or a revoke deadline was at most one margin away. */
+  readonly nearEnd: LockLost | undefined;
   /** True if the job has `once` or `sequence`, so that a success makes others skip it. */
   readonly isSkippable: boolean;
   /** True if the callback itself has unlocked all its locks with `{ success: true }`. */
@@ -90,7 +92,9 @@ export function judgeRelease(
 /** Returns true if the callback counts as interrupted even if it returned, because it may have stopped halfway. */
 export function isCutShort(signals: Signals): boolean {
   const wasCancelled = Boolean(signals.stop ?? signals.revocation);
-  return wasCancelled && signals.isSkippable && !signals.hasReportedSuccess;
+  const isInDoubt =
+    (wasCancelled && signals.isSkippable) || Boolean(signals.nearEnd);
+  return isInDoubt && !signals.hasReportedSuccess;
 }
 
 /** Returns the callback's value, or throws the call's error. */
@@ -106,7 +110,8 @@ export function conclude<T>({
   }
 
   const { key } = releases[0]!;
-  const loss = firstLoss(releases);
+  const loss =
+    firstLoss(releases) ?? (isCutShort(signals) ? signals.nearEnd : undefined);
   if (loss) {
     const cause = result.kind === "threw" ? result.error : loss;
     const text = `callback for lock ${key} was interrupted: ${messageOf(loss)}`;
@@ -148,7 +153,7 @@ export function conclude<T>({
 
 /** Returns true if `lead` should requeue after this attempt, and false if it should exit. */
 export function queuesAgain(ending: Ending<unknown>): boolean {
-  const { stop, revocation } = ending.signals;
+  const { stop, revocation, nearEnd } = ending.signals;
   // A re-entry has no request of its own to retry.
   if (stop || ending.isReentry) {
     return false;
@@ -156,7 +161,7 @@ export function queuesAgain(ending: Ending<unknown>): boolean {
   if (ending.result.kind === "refused") {
     return isRetryable(ending.result.error);
   }
-  return Boolean(revocation ?? firstLoss(ending.releases));
+  return Boolean(revocation ?? nearEnd ?? firstLoss(ending.releases));
 }
 
 function firstLoss(releases: readonly Release[]): LockLost | undefined {

@@ -66,7 +66,7 @@ async function backOff(
 function describe(ending: Ending<unknown>): string {
   try {
     conclude(ending);
-    return messageOf(ending.signals.revocation);
+    return messageOf(ending.signals.revocation ?? ending.signals.nearEnd);
   } catch (error) {
     return describeError(error, ending.signals.revocation);
   }

@@ -1,7 +1,8 @@
 // An attempt's cancellation signal. It aborts the wait for a lock or, once the callback has started, cancels the callback and its nested
 // calls.
 //
-// The signal is aborted when a lock is lost, when an operator asks a leader to release its lock, and for every cause in cancellation.ts.
+// The signal is aborted when a lock is lost or about to end, when an operator asks a leader to release its lock, and for every cause in
+// cancellation.ts.
 
 import { clearTimeout, setTimeout } from "node:timers";
 
@@ -17,6 +18,8 @@ const OVERRUN_MS = 5_000;
 export class Stop implements Guard, Wait {
   /** The first loss of any of the attempt's locks. */
   loss: LockLost | undefined;
+  /** The first loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
+  nearEnd: LockLost | undefined;
   revocation: TicketlockError | undefined;
   requested: Wait["requested"];
   /** Exposes the signal to nested calls while the callback is running. */
@@ -67,6 +70,11 @@ export class Stop implements Guard, Wait {
     if (isWorking) {
       this.overrunTimer ??= setTimeout(warnOfOverrun, OVERRUN_MS, key).unref();
     }
+    this.abort(loss);
+  }
+
+  onNearEnd(loss: LockLost): void {
+    this.nearEnd ??= loss;
     this.abort(loss);
   }
 
