@@ -96,7 +96,7 @@ class Agent:
         report(name, "valid", int(await self.client.renew(key, int(token), int(ttl) / 1000)))
 
     async def unlock_token(self, name, key, token):
-        report(name, "released", str(await self.client.unlock_token(key, int(token))).lower())
+        report(name, "released", str(await self.client.unlock_token(key, int(token), success=True)).lower())
 
     async def get(self, name, key):
         info = await self.client.get(key)

@@ -164,6 +164,24 @@ class JobTest(TestCase):
         with self.assertRaisesRegex(TypeError, "^success: "):
             self.client.lock("plain").unlock(success=OSError())
 
+    def test_an_unlock_by_token_needs_the_outcome_of_a_job(self) -> None:
+        async def unlock_in_task(key: str, token: int) -> None:
+            async with ticketlock.aio.Client(self.server.grpc) as client:
+                await client.unlock_token(key, token)
+
+        for unlock, options in (
+            (self.client.unlock_token, {"once": "monday"}),
+            (lambda *it: asyncio.run(unlock_in_task(*it)), {"sequence": 7}),
+        ):
+            token = self.client.lock("k", **options).detach()
+            with self.assertRaisesRegex(RuntimeError, "released.*success=True"):
+                unlock("k", token)
+        token = self.client.try_lock("k", once="monday").detach()
+        self.assertTrue(self.client.unlock_token("k", token, success=True))
+        token = self.client.lock("k", record_run=True).detach()
+        self.assertTrue(self.client.unlock_token("k", token))
+        self.check_runs("FAILURE", "FAILURE", "SUCCESS", "SUCCESS")
+
     def test_only_the_job_itself_reports_its_success(self) -> None:
         with (
             self.assertRaisesRegex(RuntimeError, "other reentrant claims"),

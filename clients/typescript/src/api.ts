@@ -113,6 +113,7 @@ const unlockRequest = message({
   maxHoldReached: [7, flag],
   stoppedByRevoke: [10, flag],
   unlockId: [11, bytes],
+  outcomeIsDefault: [12, flag],
 });
 const unlockResponse = message({
   result: [
@@ -127,6 +128,7 @@ const unlockResponse = message({
   ],
   endedBy: [2, lostReason],
   releasedBy: [5, enumeration("UNKNOWN", "OTHER")],
+  outcomeWasRequired: [6, flag],
 });
 
 const renewItem = message({

@@ -411,8 +411,8 @@ export class Client {
    * Releases a lock, given its key and fencing token. Use it for a lock that another process passed to you with `Lock.handOver`. Returns
    * false if the lock was already released or lost.
    *
-   * Reports that the critical section succeeded, unless you pass `{ success: false }`. If the lock was acquired with `once`, `sequence` or
-   * `recordRun`, the server records that as the job's result.
+   * Reports that the critical section succeeded, unless you pass `{ success: false }`. A job with `once` or `sequence` requires `success`.
+   * Without it, the call releases the lock, records a failure and throws a `TypeError`.
    */
   async unlockToken(
     key: string,
@@ -425,10 +425,16 @@ export class Client {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
       outcome: { status: status ?? "SUCCESS", note },
+      outcomeIsDefault: status === undefined || undefined,
       // With this ID, the server gives a retry the same response as the first attempt.
       unlockId: newRequestId(),
     };
     const response = await this[DISPATCHER].call(request.key, UNLOCK, request);
+    if (response.outcomeWasRequired) {
+      throw new TypeError(
+        `lock ${request.key} was released, but its job is recorded as failed because unlockToken had no outcome; pass { success: true } or { success: false }`,
+      );
+    }
     return response.result === "RELEASED";
   }
 

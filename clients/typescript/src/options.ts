@@ -118,7 +118,7 @@ export interface UnlockOptions {
    * Whether your critical section succeeded, as reported to the next holder. Default: true.
    *
    * If you acquired the lock with `once`, `sequence` or `recordRun`, `unlock` and `release` do not apply this default. They report neither
-   * success nor failure unless you set this option.
+   * success nor failure unless you set this option. `Client.unlockToken` requires it for `once` and `sequence`.
    */
   success?: boolean;
   note?: string;

@@ -174,7 +174,7 @@ const actions = {
     ),
   unlock_token: async (name, key, token) =>
     console.log(
-      `${name} released ${await client.unlockToken(key, Number(token))}`,
+      `${name} released ${await client.unlockToken(key, Number(token), { success: true })}`,
     ),
   async get(name, key) {
     const { holders, waiters } = await client.get(key);

@@ -252,3 +252,16 @@ test("both signals announce maxHoldMs, and an explicit success still counts", as
   });
   await assert.rejects(client.lock("k", JOB), AlreadyDone);
 });
+
+test("an unlock by token needs the outcome of a job", async (t) => {
+  const client = connect(t, (await serve(t)).url);
+  const detach = async (options: WithLockOptions) =>
+    (await client.lock("k", { ...options, waitTimeoutMs: 0 })).handOver();
+  await assert.rejects(
+    client.unlockToken("k", await detach(JOB), { note: "no outcome" }),
+    /released.*success: true/,
+  );
+  assert(await client.unlockToken("k", await detach(JOB), { success: true }));
+  await assert.rejects(detach(JOB), AlreadyDone);
+  assert(await client.unlockToken("k", await detach({ recordRun: true })));
+});

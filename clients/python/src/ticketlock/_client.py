@@ -175,11 +175,26 @@ class Sessions:
     def unlock_token(
         self, key: str, token: int, outcome: _messages.Outcome | None, done: Done[bool]
     ) -> None:
+        """Releases a lock. An `outcome` without a status stands for the default, which
+        is success unless the server requires a choice.
+        """
+
+        def read(response: _messages.UnlockResponse) -> bool | Exception:
+            if response.outcome_was_required:
+                return RuntimeError(
+                    f"lock {key} was released, but its job is recorded as failed because "
+                    "`unlock_token` had no outcome; pass `success=True` or `success=False`"
+                )
+            return response.result == _api.RELEASED
+
         # With `unlock_id`, the server answers a retry with the first attempt's result.
         request = _api.UnlockRequest(
             key=key, fencing_token=token, outcome=outcome, unlock_id=os.urandom(16)
         )
-        self._call("Unlock", key, request, _was_released, done)
+        if outcome is not None and not outcome.status:
+            request.outcome.status = _api.OUTCOME_SUCCESS
+            request.outcome_is_default = True
+        self._call("Unlock", key, request, read, done)
 
     def close(
         self,
@@ -270,7 +285,7 @@ class Sessions:
         name: str,
         key: str,
         request: _messages.Message,
-        read: Callable[[_Response], _T | Error],
+        read: Callable[[_Response], _T | Exception],
         done: Done[_T],
         hops: int = 0,
     ) -> None:
@@ -335,10 +350,6 @@ def _lock_info(response: _messages.GetLockResponse) -> LockInfo:
         for waiter in lock.waiters
     ]
     return LockInfo(holders, waiters, lock.waiters_total)
-
-
-def _was_released(response: _messages.UnlockResponse) -> bool:
-    return response.result == _api.RELEASED
 
 
 def _mode(ticket: _messages.Holder | _messages.Waiter) -> str:

@@ -225,6 +225,7 @@ class UnlockResponse(Message, Protocol):
     result: int
     ended_by: int
     released_by: int
+    outcome_was_required: bool
 
 
 class RenewResult(Message, Protocol):

@@ -357,16 +357,17 @@ class Client:
         return ask(sessions, sessions.renew, key, fencing_token, seconds)
 
     def unlock_token(
-        self, key: str, fencing_token: int, *, success: bool = True, note: str = ""
+        self, key: str, fencing_token: int, *, success: bool = UNSTATED, note: str = ""
     ) -> bool:
         """Releases a lock, given its key and fencing token.
 
         Use it for a lock that another process passed to you with `Lock.detach`. Returns
         False if the lock was already released or lost.
 
-        `success` and `note` tell the next holder how the critical section went. If the
-        lock was acquired with `once`, `sequence` or `record_run`, the server records
-        the job as successful unless you pass `success=False`.
+        `success` and `note` tell the next holder how the critical section went. The
+        default is success, except that a job with `once` or `sequence` requires
+        `success`. Without it, the call releases the lock, records a failure and raises
+        `RuntimeError`.
         """
         sessions = self._runtime().sessions
         key, fencing_token = _options.held(key, fencing_token)
