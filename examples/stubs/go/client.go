@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,301 +29,266 @@ import (
 	v1 "example/generated/ticketlock/v1"
 )
 
-// Well above the longest step. After a crash, others wait for up to this time.
-const ttl = 60 * time.Second
+const ttl = 60 * time.Second // Well above the longest step. A crash blocks the key for this long.
 
 var errLost = errors.New("the lock was lost")
 
-// withLock calls work under the lock, and is safe for concurrent use. work must call renew between its steps.
-// Cancelling ctx stops the wait for the lock.
+// A notAcquiredError means that the work has not started, so the call is safe to retry.
+type notAcquiredError struct{ cause error }
+
+func (e notAcquiredError) Error() string { return "not acquired: " + e.cause.Error() }
+func (e notAcquiredError) Unwrap() error { return e.cause }
+
+// withLock waits for the lock until ctx is done, or for 90 s if ctx has no deadline, and then calls work.
+// It is safe for concurrent use. work must call renew between its steps.
 func withLock(ctx context.Context, key string, work func(token uint64, renew func() error) error) (err error) {
-	// Never share a request ID between acquisitions: they would all get the same lock.
-	requestID := make([]byte, 16)
-	if _, err := rand.Read(requestID); err != nil {
-		return err
-	}
 	host, _ := os.Hostname()
 	request := &v1.LockRequest{
 		Key:          key,
 		Owner:        fmt.Sprintf("%s:%d", host, os.Getpid()),
-		RequestId:    requestID,
-		OnDisconnect: v1.OnDisconnect_ON_DISCONNECT_GRACE, // A retry keeps the queue position.
-		ClientRenews: true,                                // The lock lasts until its lease expires.
+		RequestId:    newID(),                             // Acquisitions that share an ID all get the same lock.
+		OnDisconnect: v1.OnDisconnect_ON_DISCONNECT_GRACE, // A resend keeps the queue position.
+		ClientRenews: true,                                // A held lock lasts until its lease expires.
 		Ttl:          durationpb.New(ttl),
 	}
-	var heldUntil time.Time
+	token, err := acquire(ctx, request)
+	if err != nil {
+		withdraw(&v1.UnlockRequest{Key: key, Owner: request.Owner, RequestId: request.RequestId})
+		return notAcquiredError{err}
+	}
+
 	defer func() {
-		// Never unlock with ctx: once it is cancelled, the call would fail and leave the key blocked.
-		unlockErr := unlock(request, heldUntil)
+		// With these fields, a retry gets RELEASED only if this unlock released the lock.
+		result, unlockErr := unlock(&v1.UnlockRequest{Key: key, FencingToken: token, UnlockId: newID()})
 		if err == nil {
 			err = unlockErr
 		}
-	}()
-
-	token, heldUntil, err := acquire(ctx, request)
-	if err != nil {
-		return err
-	}
-	return work(token, func() error {
-		end, err := renew(key, token)
-		if err == nil {
-			heldUntil = end
+		if err == nil && result != v1.UnlockResult_UNLOCK_RESULT_RELEASED {
+			err = errLost
 		}
-		return err
-	})
+	}()
+	return work(token, func() error { return renew(context.Background(), key, token) })
 }
 
-// acquire waits for the lock, and returns its fencing token and the end of its lease.
-func acquire(ctx context.Context, request *v1.LockRequest) (uint64, time.Time, error) {
-	firstSent := time.Now()
-	var granted *v1.Granted
-	for granted == nil {
-		err := withRetries(func(callCtx context.Context, locks v1.LockServiceClient) (err error) {
-			granted, err = awaitGrant(callCtx, locks, request, ctx.Done())
+// acquire resends the request until it is granted, and returns the fencing token.
+func acquire(ctx context.Context, request *v1.LockRequest) (token uint64, err error) {
+	started := time.Now()
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		deadline = started.Add(90 * time.Second)
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+
+	for token == 0 && err == nil {
+		err = call(ctx, func(ctx context.Context, locks v1.LockServiceClient) (err error) {
+			request.WaitTimeout = durationpb.New(0)
+			if left := time.Until(deadline) - 100*time.Millisecond; left > 0 {
+				request.WaitTimeout = durationpb.New(left)
+			}
+			token, err = awaitGrant(ctx, locks, request)
 			return err
 		})
-		if err != nil {
-			return 0, time.Time{}, err
-		}
-		if err := ctx.Err(); err != nil {
-			return 0, time.Time{}, err
-		}
 	}
-
-	// The lease began after the first send, so only a late grant can be stale.
-	if elapsed := time.Since(firstSent); elapsed >= time.Second || elapsed >= granted.Ttl.AsDuration()/10 {
-		end, err := renew(request.Key, granted.FencingToken)
-		return granted.FencingToken, end, err
+	if age := time.Since(started); err == nil && (age >= time.Second || age >= ttl/10) {
+		err = renew(ctx, request.Key, token) // A late grant may be stale.
 	}
-	return granted.FencingToken, leaseEnd(firstSent, granted.Ttl), nil
+	return token, err
 }
 
-// awaitGrant returns the grant, or nil if the stream ends or stop is closed while the request is queued.
-func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.LockRequest, stop <-chan struct{}) (*v1.Granted, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+// awaitGrant returns the fencing token, or 0 if the stream ends while the request is queued.
+func awaitGrant(ctx context.Context, locks v1.LockServiceClient, request *v1.LockRequest) (uint64, error) {
 	stream, err := locks.Lock(ctx, request)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	message, err := stream.Recv()
-	if err == io.EOF {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	// Only stop after the first response, because an Unlock that overtakes its request has no effect.
-	go func() {
-		select {
-		case <-stop:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	for ; err == nil; message, err = stream.Recv() {
-		if granted := message.GetGranted(); granted != nil {
-			return granted, nil
-		}
-		if refused := message.GetRefused(); refused != nil {
-			return nil, fmt.Errorf("not acquired: %s", refused.Reason)
-		}
-		if message.GetLost() != nil {
-			return nil, errLost
+	for isQueued := false; ; isQueued = true {
+		event, err := stream.Recv()
+		switch {
+		case err == io.EOF, err != nil && isQueued:
+			return 0, nil
+		case err != nil:
+			return 0, err
+		case event.GetGranted() != nil:
+			return event.GetGranted().FencingToken, nil
+		case event.GetRefused() != nil:
+			return 0, errors.New(event.GetRefused().Reason.String())
+		case event.GetLost() != nil:
+			return 0, errLost
 		}
 	}
-	return nil, nil
 }
 
-// renew confirms that the lock is still held, restarts its lease, and returns the lease's new end.
-func renew(key string, token uint64) (end time.Time, err error) {
+func renew(ctx context.Context, key string, token uint64) error {
 	request := &v1.RenewRequest{Items: []*v1.RenewItem{{Key: key, FencingToken: token}}}
-	err = withRetries(func(ctx context.Context, locks v1.LockServiceClient) error {
-		sent := time.Now()
+	return call(ctx, func(ctx context.Context, locks v1.LockServiceClient) error {
 		response, err := locks.Renew(ctx, request)
-		if err != nil {
-			return err
-		}
-		if response.Results[0].Status != v1.RenewStatus_RENEW_STATUS_RENEWED {
+		if err == nil && response.Results[0].Status != v1.RenewStatus_RENEW_STATUS_RENEWED {
 			return errLost
 		}
-		end = leaseEnd(sent, response.Results[0].Ttl)
-		return nil
+		return err
 	})
-	return end, err
 }
 
-// leaseEnd returns until when a lease can be relied on. The 2% margin covers clock drift.
-func leaseEnd(sent time.Time, lease *durationpb.Duration) time.Time {
-	return sent.Add(lease.AsDuration() * 98 / 100)
-}
-
-// unlock releases the lock, or cancels a queued request. It returns errLost if the lock was not held.
-func unlock(lock *v1.LockRequest, heldUntil time.Time) error {
-	request := &v1.UnlockRequest{Key: lock.Key, Owner: lock.Owner, RequestId: lock.RequestId}
-	isInTime := time.Now().Before(heldUntil)
-	attempts := 0
-	return withRetries(func(ctx context.Context, locks v1.LockServiceClient) error {
-		attempts++
+// unlock ignores the caller's context: once that is done, the call would fail and leave the key blocked.
+func unlock(request *v1.UnlockRequest) (result v1.UnlockResult, err error) {
+	err = call(context.Background(), func(ctx context.Context, locks v1.LockServiceClient) error {
 		response, err := locks.Unlock(ctx, request)
-		if err != nil || response.Result == v1.UnlockResult_UNLOCK_RESULT_RELEASED {
-			return err
-		}
-		// An earlier attempt may have released the lock, unless the lease had already run out.
-		if attempts > 1 && isInTime && response.EndedBy == 0 && response.ReleasedBy != v1.ReleasedBy_RELEASED_BY_OTHER {
-			return nil
-		}
-		return errLost
+		result = response.GetResult()
+		return err
 	})
+	return result, err
 }
 
-// A call sends one RPC. Its context has the access token and the deadline.
-type call func(ctx context.Context, locks v1.LockServiceClient) error
-
-// withRetries tries one server after another for 30 s, starting with the current connection.
-func withRetries(send call) error {
-	giveUpAt := time.Now().Add(30 * time.Second)
-	for {
-		connection, err := servers.borrow()
-		if err != nil {
-			return err
+// withdraw cancels a request that may be queued, granted or still on its way. In an outage, it continues in the background.
+func withdraw(request *v1.UnlockRequest) {
+	waiting, done := context.WithTimeout(context.Background(), 250*time.Millisecond)
+	go func() {
+		defer done()
+		if result, _ := unlock(request); result == v1.UnlockResult_UNLOCK_RESULT_NOT_FOUND {
+			time.Sleep(100 * time.Millisecond)
+			unlock(request)
 		}
-		err = attempt(connection.ClientConn, send)
-		if err == nil || isFinal(err) || time.Now().After(giveUpAt) {
-			servers.release(connection)
-			return err
-		}
-		log.Printf("%s: %v", connection.Target(), err)
-		time.Sleep(500 * time.Millisecond)
-		servers.replace(connection)
-		servers.release(connection)
-	}
+	}()
+	<-waiting.Done()
 }
 
-// attempt makes a call with a deadline that also covers connecting.
-func attempt(connection *grpc.ClientConn, send call) error {
-	ctx, err := authorized()
+// call tries the servers in turn until ctx is done, but for at most 30 s.
+func call(ctx context.Context, send func(context.Context, v1.LockServiceClient) error) error {
+	ctx, err := withAccessToken(ctx)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 4*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return send(ctx, v1.NewLockServiceClient(connection))
+	for {
+		connection, err := borrow()
+		if err != nil {
+			return err
+		}
+		attempt, cancel := context.WithTimeout(ctx, 4*time.Second)
+		err = send(attempt, v1.NewLockServiceClient(connection))
+		cancel()
+		connection.calls.Add(-1)
+		if err == nil || !isTemporary(err) {
+			return err
+		}
+
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %s: %v", ctx.Err(), connection.Target(), err)
+		case <-time.After(200 * time.Millisecond):
+			moveOn(connection, err)
+		}
+	}
 }
 
-// isFinal reports whether an error is not retryable.
-func isFinal(err error) bool {
+func isTemporary(err error) bool {
 	failure, isFromGRPC := status.FromError(err)
-	if !isFromGRPC {
-		return true
-	}
 	switch failure.Code() {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted:
-		return false
+	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Aborted:
+		return true
 	default:
 		// The details have the reason. An error without one comes from the network or a proxy.
-		return len(failure.Details()) > 0
+		return isFromGRPC && len(failure.Details()) == 0
 	}
 }
 
-// authorized returns a context with the access token, if there is one.
-func authorized() (context.Context, error) {
+type sharedConnection struct {
+	*grpc.ClientConn
+	calls      atomic.Int32
+	isReplaced bool
+}
+
+var (
+	mutex       sync.Mutex
+	failovers   int                 // Selects the current endpoint.
+	connections []*sharedConnection // All lead to that endpoint.
+)
+
+func borrow() (*sharedConnection, error) {
+	mutex.Lock()
+	defer mutex.Unlock()
+	for _, connection := range connections {
+		// Proxies allow as few as 100 calls per connection. More would block Unlock.
+		if connection.calls.Load() < 50 {
+			connection.calls.Add(1)
+			return connection, nil
+		}
+	}
+
+	endpoints := strings.Split(variable("TICKETLOCK_ENDPOINT"), ",")
+	channel, err := connect(strings.Trim(endpoints[failovers%len(endpoints)], " /"))
+	if err != nil {
+		return nil, err
+	}
+	connection := &sharedConnection{ClientConn: channel}
+	connection.calls.Add(1)
+	connections = append(connections, connection)
+	return connection, nil
+}
+
+// moveOn switches to the next endpoint, unless another goroutine already has.
+func moveOn(failed *sharedConnection, err error) {
+	mutex.Lock()
+	defer mutex.Unlock()
+	if failed.isReplaced {
+		return
+	}
+	log.Printf("%s: %v", failed.Target(), err)
+	for _, connection := range connections {
+		connection.isReplaced = true
+		channel := connection.ClientConn
+		time.AfterFunc(5*time.Second, func() { channel.Close() }) // Its calls have ended by then.
+	}
+	connections = nil
+	failovers++
+}
+
+func connect(endpoint string) (_ *grpc.ClientConn, err error) {
+	transport := insecure.NewCredentials()
+	if strings.HasPrefix(endpoint, "https://") {
+		transport = credentials.NewTLS(nil)
+		if ca := variable("TICKETLOCK_CA"); ca != "" {
+			if transport, err = credentials.NewClientTLSFromFile(ca, ""); err != nil {
+				return nil, err
+			}
+		}
+	}
+	address := strings.NewReplacer("https://", "", "http://", "").Replace(endpoint)
+	if address == "" {
+		address = "127.0.0.1:8476"
+	}
+	return grpc.NewClient(address, grpc.WithTransportCredentials(transport))
+}
+
+// withAccessToken replaces any outgoing metadata of ctx, which is meant for other services.
+func withAccessToken(ctx context.Context) (context.Context, error) {
 	secret := variable("TICKETLOCK_TOKEN")
 	if file := variable("TICKETLOCK_TOKEN_FILE"); file != "" {
 		content, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
-		secret = strings.TrimPrefix(string(content), "\uFEFF") // A byte order mark.
+		secret = strings.Trim(string(content), "\uFEFF \t\r\n")
 	}
-
-	ctx := context.Background()
-	if secret == "" {
-		return ctx, nil
+	headers := metadata.MD{}
+	if secret != "" {
+		headers.Set("authorization", "Bearer "+secret)
 	}
-	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+strings.TrimSpace(secret)), nil
+	return metadata.NewOutgoingContext(ctx, headers), nil
 }
 
-// variable returns one of the variables that `ticketlock join` writes.
 func variable(name string) string {
 	return strings.TrimSpace(os.Getenv(name))
 }
 
-// A serverList shares one connection between all goroutines until a call on it fails.
-type serverList struct {
-	mutex     sync.Mutex
-	endpoints []string
-	current   *sharedConnection
-}
-
-type sharedConnection struct {
-	*grpc.ClientConn
-	users int
-}
-
-var servers = serverList{endpoints: readEndpoints()}
-
-func (s *serverList) borrow() (*sharedConnection, error) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if s.current == nil {
-		connection, err := connect(s.endpoints[0])
-		if err != nil {
-			return nil, err
-		}
-		s.current = &sharedConnection{ClientConn: connection}
+func newID() []byte {
+	id := make([]byte, 16)
+	if _, err := rand.Read(id); err != nil {
+		panic(err)
 	}
-	s.current.users++
-	return s.current, nil
-}
-
-// release closes a replaced connection after its last user, because closing cancels calls.
-func (s *serverList) release(connection *sharedConnection) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	connection.users--
-	if connection.users == 0 && connection != s.current {
-		connection.Close()
-	}
-}
-
-// replace moves on to the next endpoint, unless another goroutine already has.
-func (s *serverList) replace(failed *sharedConnection) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if s.current == failed {
-		s.current = nil
-		s.endpoints = append(s.endpoints[1:], s.endpoints[0])
-	}
-}
-
-func readEndpoints() []string {
-	list := variable("TICKETLOCK_ENDPOINT")
-	if list == "" {
-		list = "http://127.0.0.1:8476"
-	}
-	return strings.Split(list, ",")
-}
-
-func connect(endpoint string) (*grpc.ClientConn, error) {
-	endpoint = strings.Trim(endpoint, " /")
-	transport, err := transportFor(endpoint)
-	if err != nil {
-		return nil, err
-	}
-	address := strings.NewReplacer("https://", "", "http://", "").Replace(endpoint)
-	return grpc.NewClient(address, grpc.WithTransportCredentials(transport))
-}
-
-func transportFor(endpoint string) (credentials.TransportCredentials, error) {
-	if !strings.HasPrefix(endpoint, "https://") {
-		return insecure.NewCredentials(), nil
-	}
-	if ca := variable("TICKETLOCK_CA"); ca != "" {
-		return credentials.NewClientTLSFromFile(ca, "")
-	}
-	return credentials.NewTLS(nil), nil
+	return id
 }
 
 func main() {

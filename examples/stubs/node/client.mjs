@@ -1,232 +1,194 @@
 // Runs code under a lock, using generated gRPC stubs. docs/guides/stubs.md explains the recipe.
 //
-// Copy everything above `main` into your application, and call `withLock`.
+// Copy everything above `main` into your application, point `includeDirs` at the .proto files, and call `withLock`.
 
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
+import { addAbortSignal } from "node:stream";
 import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
-// Well above the longest step. After a crash, others wait for up to this time.
-const TTL_SECONDS = 60;
-const TEMPORARY_CODES = [
-  grpc.status.UNAVAILABLE,
-  grpc.status.DEADLINE_EXCEEDED,
-  grpc.status.RESOURCE_EXHAUSTED,
-];
+const TTL_SECONDS = 60; // Well above the longest step. A crash blocks the key for this long.
+const TEMPORARY = /UNAVAILABLE|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|ABORTED/;
 
-// Write fields in camelCase. Without `keepCase`, the loader silently drops `on_disconnect` and other snake_case fields.
+// Write fields in camelCase. Without `keepCase`, the loader silently drops `request_id` and other snake_case fields.
 const api = protoLoader.loadSync("ticketlock/v1/service.proto", {
   includeDirs: ["../../../proto"],
-  defaults: true,
   enums: String,
   longs: Number,
 });
 const { LockService } = grpc.loadPackageDefinition(api).ticketlock.v1;
 
+/** The lock was lost, or no server confirmed it. */
+class LockError extends Error {}
+
+/** The work has not started, so the call is safe to retry. */
+class NotAcquired extends LockError {}
+
 /**
- * Calls `work(token, renew)` under the lock, and returns its result. Calls may run concurrently.
+ * Waits up to `timeoutMs` for the lock, then returns `work(token, renew)`. Calls may run concurrently.
  *
- * `work` must await `renew` between its steps. To stop waiting for the lock, abort the optional `signal`.
+ * `work` must await `renew` between its steps. To stop waiting early, abort `signal`.
  */
-async function withLock(key, work, signal) {
-  // Never share a request ID between acquisitions: they would all get the same lock.
+async function withLock(key, work, { timeoutMs = 90_000, signal } = {}) {
+  const started = performance.now();
+  const deadline = started + timeoutMs;
   const owner = `${hostname()}:${process.pid}`;
+  // Never share a request ID between acquisitions: they would all get the same lock.
   const ids = { key, owner, requestId: randomBytes(16) };
-  let heldUntil = 0;
-  let token, result, wasHeld;
+  let token;
   try {
-    [token, heldUntil] = await acquire(ids, signal);
-    result = await work(token, async () => {
-      heldUntil = await renew(key, token);
-    });
-  } finally {
-    wasHeld = await unlock(ids, heldUntil);
+    const send = (...rpc) => awaitGrant(ids, deadline, signal, ...rpc);
+    while (!token) token = await call(send, deadline, signal);
+    if (performance.now() - started >= Math.min(1, TTL_SECONDS / 10) * 1000) {
+      await renew(key, token, deadline, signal); // A late grant may be stale.
+    }
+    signal?.throwIfAborted();
+  } catch (cause) {
+    // In an outage, the cleanup continues in the background.
+    await Promise.race([withdraw(ids).catch(() => {}), sleep(250)]);
+    throw new NotAcquired(`not acquired: ${cause?.message}`, { cause });
   }
-  if (!wasHeld) throw new Error("the lock was lost");
+
+  // With these fields, a retry gets RELEASED only if this unlock released the lock.
+  const held = { key, fencingToken: token, unlockId: randomBytes(16) };
+  let result;
+  try {
+    result = await work(token, () => renew(key, token));
+  } catch (error) {
+    await unlock(held).catch(() => {});
+    throw error;
+  }
+  if ((await unlock(held)) !== "UNLOCK_RESULT_RELEASED") {
+    throw new LockError("the lock was lost");
+  }
   return result;
 }
 
-/** Waits for the lock, and returns its fencing token and the end of its lease. */
-async function acquire(ids, signal) {
+/** Returns the fencing token, or nothing if the stream ends while the request is queued. */
+async function awaitGrant(ids, deadline, signal, locks, ...options) {
   const request = {
     ...ids,
-    onDisconnect: "ON_DISCONNECT_GRACE", // A retry keeps the queue position.
-    clientRenews: true, // The lock lasts until its lease expires.
-    ttl: { seconds: TTL_SECONDS },
+    onDisconnect: "ON_DISCONNECT_GRACE", // A resend keeps the queue position.
+    clientRenews: true, // A held lock lasts until its lease expires.
+    ttl: duration(TTL_SECONDS * 1000),
+    waitTimeout: duration(deadline - performance.now() - 100),
   };
-  const firstSent = performance.now();
-  let granted = null;
-  while (granted === null) {
-    granted = await withRetries((locks) => awaitGrant(locks, request));
-    signal?.throwIfAborted();
-  }
-
-  // The lease began after the first send, so only a late grant can be stale.
-  const token = granted.fencingToken;
-  const ttlMs = milliseconds(granted.ttl);
-  const isPrompt = performance.now() - firstSent < Math.min(1000, ttlMs / 10);
-  if (!isPrompt) return [token, await renew(ids.key, token)];
-  return [token, leaseEnd(firstSent, granted.ttl)];
-}
-
-/** Returns the grant, or null if the stream ends while the request is queued. */
-async function awaitGrant(locks, request) {
-  const stream = locks.lock(request, ...options());
+  const stream = locks.lock(request, ...options);
   // The stream also reports its cancellation as an error, which must not crash the process.
   stream.on("error", () => {});
+  if (signal) addAbortSignal(signal, stream);
   let isQueued = false;
   try {
     for await (const { granted, refused, lost } of stream) {
-      if (granted) return granted;
-      if (refused) throw new Error(`not acquired: ${refused.reason}`);
-      if (lost) throw new Error("the lock was lost");
+      if (granted) return granted.fencingToken;
+      if (refused) throw new LockError(refused.reason);
+      if (lost) throw new LockError("the lock was lost");
       isQueued = true;
     }
   } catch (error) {
-    if (!isQueued || !isFromGrpc(error)) throw error;
+    if (!isQueued || error instanceof LockError) throw error;
   } finally {
     stream.cancel();
   }
-  return null;
 }
 
-/** Confirms that the lock is still held, restarts its lease, and returns the lease's new end. */
-async function renew(key, token) {
+async function renew(key, token, deadline, signal) {
   const request = { items: [{ key, fencingToken: token }] };
-  let sent;
-  const response = await withRetries((locks) => {
-    sent = performance.now();
-    return promisify(locks.renew).call(locks, request, ...options());
-  });
-  if (response.results[0].status !== "RENEW_STATUS_RENEWED") {
-    throw new Error("the lock was lost");
+  const { results } = await call(unary("renew", request), deadline, signal);
+  if (results[0].status !== "RENEW_STATUS_RENEWED") {
+    throw new LockError("the lock was lost");
   }
-  return leaseEnd(sent, response.results[0].ttl);
 }
 
-/** Returns until when a lease can be relied on. The 2% margin covers clock drift. */
-function leaseEnd(sent, ttl) {
-  return sent + 0.98 * milliseconds(ttl);
+async function unlock(request) {
+  return (await call(unary("unlock", request))).result;
 }
 
-function milliseconds(duration) {
-  return duration.seconds * 1000 + duration.nanos / 1e6;
+/** Cancels a request that may be queued, granted or still on its way. */
+async function withdraw(ids) {
+  if ((await unlock(ids)) === "UNLOCK_RESULT_NOT_FOUND") {
+    await sleep(100);
+    await unlock(ids);
+  }
 }
 
-/** Releases the lock, or cancels a queued request. Returns false if the lock was not held. */
-async function unlock(ids, heldUntil) {
-  const isInTime = performance.now() < heldUntil;
-  let attempts = 0;
-  const response = await withRetries((locks) => {
-    attempts += 1;
-    return promisify(locks.unlock).call(locks, ids, ...options());
-  });
-  if (response.result === "UNLOCK_RESULT_RELEASED") return true;
-  // An earlier attempt may have released the lock, unless the lease had already run out.
-  return (
-    attempts > 1 &&
-    isInTime &&
-    response.endedBy === "LOST_REASON_UNSPECIFIED" &&
-    response.releasedBy !== "RELEASED_BY_OTHER"
-  );
-}
+const variable = (name) => process.env[name]?.trim();
+const list = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476";
+const endpoints = list.split(",");
+const connections = []; // All lead to the first endpoint.
 
-/** Tries one server after another for 30 s, starting with the current connection. */
-async function withRetries(call) {
-  const giveUpAt = performance.now() + 30_000;
+/** Tries the servers in turn until the deadline, but for at most 30 s. */
+async function call(send, deadline = Infinity, signal) {
+  deadline = Math.min(deadline, performance.now() + 30_000);
   for (;;) {
-    const connection = servers.borrow();
+    signal?.throwIfAborted();
+    // Proxies allow as few as 100 calls per connection. More would block `Unlock`.
+    const connection = connections.find(({ calls }) => calls < 50) ?? connect();
+    const timeoutMs = Math.min(4000, deadline - performance.now());
+    const options = [headers(), { deadline: Date.now() + timeoutMs }];
+    let problem;
+    connection.calls += 1;
     try {
-      return await call(connection.locks);
-    } catch (error) {
-      if (isFinal(error) || performance.now() > giveUpAt) throw error;
-      console.error(`${connection.endpoint}: ${error.details}`);
-      await sleep(500);
-      servers.replace(connection);
+      return await send(connection.locks, ...options);
+    } catch (cause) {
+      signal?.throwIfAborted();
+      if (!(cause.metadata instanceof grpc.Metadata)) throw cause;
+      problem = `${connection.endpoint}: ${cause.details}`;
+      // An error without a reason comes from the network or a proxy.
+      const hasReason = cause.metadata.get("ticketlock-reason").length > 0;
+      const isFinal = hasReason && !TEMPORARY.test(grpc.status[cause.code]);
+      if (isFinal) throw new LockError(cause.details, { cause });
+      const isTooLate = performance.now() + 200 >= deadline;
+      if (isTooLate) throw new LockError(problem, { cause });
     } finally {
-      servers.release(connection);
+      connection.calls -= 1;
     }
+
+    await sleep(200);
+    if (!connections.includes(connection)) continue; // Another call has moved on.
+    console.error(problem);
+    for (const { locks } of connections.splice(0)) locks.close(); // Open calls finish.
+    endpoints.push(endpoints.shift());
   }
 }
 
-function isFromGrpc(error) {
-  return error.metadata instanceof grpc.Metadata;
-}
-
-/** Returns true if an error is not retryable. */
-function isFinal(error) {
-  if (!isFromGrpc(error)) return true;
-  // An error without a reason comes from the network or a proxy.
-  const isFromServer = error.metadata.get("ticketlock-reason").length > 0;
-  return isFromServer && !TEMPORARY_CODES.includes(error.code);
-}
-
-/** Returns the access token, and a deadline that covers connecting and the whole call. */
-function options() {
-  const file = variable("TICKETLOCK_TOKEN_FILE");
-  const secret = file
-    ? readFileSync(file, "utf8")
-    : variable("TICKETLOCK_TOKEN");
-  const metadata = new grpc.Metadata();
-  if (secret) metadata.set("authorization", `Bearer ${secret.trim()}`);
-  return [metadata, { deadline: Date.now() + 4000 }];
-}
-
-/** Returns one of the variables that `ticketlock join` writes. */
-function variable(name) {
-  return process.env[name]?.trim();
-}
-
-function connect(endpoint) {
+function connect() {
+  const endpoint = endpoints[0].trim();
   let credentials = grpc.credentials.createInsecure();
   if (endpoint.startsWith("https://")) {
     const ca = variable("TICKETLOCK_CA");
     credentials = grpc.credentials.createSsl(ca ? readFileSync(ca) : null);
   }
   const address = endpoint.replace(/^https?:\/\/|\/$/g, "");
-  // Without this option, a new channel inherits the reconnect backoff of an old one.
+  // Without this option, all channels to an address share one TCP connection.
   const settings = { "grpc.use_local_subchannel_pool": 1 };
   const locks = new LockService(address, credentials, settings);
-  return { endpoint, locks, users: 0 };
+  connections.push({ endpoint, locks, calls: 0 });
+  return connections.at(-1);
 }
 
-/** Shares one connection between all calls until one of them fails. */
-class Servers {
-  #endpoints;
-  #current = null;
-
-  constructor() {
-    const list = variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476";
-    this.#endpoints = list.split(",");
-  }
-
-  borrow() {
-    this.#current ??= connect(this.#endpoints[0].trim());
-    this.#current.users += 1;
-    return this.#current;
-  }
-
-  /** Closing can cancel calls, so only the last user closes a replaced connection. */
-  release(connection) {
-    connection.users -= 1;
-    if (connection.users === 0 && connection !== this.#current) {
-      connection.locks.close();
-    }
-  }
-
-  /** Moves on to the next endpoint, unless another call already has. */
-  replace(failed) {
-    if (this.#current !== failed) return;
-    this.#current = null;
-    this.#endpoints.push(this.#endpoints.shift());
-  }
+function headers() {
+  let secret = variable("TICKETLOCK_TOKEN");
+  const file = variable("TICKETLOCK_TOKEN_FILE");
+  if (file) secret = readFileSync(file, "utf8").trim();
+  const metadata = new grpc.Metadata();
+  if (secret) metadata.set("authorization", `Bearer ${secret}`);
+  return metadata;
 }
 
-const servers = new Servers();
+function unary(method, request) {
+  return (locks, ...options) =>
+    promisify(locks[method]).call(locks, request, ...options);
+}
+
+function duration(milliseconds) {
+  const whole = Math.floor(Math.min(Math.max(0, milliseconds), 1e12));
+  return { seconds: Math.floor(whole / 1000), nanos: (whole % 1000) * 1e6 };
+}
 
 async function main() {
   // A signal lets the current step finish, because the lock must outlast the work.
@@ -247,7 +209,7 @@ async function main() {
     }
   }
 
-  await withLock("jobs/daily", work, stopping.signal);
+  await withLock("jobs/daily", work, { signal: stopping.signal });
   // grpc-js never abandons a handshake with a hung server, which would keep the process alive.
   process.exit();
 }

@@ -3,226 +3,193 @@
 Copy everything above `main` into your application, and call `with_lock`.
 """
 
+import logging
+import math
 import os
 import signal
 import socket
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from time import monotonic, sleep
 from typing import Any, TypeVar
 
 import grpc
-from ticketlock.v1 import lock_pb2
+from ticketlock.v1 import lock_pb2 as pb
 from ticketlock.v1.service_pb2_grpc import LockServiceStub
 
-# Well above the longest step. After a crash, others wait for up to this time.
-TTL_SECONDS = 60
-TEMPORARY_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED")
-
+TTL_SECONDS = 60  # Well above the longest step. A crash blocks the key for this long.
+TEMPORARY = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 T = TypeVar("T")
 
 
 class LockError(Exception):
-    """The lock was not acquired, or was lost."""
+    """The lock was lost, or no server confirmed it."""
+
+
+class NotAcquired(LockError):
+    """The work has not started, so the call is safe to retry."""
 
 
 def with_lock(
     key: str,
     work: Callable[[int, Callable[[], None]], T],
+    timeout: float = 90,
     check_stop: Callable[[], None] = lambda: None,
 ) -> T:
-    """Calls `work(token, renew)` under the lock, and returns its result. Thread-safe.
+    """Waits up to `timeout` seconds for the lock, then returns `work(token, renew)`. Thread-safe.
 
-    `work` must call `renew` between its steps. To stop waiting for the lock, raise an exception in `check_stop`.
+    `work` must call `renew` between its steps. To stop waiting early, raise an exception in `check_stop`.
     """
-    # Never share a request ID between acquisitions: they would all get the same lock.
+    started = monotonic()
+    deadline = started + timeout
     owner = f"{socket.gethostname()}:{os.getpid()}"
+    # Never share a request ID between acquisitions: they would all get the same lock.
     ids = {"key": key, "owner": owner, "request_id": os.urandom(16)}
-    held_until = 0.0
-
-    def renew_lease() -> None:
-        nonlocal held_until
-        held_until = renew(key, token)
-
     try:
-        token, held_until = acquire(ids, check_stop)
-        result = work(token, renew_lease)
-    finally:
-        was_held = unlock(ids, held_until)
-    if not was_held:
+        token = acquire(ids, deadline, check_stop)
+        if monotonic() - started >= min(1, TTL_SECONDS / 10):
+            renew(key, token, deadline)  # A late grant may be stale.
+    except BaseException as error:
+        # In an outage, the cleanup continues in the background.
+        cleanup = threading.Thread(target=withdraw, args=[ids], daemon=True)
+        cleanup.start()
+        cleanup.join(0.25)
+        if isinstance(error, LockError):
+            raise NotAcquired(f"not acquired: {error}") from error
+        raise
+
+    # With these fields, a retry gets RELEASED only if this unlock released the lock.
+    held = {"key": key, "fencing_token": token, "unlock_id": os.urandom(16)}
+    try:
+        result = work(token, lambda: renew(key, token))
+    except BaseException:
+        with suppress(LockError):
+            unlock(held)
+        raise
+    if unlock(held) != pb.UNLOCK_RESULT_RELEASED:
         raise LockError("the lock was lost")
     return result
 
 
-def acquire(ids: dict[str, Any], check_stop: Callable[[], None]) -> tuple[int, float]:
-    """Waits for the lock, and returns its fencing token and the end of its lease."""
-    request = lock_pb2.LockRequest(
-        **ids,
-        on_disconnect=lock_pb2.ON_DISCONNECT_GRACE,  # A retry keeps the queue position.
-        client_renews=True,  # The lock lasts until its lease expires.
-        ttl={"seconds": TTL_SECONDS},
+def acquire(
+    ids: dict[str, Any], deadline: float, check_stop: Callable[[], None]
+) -> int:
+    """Resends the request until it is granted, and returns the fencing token."""
+    # A resend keeps the queue position, and a held lock lasts until its lease expires.
+    request = pb.LockRequest(
+        **ids, on_disconnect=pb.ON_DISCONNECT_GRACE, client_renews=True
     )
-    first_sent = time.monotonic()
-    granted = None
-    while granted is None:
-        granted = with_retries(lambda locks: await_grant(locks, request))
+    request.ttl.FromMilliseconds(int(TTL_SECONDS * 1000))
+
+    def await_grant(locks: LockServiceStub, options: dict[str, Any]) -> int | None:
         check_stop()
+        seconds_left = min(max(0, deadline - monotonic() - 0.1), 1e9)
+        request.wait_timeout.FromMilliseconds(int(seconds_left * 1000))
+        stream = locks.Lock(request, **options)
+        event = None
+        try:
+            for event in stream:
+                if event.HasField("granted"):
+                    return int(event.granted.fencing_token)
+                if event.HasField("refused"):
+                    raise LockError(pb.RefusedReason.Name(event.refused.reason))
+                if event.HasField("lost"):
+                    raise LockError("the lock was lost")
+        except grpc.RpcError:
+            if event is None:  # Otherwise, the server works and the request is queued.
+                raise
+        finally:
+            stream.cancel()
+        return None
 
-    # The lease began after the first send, so only a late grant can be stale.
-    if time.monotonic() - first_sent >= min(1, granted.ttl.ToMilliseconds() / 10_000):
-        return granted.fencing_token, renew(request.key, granted.fencing_token)
-    return granted.fencing_token, lease_end(first_sent, granted.ttl)
-
-
-def await_grant(locks: LockServiceStub, request: lock_pb2.LockRequest) -> Any:
-    """Returns the grant, or None if the stream ends while the request is queued."""
-    stream = locks.Lock(request, **options())
-    is_queued = False
-    try:
-        for message in stream:
-            if message.HasField("granted"):
-                return message.granted
-            if message.HasField("refused"):
-                reason = lock_pb2.RefusedReason.Name(message.refused.reason)
-                raise LockError(f"not acquired: {reason}")
-            if message.HasField("lost"):
-                raise LockError("the lock was lost")
-            is_queued = True
-    except grpc.RpcError:
-        if not is_queued:
-            raise
-    finally:
-        stream.cancel()
-    return None
+    token = None
+    while token is None:
+        token = call(await_grant, deadline)
+    check_stop()
+    return token
 
 
-def renew(key: str, token: int) -> float:
-    """Confirms that the lock is still held, restarts its lease, and returns the lease's new end."""
-    request = lock_pb2.RenewRequest(items=[{"key": key, "fencing_token": token}])
-
-    def attempt(locks: LockServiceStub) -> float:
-        sent = time.monotonic()
-        result = locks.Renew(request, **options()).results[0]
-        if result.status != lock_pb2.RENEW_STATUS_RENEWED:
-            raise LockError("the lock was lost")
-        return lease_end(sent, result.ttl)
-
-    return with_retries(attempt)
+def renew(key: str, token: int, deadline: float = math.inf) -> None:
+    request = pb.RenewRequest(items=[{"key": key, "fencing_token": token}])
+    response = call(lambda locks, options: locks.Renew(request, **options), deadline)
+    if response.results[0].status != pb.RENEW_STATUS_RENEWED:
+        raise LockError("the lock was lost")
 
 
-def lease_end(sent: float, ttl: Any) -> float:
-    """Returns until when a lease can be relied on. The 2% margin covers clock drift."""
-    return sent + 0.98 * int(ttl.ToMilliseconds()) / 1000
+def unlock(fields: dict[str, Any]) -> Any:
+    request = pb.UnlockRequest(**fields)
+    return call(lambda locks, options: locks.Unlock(request, **options)).result
 
 
-def unlock(ids: dict[str, Any], held_until: float) -> bool:
-    """Releases the lock, or cancels a queued request. Returns False if the lock was not held."""
-    is_in_time = time.monotonic() < held_until
-    attempts = 0
-
-    def attempt(locks: LockServiceStub) -> Any:
-        nonlocal attempts
-        attempts += 1
-        return locks.Unlock(lock_pb2.UnlockRequest(**ids), **options())
-
-    response = with_retries(attempt)
-    if response.result == lock_pb2.UNLOCK_RESULT_RELEASED:
-        return True
-    # An earlier attempt may have released the lock, unless the lease had already run out.
-    is_released_by_other = response.released_by == lock_pb2.RELEASED_BY_OTHER
-    is_known_lost = response.ended_by or is_released_by_other
-    return attempts > 1 and is_in_time and not is_known_lost
+def withdraw(ids: dict[str, Any]) -> None:
+    """Cancels a request that may be queued, granted or still on its way."""
+    with suppress(Exception):
+        if unlock(ids) == pb.UNLOCK_RESULT_NOT_FOUND:
+            sleep(0.1)
+            unlock(ids)
 
 
-def with_retries(call: Callable[[LockServiceStub], T]) -> T:
-    """Tries one server after another for 30 s, starting with the current connection."""
-    give_up_at = time.monotonic() + 30
+def call(send: Callable[[Any, dict[str, Any]], T], deadline: float = math.inf) -> T:
+    """Tries the servers in turn until the deadline, but for at most 30 s."""
+    global free_slots
+    deadline = min(deadline, monotonic() + 30)
     while True:
-        with servers.connection() as connection:
-            try:
-                return call(connection.locks)
-            except grpc.RpcError as error:
-                if is_final(error) or time.monotonic() > give_up_at:
-                    raise
-                print(f"{connection.endpoint}: {error.details()}", file=sys.stderr)
-            time.sleep(0.5)
-            servers.replace(connection)
+        options = {"timeout": min(4, deadline - monotonic()), "metadata": headers()}
+        with mutex:
+            endpoint, slots = endpoints[0].strip(" /"), free_slots
+            if not slots:
+                # Proxies allow as few as 100 calls per connection. More would block `Unlock`.
+                slots.extend([LockServiceStub(connect(endpoint))] * 50)
+            locks = slots.pop()
+        try:
+            return send(locks, options)
+        except grpc.RpcError as error:
+            problem = f"{endpoint}: {error.details()}"
+            # An error without a reason comes from the network or a proxy.
+            has_reason = "ticketlock-reason" in dict(error.trailing_metadata() or ())
+            is_final = has_reason and error.code().name not in TEMPORARY
+            if is_final or monotonic() + 0.2 >= deadline:
+                raise LockError(error.details()) from error
+        finally:
+            slots.append(locks)
+
+        sleep(0.2)
+        with mutex:
+            if slots is free_slots:  # Otherwise, another thread has moved on.
+                logging.getLogger(__name__).warning(problem)
+                free_slots = []  # The garbage collector closes the old connections.
+                endpoints.append(endpoints.pop(0))
 
 
-def is_final(error: grpc.RpcError) -> bool:
-    """Returns True if an error is not retryable."""
-    # An error without a reason comes from the network or a proxy.
-    is_from_server = "ticketlock-reason" in dict(error.trailing_metadata())
-    return is_from_server and error.code().name not in TEMPORARY_CODES
+def connect(endpoint: str) -> grpc.Channel:
+    scheme, _, address = endpoint.rpartition("://")
+    # Without this option, all channels to an address share one TCP connection.
+    settings = [("grpc.use_local_subchannel_pool", 1)]
+    if scheme != "https":
+        return grpc.insecure_channel(address, settings)
+    ca = variable("TICKETLOCK_CA")
+    tls = grpc.ssl_channel_credentials(Path(ca).read_bytes() if ca else None)
+    return grpc.secure_channel(address, tls, settings)
 
 
-def options() -> dict[str, Any]:
-    """Returns the access token, and a deadline that covers connecting and the whole call."""
+def headers() -> list[tuple[str, str]]:
     secret = variable("TICKETLOCK_TOKEN")
     if file := variable("TICKETLOCK_TOKEN_FILE"):
         secret = Path(file).read_text("utf-8-sig").strip()
-    metadata = [("authorization", f"Bearer {secret}")] if secret else []
-    return {"metadata": metadata, "timeout": 4}
+    return [("authorization", f"Bearer {secret}")] if secret else []
 
 
 def variable(name: str) -> str:
-    """Returns one of the variables that `ticketlock join` writes."""
     return os.environ.get(name, "").strip()
 
 
-class Connection:
-    def __init__(self, endpoint: str) -> None:
-        self.endpoint = endpoint
-        self.users = 0
-        scheme, _, address = endpoint.strip(" /").rpartition("://")
-        # Without this option, a new channel inherits the reconnect backoff of an old one.
-        settings = [("grpc.use_local_subchannel_pool", 1)]
-        if scheme == "https":
-            ca = variable("TICKETLOCK_CA")
-            tls = grpc.ssl_channel_credentials(Path(ca).read_bytes() if ca else None)
-            self.channel = grpc.secure_channel(address, tls, settings)
-        else:
-            self.channel = grpc.insecure_channel(address, settings)
-        self.locks = LockServiceStub(self.channel)
-
-
-class Servers:
-    """Shares one connection between all threads until a call on it fails."""
-
-    def __init__(self) -> None:
-        endpoints = variable("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476"
-        self.endpoints = endpoints.split(",")
-        self.current: Connection | None = None
-        self.mutex = threading.Lock()
-
-    @contextmanager
-    def connection(self) -> Iterator[Connection]:
-        with self.mutex:
-            if self.current is None:
-                self.current = Connection(self.endpoints[0])
-            connection = self.current
-            connection.users += 1
-        try:
-            yield connection
-        finally:
-            # Closing cancels calls, so only the last user closes a replaced connection.
-            with self.mutex:
-                connection.users -= 1
-                if connection.users == 0 and connection is not self.current:
-                    connection.channel.close()
-
-    def replace(self, failed: Connection) -> None:
-        """Moves on to the next endpoint, unless another thread already has."""
-        with self.mutex:
-            if self.current is failed:
-                self.current = None
-                self.endpoints.append(self.endpoints.pop(0))
-
-
-servers = Servers()
+endpoints = (variable("TICKETLOCK_ENDPOINT") or "http://127.0.0.1:8476").split(",")
+# A connection to the first endpoint appears once for each call that it can still take.
+free_slots: list[LockServiceStub] = []
+mutex = threading.Lock()
 
 
 def main() -> None:
@@ -240,9 +207,9 @@ def main() -> None:
                 check_stop()
                 renew()
             print(f"step {step} with token {token}", flush=True)
-            time.sleep(1)  # Your work. It may block.
+            sleep(1)  # Your work. It may block.
 
-    with_lock("jobs/daily", work, check_stop)
+    with_lock("jobs/daily", work, check_stop=check_stop)
 
 
 if __name__ == "__main__":

@@ -7,65 +7,75 @@ require "socket"
 require "ticketlock/v1/service_services_pb"
 
 V1 = Ticketlock::V1
-# Well above the longest step. After a crash, others wait for up to this time.
-TTL_SECONDS = 60
-TEMPORARY_ERRORS = [GRPC::Unavailable, GRPC::DeadlineExceeded, GRPC::ResourceExhausted]
+TTL_SECONDS = 60 # Well above the longest step. A crash blocks the key for this long.
+TEMPORARY = [GRPC::Unavailable, GRPC::DeadlineExceeded, GRPC::ResourceExhausted, GRPC::Aborted]
 
-# The lock was not acquired, or was lost.
+# The lock was lost, or no server confirmed it.
 class LockError < StandardError; end
 
-# Yields `token, renew` under the lock, and returns the block's result. Thread-safe.
+# The block has not started, so the call is safe to retry.
+class NotAcquired < LockError; end
+
+# Waits up to `timeout` seconds for the lock, then yields `token, renew` and returns the block's result. Thread-safe.
 #
-# The block must call `renew` between its steps. To stop waiting for the lock, raise an exception in `check_stop`.
-def with_lock(key, check_stop: -> {})
-  # Never share a request ID between acquisitions: they would all get the same lock.
-  ids = { key: key, owner: "#{Socket.gethostname}:#{Process.pid}", request_id: SecureRandom.bytes(16) }
-  held_until = 0
-  has_failed = false
+# The block must call `renew` between its steps. To stop waiting early, raise an exception in `check_stop`.
+def with_lock(key, timeout: 90, check_stop: -> {})
+  token = acquire(key, now + timeout, check_stop)
   begin
-    token, held_until = acquire(ids, check_stop)
-    yield token, -> { held_until = renew(key, token) }
+    yield token, -> { renew(key, token) }
   rescue Exception
     has_failed = true
     raise
   ensure
-    # Checking here also covers a block that exits with `return`, `break` or `throw`. Without a token, it never ran.
-    has_returned = token && !has_failed && Thread.current.status != "aborting"
-    was_held = unlock(ids, held_until)
-    raise LockError, "the lock was lost" if has_returned && !was_held
+    # Checking here also covers a block that exits with `return`, `break` or `throw`.
+    begin
+      # With these fields, a retry gets RELEASED only if this unlock released the lock.
+      result = unlock(key: key, fencing_token: token, unlock_id: SecureRandom.bytes(16))
+      raise LockError, "the lock was lost" unless result == :UNLOCK_RESULT_RELEASED
+    rescue LockError
+      raise unless has_failed || Thread.current.status == "aborting"
+    end
   end
 end
 
-# Waits for the lock, and returns its fencing token and the end of its lease.
-def acquire(ids, check_stop)
+# Resends the request until it is granted, and returns the fencing token.
+def acquire(key, deadline, check_stop)
+  started = now
+  # Never share a request ID between acquisitions: they would all get the same lock.
+  ids = { key: key, owner: "#{Socket.gethostname}:#{Process.pid}", request_id: SecureRandom.bytes(16) }
+  token = nil
+  while token.nil?
+    token = call(deadline) do |locks, options|
+      check_stop.call
+      await_grant(locks, options, ids, deadline)
+    end
+  end
+  renew(key, token, deadline) if now - started >= [1, TTL_SECONDS / 10.0].min # A late grant may be stale.
+  check_stop.call
+  is_acquired = true
+  token
+rescue LockError => error
+  raise NotAcquired, "not acquired: #{error.message}"
+ensure
+  # In an outage, the cleanup continues in the background.
+  Thread.new { withdraw(ids) }.join(0.25) unless is_acquired
+end
+
+# Returns the fencing token, or nil if the stream ends while the request is queued.
+def await_grant(locks, options, ids, deadline)
   request = V1::LockRequest.new(
     **ids,
-    on_disconnect: :ON_DISCONNECT_GRACE, # A retry keeps the queue position.
-    client_renews: true, # The lock lasts until its lease expires.
-    ttl: { seconds: TTL_SECONDS }
+    on_disconnect: :ON_DISCONNECT_GRACE, # A resend keeps the queue position.
+    client_renews: true, # A held lock lasts until its lease expires.
+    ttl: duration(TTL_SECONDS),
+    wait_timeout: duration(deadline - now - 0.1)
   )
-  first_sent = monotonic_time
-  granted = nil
-  while granted.nil?
-    granted = with_retries { |locks| await_grant(locks, request) }
-    check_stop.call
-  end
-
-  # The lease began after the first send, so only a late grant can be stale.
-  token = granted.fencing_token
-  return token, renew(request.key, token) if monotonic_time - first_sent >= [1, seconds(granted.ttl) / 10].min
-
-  [token, lease_end(first_sent, granted.ttl)]
-end
-
-# Returns the grant, or nil if the stream ends while the request is queued.
-def await_grant(locks, request)
-  call = locks.lock(request, return_op: true, **call_options)
+  stream = locks.lock(request, return_op: true, **options)
   is_queued = false
-  call.execute.each do |message|
-    return message.granted if message.granted
-    raise LockError, "not acquired: #{message.refused.reason}" if message.refused
-    raise LockError, "the lock was lost" if message.lost
+  stream.execute.each do |event|
+    return event.granted.fencing_token if event.granted
+    raise LockError, event.refused.reason.to_s if event.refused
+    raise LockError, "the lock was lost" if event.lost
 
     is_queued = true
   end
@@ -76,141 +86,99 @@ rescue GRPC::Core::CallError => error
   # grpc 1.51 raises this instead of a status if an open connection fails before the first response.
   raise GRPC::Unavailable, error.message unless is_queued
 ensure
-  call&.cancel
+  stream&.cancel
 end
 
-# Confirms that the lock is still held, restarts its lease, and returns the lease's new end.
-def renew(key, token)
+def renew(key, token, deadline = Float::INFINITY)
   request = V1::RenewRequest.new(items: [{ key: key, fencing_token: token }])
-  with_retries do |locks|
-    sent = monotonic_time
-    result = locks.renew(request, **call_options).results[0]
-    raise LockError, "the lock was lost" unless result.status == :RENEW_STATUS_RENEWED
-
-    lease_end(sent, result.ttl)
-  end
+  response = call(deadline) { |locks, options| locks.renew(request, **options) }
+  raise LockError, "the lock was lost" unless response.results[0].status == :RENEW_STATUS_RENEWED
 end
 
-# Returns until when a lease can be relied on. The 2% margin covers clock drift.
-def lease_end(sent, ttl)
-  sent + 0.98 * seconds(ttl)
+def unlock(fields)
+  call { |locks, options| locks.unlock(V1::UnlockRequest.new(**fields), **options) }.result
 end
 
-def seconds(duration)
-  duration.seconds + duration.nanos / 1e9
+# Cancels a request that may be queued, granted or still on its way.
+def withdraw(ids)
+  return unless unlock(ids) == :UNLOCK_RESULT_NOT_FOUND
+
+  sleep 0.1
+  unlock(ids)
+rescue StandardError
+  nil
 end
 
-# Releases the lock, or cancels a queued request. Returns false if the lock was not held.
-def unlock(ids, held_until)
-  is_in_time = monotonic_time < held_until
-  attempts = 0
-  response = with_retries do |locks|
-    attempts += 1
-    locks.unlock(V1::UnlockRequest.new(**ids), **call_options)
-  end
-  return true if response.result == :UNLOCK_RESULT_RELEASED
-
-  # An earlier attempt may have released the lock, unless the lease had already run out.
-  attempts > 1 && is_in_time && response.ended_by == :LOST_REASON_UNSPECIFIED && response.released_by != :RELEASED_BY_OTHER
-end
-
-# Tries one server after another for 30 s, starting with the current connection.
-def with_retries
-  give_up_at = monotonic_time + 30
+# Tries the servers in turn until the deadline, but for at most 30 s.
+def call(deadline = Float::INFINITY)
+  deadline = [deadline, now + 30].min
   loop do
-    SERVERS.with_connection do |connection|
-      return yield connection.locks
+    options = { deadline: Time.now + [4, deadline - now].min, metadata: headers }
+    connection = MUTEX.synchronize do
+      # Proxies allow as few as 100 calls per connection. More would block `Unlock`.
+      free = CONNECTIONS.find { |open| open.calls < 50 } || connect
+      free.calls += 1
+      free
+    end
+    begin
+      return yield connection.locks, options
     rescue GRPC::BadStatus => error
+      problem = "#{connection.endpoint}: #{error.details}"
       # An error without a reason comes from the network or a proxy.
-      is_from_server = error.metadata.key?("ticketlock-reason")
-      is_final = is_from_server && !TEMPORARY_ERRORS.include?(error.class)
-      raise if is_final || monotonic_time > give_up_at
+      raise LockError, error.details if error.metadata.key?("ticketlock-reason") && !TEMPORARY.include?(error.class)
+      raise LockError, problem if now + 0.2 >= deadline
+    ensure
+      MUTEX.synchronize { connection.calls -= 1 }
+    end
 
-      warn "#{connection.endpoint}: #{error.details}"
-      sleep 0.5
-      SERVERS.replace(connection)
+    sleep 0.2
+    MUTEX.synchronize do
+      next unless CONNECTIONS.any? { |open| open.equal?(connection) } # Another thread has moved on.
+
+      warn problem
+      CONNECTIONS.clear # They close when they are garbage collected.
+      ENDPOINTS.rotate!
     end
   end
 end
 
-# Returns the access token, and a deadline that covers connecting and the whole call.
-def call_options
-  file = variable("TICKETLOCK_TOKEN_FILE")
-  secret = file ? File.read(file, encoding: "bom|utf-8") : variable("TICKETLOCK_TOKEN")
-  metadata = secret ? { "authorization" => "Bearer #{secret.strip}" } : {}
-  { metadata: metadata, deadline: Time.now + 4 }
+def connect
+  endpoint = ENDPOINTS.first.strip.chomp("/")
+  scheme, _, address = endpoint.rpartition("://")
+  credentials = :this_channel_is_insecure
+  if scheme == "https"
+    ca = variable("TICKETLOCK_CA")
+    credentials = GRPC::Core::ChannelCredentials.new(ca && File.read(ca))
+  end
+  # Without this option, all channels to an address share one TCP connection.
+  locks = V1::LockService::Stub.new(address, credentials, channel_args: { "grpc.use_local_subchannel_pool" => 1 })
+  CONNECTIONS.push(Connection.new(endpoint, locks, 0)).last
 end
 
-# Returns one of the variables that `ticketlock join` writes.
+def headers
+  file = variable("TICKETLOCK_TOKEN_FILE")
+  secret = file ? File.read(file, encoding: "bom|utf-8").strip : variable("TICKETLOCK_TOKEN")
+  secret ? { "authorization" => "Bearer #{secret}" } : {}
+end
+
 def variable(name)
   value = ENV.fetch(name, "").strip
   value unless value.empty?
 end
 
-def monotonic_time
+def duration(seconds)
+  whole, fraction = seconds.clamp(0, 1e9).divmod(1)
+  { seconds: whole, nanos: (fraction * 1e9).floor }
+end
+
+def now
   Process.clock_gettime(Process::CLOCK_MONOTONIC)
 end
 
-class Connection
-  attr_reader :endpoint, :channel, :locks
-  attr_accessor :users
-
-  def initialize(endpoint)
-    @endpoint = endpoint
-    @users = 0
-    scheme, _, address = endpoint.strip.chomp("/").rpartition("://")
-    credentials = :this_channel_is_insecure
-    if scheme == "https"
-      ca = variable("TICKETLOCK_CA")
-      credentials = GRPC::Core::ChannelCredentials.new(ca && File.read(ca))
-    end
-    # Without this option, a new channel inherits the reconnect backoff of an old one.
-    @channel = GRPC::Core::Channel.new(address, { "grpc.use_local_subchannel_pool" => 1 }, credentials)
-    @locks = V1::LockService::Stub.new(address, credentials, channel_override: @channel)
-  end
-end
-
-# Shares one connection between all threads until a call on it fails.
-class Servers
-  def initialize
-    @endpoints = (variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476").split(",")
-    @current = nil
-    @mutex = Mutex.new
-  end
-
-  def with_connection
-    connection = @mutex.synchronize do
-      @current ||= Connection.new(@endpoints.first)
-      @current.users += 1
-      @current
-    end
-    yield connection
-  ensure
-    release(connection) if connection
-  end
-
-  # Moves on to the next endpoint, unless another thread already has.
-  def replace(failed)
-    @mutex.synchronize do
-      return unless @current.equal?(failed)
-
-      @current = nil
-      @endpoints.rotate!
-    end
-  end
-
-  private
-
-  # Closing can cancel calls, so only the last user closes a replaced connection.
-  def release(connection)
-    @mutex.synchronize do
-      connection.users -= 1
-      connection.channel.close if connection.users.zero? && !connection.equal?(@current)
-    end
-  end
-end
-
-SERVERS = Servers.new
+Connection = Struct.new(:endpoint, :locks, :calls)
+ENDPOINTS = (variable("TICKETLOCK_ENDPOINT") || "http://127.0.0.1:8476").split(",")
+CONNECTIONS = [] # All lead to the first endpoint.
+MUTEX = Mutex.new
 
 def main
   # A signal lets the current step finish, because the lock must outlast the work.

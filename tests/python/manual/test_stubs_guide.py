@@ -5,13 +5,14 @@ import re
 import signal
 
 from stub_examples.scene import count_renewals
+from support.paths import ROOT
 from support.pauses import pause, wait_for
 
 from manual.examples import LocalTest, Terminal, blocks
 
 GUIDE = "docs/guides/stubs.md"
 KEY = "jobs/daily"
-(PROGRAM,) = blocks(GUIDE, "python")
+PROGRAM, EXCERPT = blocks(GUIDE, "python")
 (GENERATE,) = blocks(GUIDE, "sh")
 (COMMANDS,) = blocks(GUIDE, "console")
 # The default time for which the server keeps a request without a stream.
@@ -20,7 +21,7 @@ GRACE_SECONDS = 10
 LATE_SECONDS = 1
 THREADS = """
 from concurrent.futures import ThreadPoolExecutor
-from client import with_lock
+from locks import with_lock
 
 def work(token, renew):
     print("enter", token, flush=True)
@@ -36,9 +37,13 @@ print("results", *sorted(tokens))
 
 class PrintedProgramTest(LocalTest):
     def test_the_guide_shows_the_output_of_its_program(self) -> None:
+        (self.folder / "examples").symlink_to(ROOT / "examples")
         self.output_of(GENERATE)
-        (self.folder / "client.py").write_text(PROGRAM)
+        (self.folder / "job.py").write_text(PROGRAM)
         self.check_console(COMMANDS)
+
+    def test_the_guide_quotes_the_recipe(self) -> None:
+        self.assertIn(EXCERPT, (ROOT / "examples/stubs/python/client.py").read_text())
 
 
 class ControlledWorkTest(LocalTest):
@@ -46,16 +51,17 @@ class ControlledWorkTest(LocalTest):
 
     def setUp(self) -> None:
         super().setUp()
+        (self.folder / "examples").symlink_to(ROOT / "examples")
         self.output_of(GENERATE)
         os.mkfifo(self.folder / "wake")
         code = re.sub(r"\S.* Your work\.", 'open("wake").read()', PROGRAM)
-        (self.folder / "client.py").write_text(code)
+        (self.folder / "job.py").write_text(code)
 
     def start_copy(self) -> Terminal:
-        return self.start("exec python3 client.py", PYTHONPATH="gen")
+        return self.start("exec python3 job.py", PYTHONPATH="gen")
 
-    def edit_program(self, old: str, new: str) -> None:
-        program = self.folder / "client.py"
+    def edit_program(self, old: str, new: str, file: str = "job.py") -> None:
+        program = self.folder / file
         self.assertIn(old, program.read_text())
         program.write_text(program.read_text().replace(old, new))
 
@@ -133,7 +139,7 @@ class ControlledWorkTest(LocalTest):
         wait_for("a start without a renewal", starts_without_renewal)
 
     def test_an_expired_grant_starts_no_work(self) -> None:
-        self.edit_program("TTL_SECONDS = 60", "TTL_SECONDS = 1")
+        self.edit_program("TTL_SECONDS = 60", "TTL_SECONDS = 1", "gen/locks.py")
         release = self.take(KEY)
         stalled = self.start_waiter()
         stalled.process.send_signal(signal.SIGSTOP)
@@ -157,18 +163,23 @@ class ControlledWorkTest(LocalTest):
             self.assertEqual("second step" in holder.seen, not renews, output)
 
     def test_an_unreachable_server_counts_as_not_acquired(self) -> None:
-        self.edit_program('insecure_channel("', 'insecure_channel("unix:missing/')
-        self.check_no_work(self.start_copy().finish(), "RPC that terminated")
+        self.edit_program("timeout=90", "timeout=1")
+        self.site.server.stop()
+        self.check_no_work(self.start_copy().finish(), "Connection refused")
 
     def test_a_failed_unlock_does_not_replace_the_exception_of_the_work(self) -> None:
-        self.edit_program("unlock, timeout=5", "unlock, timeout=0")
-        self.edit_program('open("wake").read()', 'raise ValueError("from the work")')
-        status, output = self.start_copy().finish()
+        self.edit_program("monotonic() + 30", "monotonic() + 2", "gen/locks.py")
+        self.edit_program("renew()  #", 'raise ValueError("from the work")  #')
+        holder = self.start_copy()
+        self.await_work(holder)
+        self.site.server.stop()
+        self.output_of("echo >wake")
+        status, output = holder.finish()
         self.assertEqual(status, 1, output)
         self.assertEqual(output.splitlines()[-1], "ValueError: from the work")
 
     def test_the_wait_is_limited(self) -> None:
-        self.edit_program("WAIT_SECONDS = 90", "WAIT_SECONDS = 1")
+        self.edit_program("timeout=90", "timeout=1")
         self.take(KEY)
         self.check_no_work(self.start_copy().finish(), "REFUSED_REASON_WAIT_TIMEOUT")
 

@@ -9,7 +9,7 @@ second for its repetitions.
 - `reset` resets the stream, as a proxy does. The client gets an error without a reason.
 - `swallow` keeps the connection open, but forwards nothing more on it.
 
-With `--drop-releases`, it also closes the connection instead of forwarding the response to a successful `Unlock`.
+With `--hold-releases`, it treats the response to a successful `Unlock` in the same way, and prints `release`.
 """
 
 import os
@@ -32,7 +32,7 @@ MESSAGE_HEADER = struct.Struct(">?I")
 RELEASED = lock_pb2.UnlockResponse(result="UNLOCK_RESULT_RELEASED").SerializeToString()
 
 asking = threading.Lock()
-actions_for_repetitions: dict[int, str] = {}
+actions_for_repetitions: dict[str, str] = {}
 
 
 def granted_token(frame: bytes) -> int | None:
@@ -55,12 +55,12 @@ def is_release(frame: bytes) -> bool:
     return frame[HEADER_BYTES + MESSAGE_HEADER.size :] == RELEASED
 
 
-def action_for(token: int) -> str:
+def action_for(event: str) -> str:
     with asking:
-        if token in actions_for_repetitions:
-            return actions_for_repetitions[token]
-        os.write(1, f"grant {token}\n".encode())
-        action, actions_for_repetitions[token] = input().split()
+        if event in actions_for_repetitions:
+            return actions_for_repetitions[event]
+        os.write(1, f"{event}\n".encode())
+        action, actions_for_repetitions[event] = input().split()
         return action
 
 
@@ -70,12 +70,11 @@ class DisturbedConnection(RelayedConnection):
 
     def read_frame(self, source: socket.socket) -> bytes:
         frame = super().read_frame(source)
-        if "--drop-releases" in sys.argv and is_release(frame):
-            os.write(1, b"dropped a release\n")
-            return b""
-
-        token = granted_token(frame) if source is self.upstream else None
-        action = action_for(token) if token else "forward"
+        action = "forward"
+        if "--hold-releases" in sys.argv and is_release(frame):
+            action = action_for("release")
+        elif source is self.upstream and (token := granted_token(frame)):
+            action = action_for(f"grant {token}")
 
         if action == "close":
             return b""

@@ -11,8 +11,8 @@ from support.pauses import pause
 from stub_examples.scene import KEY, Client, GrantRelay, Scene
 from stub_examples.situations import TTL_SECONDS
 
-# For how long an example tries a call: 30 s, a pause, and the deadline of the last attempt.
-RETRY_SECONDS = 35
+# For how long an example tries a call, unless its timeout is shorter.
+RETRY_SECONDS = 30
 # Longer than the time for which a server keeps the place of a disconnected waiter.
 LONG_OUTAGE_SECONDS = 25
 # From this age of its request on, an example renews a grant before it starts to work.
@@ -126,10 +126,10 @@ def silent_server(scene: Scene) -> None:
     scene.silence_server()
     newcomer = scene.start()
     holder.end_steps(1)
-    # Each program also tries to unlock.
-    waiter.check_end(status=1, steps=0, seconds=2 * RETRY_SECONDS + BOUND_SECONDS)
+    waiter.check_end(status=1, steps=0, seconds=RETRY_SECONDS + BOUND_SECONDS)
     newcomer.check_end(status=1, steps=0)
-    holder.check_end(status=1, steps=1)
+    # The holder also tries to unlock.
+    holder.check_end(status=1, steps=1, seconds=RETRY_SECONDS + BOUND_SECONDS)
 
 
 def lose_grants(scene: Scene, action: str) -> None:
@@ -225,12 +225,14 @@ def expired_grant(scene: Scene) -> None:
 
 def lost_unlock_response(scene: Scene) -> None:
     """A program succeeds if its first `Unlock` released the lock, and only the retry is answered."""
-    relay = GrantRelay(scene.site, "--drop-releases")
+    relay = GrantRelay(scene.site, "--hold-releases")
     program = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
     relay.await_grant()
     relay.decide("forward")
-    program.complete()
-    relay.expect("^dropped a release$")
+    program.end_steps(3)
+    relay.expect("^release$")
+    relay.decide("close")
+    program.check_end(status=0, steps=3)
     scene.check_released()
 
 
@@ -250,6 +252,46 @@ def forgotten_loss(scene: Scene) -> None:
     holder.expect(r"127\.0\.0\.1:8476: ")
     scene.site.server.process.send_signal(signal.SIGCONT)
     holder.check_end(status=1, steps=3, text="the lock was lost")
+
+
+def forgotten_force_unlock(scene: Scene) -> None:
+    """A program fails after a forced release in its last step, even if a failover follows when the server has forgotten it.
+
+    Its lease is still running, so only the server's answer can tell.
+    """
+    holder = scene.start()
+    holder.end_steps(2)
+    scene.command(f"force-unlock {KEY} --token {holder.await_step(3)} --reason test")
+    pause(RETENTION_SECONDS)
+
+    scene.end_server(signal.SIGKILL)
+    holder.end_steps(1)
+    holder.check_end(status=1, steps=3, text="the lock was lost")
+
+
+def unlock_during_a_failover(scene: Scene) -> None:
+    """The last step ends while no server is active. The key does not stay blocked for a lease."""
+    holder = scene.start()
+    holder.end_steps(2)
+    holder.await_step(3)
+    scene.end_server(signal.SIGKILL)
+    holder.complete()
+    scene.check_released()
+
+
+def unlock_response_lost_in_a_crash(scene: Scene) -> None:
+    """A program succeeds if the server crashed after it released the lock, and before the program learned that."""
+    relay = GrantRelay(scene.site, "--hold-releases")
+    program = scene.start(TICKETLOCK_ENDPOINT=relay.endpoint)
+    relay.await_grant()
+    relay.decide("forward")
+    program.end_steps(3)
+    relay.expect("^release$")
+    scene.end_server(signal.SIGKILL)
+    relay.decide("close")
+    scene.site.start_server()
+    program.check_end(status=0, steps=3)
+    assert not scene.tokens()
 
 
 def giving_up(scene: Scene) -> None:

@@ -38,7 +38,7 @@ PYTHON = Language(
     "Python",
     EXAMPLES / "python/client.py",
     work='gc.collect(); print("blocked", flush=True); input()',
-    call='with_lock("jobs/daily", work, check_stop)',
+    call='with_lock("jobs/daily", work, check_stop=check_stop)',
     concurrent_calls="from concurrent.futures import ThreadPoolExecutor;"
     "list(ThreadPoolExecutor(8).map(lambda _: CALL, range(8)))",
     imports="import gc",
@@ -61,7 +61,7 @@ NODE = Language(
     EXAMPLES / "node/client.mjs",
     work='v8.setFlagsFromString("--expose-gc"); vm.runInNewContext("gc()");'
     'execFileSync("sh", ["-c", "echo blocked; read line"], { stdio: "inherit" });',
-    call='withLock("jobs/daily", work, stopping.signal)',
+    call='withLock("jobs/daily", work, { signal: stopping.signal })',
     concurrent_calls="Promise.all(Array.from({ length: 8 }, () => CALL))",
     imports='import v8 from "node:v8"; import vm from "node:vm"; import readline from "node:readline";'
     'import { execFileSync } from "node:child_process";',
@@ -81,7 +81,7 @@ CPP = Language(
     EXAMPLES / "cpp/client.cc",
     work='std::cout << "blocked" << std::endl; std::string line;'
     'if (!(std::cin >> line)) throw std::runtime_error("no input");',
-    call='WithLock("jobs/daily", RunSteps, CheckStop)',
+    call='WithLock("jobs/daily", RunSteps, 90s, CheckStop)',
     concurrent_calls="""std::vector<std::thread> threads;
         for (int i = 0; i < 8; ++i) threads.emplace_back([] { CALL; });
         for (std::thread& thread : threads) thread.join()""",
@@ -141,8 +141,13 @@ def is_go_too_old() -> bool:
     return int(installed) < int(needed)
 
 
-def build(language: Language, variant: str, code: str) -> Program:
-    """Builds this code in place of the example. The last line in the README is `[BUILD &&] RUN`."""
+def build(
+    language: Language, variant: str, code: str, beside: Path | None = None
+) -> Program:
+    """Builds this code in place of the example. The last line in the README is `[BUILD &&] RUN`.
+
+    `beside` is a second source file, which then contains the entry point.
+    """
     (block,) = blocks("examples/stubs/README.md", "sh", language.heading)
     *generate_lines, last_line = block.splitlines()
     *build_lines, command = last_line.split(" && ")
@@ -156,7 +161,12 @@ def build(language: Language, variant: str, code: str) -> Program:
             (folder / path.name).symlink_to(path)
     if language is GO and is_go_too_old():
         use_oldest_go_libraries(folder)
-    (folder / language.source.name).write_text(code)
+    name = language.source.name
+    (folder / name).write_text(code)
+    if beside:
+        shutil.copy(beside, folder)
+        build_lines = [f"{line} {beside.name}" for line in build_lines]
+        command = command.replace(name, beside.name)
 
     run_lines(build_lines, folder)
     return Program(folder, command)
@@ -192,9 +202,27 @@ def short_lease(language: Language) -> Program:
 
 
 @cache
+def long_lease(language: Language) -> Program:
+    """Like `controlled`, with a lease of 10 minutes."""
+    code = replace_once(r"= 60\b", "= 600", with_work(language, language.work))
+    return build(language, "long-lease", code)
+
+
+@cache
 def concurrent(language: Language) -> Program:
     """Like `controlled`, with eight concurrent calls in one process."""
     code = with_work(language, language.concurrent_work or language.work)
     calls = language.concurrent_calls.replace("CALL", language.call)
     code = replace_once(re.escape(language.call), calls, code)
     return build(language, "concurrent", code)
+
+
+@cache
+def driven(language: Language) -> Program:
+    """Returns a service that takes the locks that the test asks for. See drivers/driver.py."""
+    driver = Path(__file__).with_name("drivers") / f"driver{language.source.suffix}"
+    code = language.source.read_text()
+    if language in (NODE, CPP):
+        recipe, _ = re.split("async function main|std::atomic<bool> is_stopping", code)
+        return build(language, "driven", recipe + driver.read_text())
+    return build(language, "driven", code.replace("func main", "func example"), driver)

@@ -107,8 +107,11 @@ class Scene:
         self.site.server.process.wait(BOUND_SECONDS)
 
     def silence_server(self) -> None:
-        self.site.server.process.send_signal(signal.SIGSTOP)
-        self.site.cleanup.callback(self.site.server.process.kill)
+        server = self.site.server.process
+        server.send_signal(signal.SIGSTOP)
+        self.site.cleanup.callback(server.kill)
+        # On a loaded machine, its threads can still answer a call after the signal was sent.
+        os.waitid(os.P_PID, server.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def start(self, *arguments: str, **variables: str) -> Client:
         in_folder = ["env", f"--chdir={self.program.folder}"]

@@ -43,7 +43,7 @@ def variables_from_windows(scene: Scene) -> None:
 
 
 def wrong_token(scene: Scene) -> None:
-    """The program fails at its first attempt: it would print the endpoint before a second one."""
+    """The program fails at its first attempt: it would log the endpoint before a second one."""
     program = scene.start(TICKETLOCK_TOKEN_FILE="", TICKETLOCK_TOKEN="wrong")
     program.check_end(status=1, steps=0, text="token")
     assert scene.site.variables["TICKETLOCK_ENDPOINT"] not in "\n".join(program.seen)
@@ -87,17 +87,14 @@ def one_connection(scene: Scene) -> None:
 
 
 def prompt_grant(scene: Scene) -> None:
-    """The work starts without a renewal. On a loaded machine, a grant can be late, so this takes several attempts."""
+    """The only renewals are the two between the steps. On a loaded machine, a grant can be late, so this takes several attempts."""
 
-    def starts_without_renewal() -> bool:
+    def adds_no_renewal() -> bool:
         before = scene.renewals()
-        program = scene.start()
-        program.await_step(1)
-        after = scene.renewals()
-        program.complete()
-        return after == before
+        scene.start().complete()
+        return scene.renewals() == before + 2
 
-    wait_for("a start without a renewal", starts_without_renewal)
+    wait_for("a run without an additional renewal", adds_no_renewal)
 
 
 def refusal(scene: Scene) -> None:

@@ -8,12 +8,13 @@ from contextlib import ExitStack
 from manual.sites import LocalSite, TeamSite
 from manual.standby_site import StandbySite
 
-from stub_examples import outages, programs, situations
+from stub_examples import outages, programs, services, situations
 from stub_examples.programs import Language, Program
+from stub_examples.proxy_site import ProxySite
 from stub_examples.scene import Scene
 
 Situation = Callable[[Scene], None]
-# Each situation has the site on which it runs. All except `LocalSite` have TLS and access tokens.
+# Each situation has the site on which it runs. All except `LocalSite` and `ProxySite` have TLS and access tokens.
 Table = dict[Situation, type[LocalSite]]
 
 QUICK: Table = {
@@ -38,6 +39,8 @@ QUICK: Table = {
     outages.lost_unlock_response: LocalSite,
     outages.grant_lost_with_its_connection: LocalSite,
     outages.active_server_stopped: StandbySite,
+    services.timeout: LocalSite,
+    services.timeout_in_an_outage: LocalSite,
 }
 OUTAGES: Table = {
     outages.standby_first: StandbySite,
@@ -47,18 +50,30 @@ OUTAGES: Table = {
     outages.restart_after_a_crash: TeamSite,
     outages.grant_lost_with_its_stream: LocalSite,
     outages.grant_lost_in_silence: LocalSite,
+    outages.unlock_during_a_failover: StandbySite,
+    outages.unlock_response_lost_in_a_crash: LocalSite,
 }
 SLOW: Table = {
     outages.silent_server: TeamSite,
     situations.blocking_work: TeamSite,
     situations.killed_holder: TeamSite,
     outages.forgotten_loss: LocalSite,
+    outages.forgotten_force_unlock: StandbySite,
     outages.giving_up: LocalSite,
     outages.slow_restart: TeamSite,
     outages.concurrent_slow_restart: TeamSite,
     outages.late_repetition: LocalSite,
+    services.replaced_connections: StandbySite,
 }
-# The other situations use `programs.controlled`.
+FAILOVERS = [services.sigterm, services.sigkill, services.sigstop]
+TWO_ADDRESSES: Table = dict.fromkeys(FAILOVERS, StandbySite)
+HAPROXY: Table = dict.fromkeys(FAILOVERS, ProxySite)
+CROWDS: Table = {
+    services.many_waiters: ProxySite,
+    services.impatient_callers: LocalSite,
+}
+# The situations of `services` use `programs.driven`, and the others that are not listed here use
+# `programs.controlled`.
 VARIANTS: dict[Situation, Callable[[Language], Program]] = {
     situations.as_printed: programs.unchanged,
     situations.concurrent_calls: programs.concurrent,
@@ -67,6 +82,7 @@ VARIANTS: dict[Situation, Callable[[Language], Program]] = {
     outages.concurrent_slow_restart: programs.concurrent,
     outages.late_for_a_short_lease: programs.short_lease,
     outages.expired_grant: programs.short_lease,
+    outages.forgotten_force_unlock: programs.long_lease,
 }
 
 
@@ -87,6 +103,8 @@ def check_table(
     with ThreadPoolExecutor(at_once) as pool:
         for situation, site_type in table.items():
             build = VARIANTS.get(situation, programs.controlled)
+            if situation.__module__ == services.__name__:
+                build = programs.driven
             for language in languages:
                 name = f"{situation.__name__} in {language.heading}"
                 runs[name] = pool.submit(play, situation, site_type, build(language))

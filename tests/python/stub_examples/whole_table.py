@@ -3,7 +3,15 @@
 import unittest
 
 from stub_examples.programs import CPP, GO, NODE, PYTHON, RUBY
-from stub_examples.table import OUTAGES, QUICK, SLOW, check_table
+from stub_examples.table import (
+    CROWDS,
+    HAPROXY,
+    OUTAGES,
+    QUICK,
+    SLOW,
+    TWO_ADDRESSES,
+    check_table,
+)
 
 LANGUAGES = [PYTHON, GO, NODE, RUBY, CPP]
 
@@ -17,3 +25,12 @@ class TableTest(unittest.TestCase):
 
     def test_slow_situations(self) -> None:
         check_table(self, SLOW, LANGUAGES, at_once=10)
+
+    def test_failovers_under_load_with_two_addresses(self) -> None:
+        check_table(self, TWO_ADDRESSES, LANGUAGES, at_once=3)
+
+    def test_failovers_under_load_behind_haproxy(self) -> None:
+        check_table(self, HAPROXY, LANGUAGES, at_once=3)
+
+    def test_crowds(self) -> None:
+        check_table(self, CROWDS, LANGUAGES, at_once=1)
