@@ -77,6 +77,7 @@
 //! | warning | `leader election for KEY: requeuing after an error` | `key`, `error` |
 //! | warning | `failed to follow the leader; retrying` | `key`, `error` |
 //! | warning | `connection lost` | `endpoint`, `owner`, `error` |
+//! | warning | `failed to start a thread to reload the …` | `error` |
 //! | warning | `dropped log records because the log was blocked …` | `count` |
 //! | info | `reconnected` | `endpoint`, `owner` |
 //! | info | `multi-key lock timed out` | `key` (the contended key) |
@@ -84,7 +85,7 @@
 //! If no subscriber is installed, the warning that the application is not using the machine's configured server goes to
 //! stderr.
 //!
-//! The client's background tasks emit their events on a separate thread, and wait for them for at most 50 ms per
+//! The client's background tasks emit their events on one thread per process, and wait for them for at most 50 ms per
 //! second. A healthy log therefore has `lock lost` before your code learns of the loss, and a blocked log does not
 //! withhold that signal. The debug events of `h2` and `hyper` bypass that thread, so they can still block the client.
 //!

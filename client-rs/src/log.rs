@@ -1,5 +1,6 @@
-//! The client's log thread. Code that runs on the client's runtime or holds a session's mutex must log through it, so
-//! that a blocked subscriber delays neither renewals nor the loss signal. Code on the caller's task logs directly.
+//! The client's handle to the process's log thread. Code that runs on the client's runtime or holds a session's mutex
+//! must log through it, so that a blocked subscriber delays neither renewals nor the loss signal. Code on the caller's
+//! task logs directly.
 
 use std::sync::Arc;
 

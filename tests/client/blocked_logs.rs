@@ -14,8 +14,10 @@ use tracing::subscriber::{NoSubscriber, set_default};
 use tracing::{Dispatch, Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
+use crate::logs::LogTurn;
+
 /// Makes a client on this thread reconnect and then lose its lock.
-async fn reconnect_and_lose_a_lock() -> Client {
+pub async fn reconnect_and_lose_a_lock() -> Client {
     let address = serve().await;
     let proxy = Proxy::start(address).await;
     let builder = Client::builder().runtime(Handle::current());
@@ -37,6 +39,7 @@ async fn reconnect_and_lose_a_lock() -> Client {
 
 #[tokio::test]
 async fn a_blocked_log_gets_its_lines_after_the_signal() {
+    let _turn = LogTurn::take();
     let log = BlockedLog::for_lines_with(" ticketlock_client::");
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_ansi(false);
@@ -63,6 +66,7 @@ async fn a_blocked_log_gets_its_lines_after_the_signal() {
 /// The application may exit as soon as `close` returns.
 #[tokio::test]
 async fn close_waits_for_a_slow_log_but_not_for_a_blocked_one() {
+    let _turn = LogTurn::take();
     for recovers in [true, false] {
         let log = BlockedLog::for_lines_with(" ticketlock_client::");
         let writer = log.clone();

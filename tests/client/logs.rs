@@ -1,5 +1,6 @@
 //! Goal: the client logs each lost connection, reconnect and lost lock once, without secrets, and nothing else.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tempfile::NamedTempFile;
@@ -11,12 +12,27 @@ use tokio::runtime::Handle;
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
+/// All tests share one log thread, so those that block or read the log take turns.
+pub struct LogTurn {
+    _guard: MutexGuard<'static, ()>,
+}
+
+impl LogTurn {
+    pub fn take() -> Self {
+        static TURN: Mutex<()> = Mutex::new(());
+        Self {
+            _guard: TURN.lock().unwrap_or_else(PoisonError::into_inner),
+        }
+    }
+}
+
 /// Records what the client logs on the current thread.
 pub struct Log {
     file: NamedTempFile,
     _subscriber: DefaultGuard,
     /// With a single subscriber, tracing lets the thread that first reaches a message decide whether all threads log it.
     _second: Dispatch,
+    _turn: LogTurn,
 }
 
 impl Log {
@@ -26,6 +42,7 @@ impl Log {
             .with_ansi(false)
             .with_writer(file.reopen().expect("opened"));
         Self {
+            _turn: LogTurn::take(),
             file,
             _second: Dispatch::new(NoSubscriber::new()),
             _subscriber: tracing::subscriber::set_default(subscriber.finish()),

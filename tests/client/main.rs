@@ -21,6 +21,7 @@ mod released;
 mod replicas;
 mod runtimes;
 mod short_leases;
+mod threads;
 mod time_limits;
 mod transports;
 mod work;

@@ -1,19 +1,27 @@
 //! Rereads token and certificate files on a separate thread. A read can hang, for example on NFS during a network
 //! outage, and the calling thread also renews leases and signals their loss.
 
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::log::Log;
+
 /// Bound: how long the call that starts a read waits for it.
 const READ_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Runs at most one read at a time, so that a hung file system occupies only one thread.
-#[derive(Default)]
 pub(super) struct FileReader {
+    /// What the files contain, for the log.
+    content: &'static str,
     is_reading: watch::Sender<bool>,
+    /// The latest read was skipped for lack of a thread, and that has been logged.
+    lacks_thread: AtomicBool,
+    log: Log,
 }
 
 /// Lets the call that started a read wait for it. The channel closes when the read has finished.
@@ -23,8 +31,17 @@ pub(super) struct StartedRead(Receiver<()>);
 struct ReadInProgress(watch::Sender<bool>);
 
 impl FileReader {
+    pub(super) fn new(content: &'static str, log: Log) -> Self {
+        Self {
+            content,
+            is_reading: watch::Sender::new(false),
+            lacks_thread: AtomicBool::new(false),
+            log,
+        }
+    }
+
     /// Starts `read`, which stores its own result, so that a late result still takes effect. Returns `None` if the
-    /// previous read is still running. If no thread can start, the read is skipped.
+    /// previous read is still running. If no thread can start, the read is skipped with a warning.
     pub(super) fn start(&self, read: impl FnOnce() + Send + 'static) -> Option<StartedRead> {
         if self.is_reading.send_replace(true) {
             return None;
@@ -34,13 +51,31 @@ impl FileReader {
 
         // Do not use `spawn_blocking`, because a runtime's shutdown would wait for a hung read.
         let builder = thread::Builder::new().name("ticketlock-file".to_owned());
-        let _ = builder.spawn(move || {
+        let started = builder.spawn(move || {
             read();
             // Order: allow the next read before waking the caller, which may need one immediately.
             drop(in_progress);
             drop(done);
         });
+        match started {
+            Ok(_) => self.lacks_thread.store(false, Ordering::Relaxed),
+            Err(error) => self.log_lack_of_thread(error),
+        }
         Some(StartedRead(finished))
+    }
+
+    fn log_lack_of_thread(&self, error: io::Error) {
+        if self.lacks_thread.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let content = self.content;
+        self.log.write(move || {
+            tracing::warn!(
+                %error,
+                "failed to start a thread to reload the {content}; rotated credentials are ignored until one can start. \
+                 Raise the process's thread or PID limit"
+            );
+        });
     }
 
     /// Waits until no read is running.

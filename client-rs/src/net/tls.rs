@@ -212,7 +212,7 @@ impl Encryption {
         Self {
             own: None,
             files,
-            reader: FileReader::default(),
+            reader: FileReader::new("TLS certificates", Arc::clone(&log)),
             state: Mutex::default(),
             log,
         }
@@ -242,6 +242,7 @@ impl Encryption {
     /// Loads the files, so that problems are reported before the first connection.
     pub(crate) fn check_files(self: &Arc<Self>) -> Result<(), Error> {
         if self.files.has_files() {
+            ticketlock_input::log_thread::start_early();
             self.config().map_err(|error| Error::Argument(error.to_string()))?;
         }
         Ok(())

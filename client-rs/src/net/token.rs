@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ticketlock_input::{read_text, shown_path};
+use ticketlock_input::{log_thread, read_text, shown_path};
 use tokio::time::timeout;
 use tonic::codegen::http::HeaderValue;
 
 use crate::clock::BootClock;
 use crate::error::Error;
+use crate::log;
 use crate::net::file_reader::{FileReader, StartedRead};
 use crate::net::token_function::TokenFunction;
 use crate::platform::Clock as _;
@@ -37,9 +38,13 @@ impl TokenSource {
 
 /// An access token that is either fixed or loaded from a file.
 pub(crate) struct ClientToken {
-    file: Option<PathBuf>,
-    reader: FileReader,
+    file: Option<TokenFile>,
     header: Mutex<CachedHeader>,
+}
+
+struct TokenFile {
+    path: PathBuf,
+    reader: FileReader,
 }
 
 /// The server has rejected a token that the token file no longer contains.
@@ -58,7 +63,6 @@ impl ClientToken {
     pub(crate) fn new(token: &str) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             file: None,
-            reader: FileReader::default(),
             header: Mutex::new(CachedHeader {
                 value: header(token)?,
                 read_at: Duration::ZERO,
@@ -71,9 +75,11 @@ impl ClientToken {
         let value = token
             .and_then(|token| header(&token))
             .map_err(|error| Error::Argument(format!("token file {}: {error}", shown_path(&path))))?;
+
+        log_thread::start_early();
+        let reader = FileReader::new("access token", log::new());
         Ok(Arc::new(Self {
-            file: Some(path),
-            reader: FileReader::default(),
+            file: Some(TokenFile { path, reader }),
             header: Mutex::new(CachedHeader {
                 value,
                 read_at: BootClock.now(),
@@ -96,12 +102,14 @@ impl ClientToken {
 
     /// Returns true if the token file has provided a successor for the `rejected` header, or does so shortly.
     pub(crate) async fn has_replaced(&self, rejected: &HeaderValue) -> bool {
-        let _ = timeout(LATE_READ_TIMEOUT, self.reader.idle()).await;
+        if let Some(file) = &self.file {
+            let _ = timeout(LATE_READ_TIMEOUT, file.reader.idle()).await;
+        }
         self.cached().value != rejected
     }
 
     fn start_due_read(self: &Arc<Self>) -> Option<StartedRead> {
-        let path = self.file.as_ref()?;
+        let file = self.file.as_ref()?;
         let mut cached = self.cached();
         let now = BootClock.now();
         if now - cached.read_at <= FILE_READ_INTERVAL {
@@ -109,8 +117,8 @@ impl ClientToken {
         }
 
         let token = Arc::clone(self);
-        let path = path.clone();
-        let read = self.reader.start(move || token.reload(&path))?;
+        let path = file.path.clone();
+        let read = file.reader.start(move || token.reload(&path))?;
         cached.read_at = now;
         Some(read)
     }

@@ -4,23 +4,25 @@
 //! A subscriber can block, for example on a full pipe, and a network outage that loses a lock often blocks the log
 //! shipper too. The events are therefore emitted on a separate thread. The caller still waits briefly for each one, so
 //! that a healthy log has the line before the application learns of the loss and exits.
+//!
+//! A process has only one such thread, so that a thousand clients that lose their connections do not start a thousand.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use std::{process, thread};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Span, dispatcher};
 
-/// Bound: the records that the subscriber has not finished. Large enough that a healthy log misses nothing if a busy
-/// client loses all its locks at once.
+/// Bound: the records of one [`LogThread`] that the subscriber has not finished. Large enough that a healthy log misses
+/// nothing if a busy client loses all its locks at once.
 const QUEUED_MAX: usize = 65_536;
 /// Bound: how long a thread waits for its records within any [`WAIT_WINDOW`], in real time.
 const WAIT_MAX: Duration = Duration::from_millis(50);
@@ -28,18 +30,28 @@ const WAIT_WINDOW: Duration = Duration::from_secs(1);
 /// Bound: how long [`LogThread::flush`] waits.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
+/// `None` until the thread has started.
+static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+
 thread_local! {
     /// The limit applies to the waiting thread instead of the log, because many clients can share that thread.
     static WAITS: RefCell<RecentWaits> = RefCell::default();
 }
 
-/// A queue of log records and the thread that emits them. The thread starts with the first record, and exits once this
-/// value is dropped and the queue is empty. Nothing joins it, so a blocked subscriber cannot delay the process's exit.
+/// A handle to the process's log thread. It tracks its own records, so that closing one client does not wait for those
+/// of another.
+///
+/// The thread starts with the first record and never exits. Nothing joins it, so a blocked subscriber cannot delay the
+/// process's exit.
 #[derive(Debug)]
 pub struct LogThread {
-    /// `None` until the thread has started.
-    queue: Mutex<Option<Sender<Record>>>,
     backlog: Arc<Backlog>,
+}
+
+struct Queue {
+    records: Sender<Record>,
+    /// The process that runs the thread. A forked child inherits the queue, but has to start its own thread.
+    process_id: u32,
 }
 
 #[derive(Debug)]
@@ -54,6 +66,7 @@ struct Backlog {
 struct Record {
     event: Box<dyn FnOnce() + Send>,
     context: CallerContext,
+    backlog: Arc<Backlog>,
     /// Dropped once the event has been emitted, which wakes the caller.
     done: SyncSender<()>,
 }
@@ -75,7 +88,7 @@ struct RecentWaits {
 }
 
 impl LogThread {
-    /// Creates the queue. `report_drops` logs the number of dropped records once the subscriber has caught up.
+    /// Creates a handle. `report_drops` logs the number of dropped records once the subscriber has caught up.
     #[must_use]
     pub fn new(report_drops: fn(u64)) -> Self {
         let backlog = Backlog {
@@ -84,7 +97,6 @@ impl LogThread {
             report_drops,
         };
         Self {
-            queue: Mutex::new(None),
             backlog: Arc::new(backlog),
         }
     }
@@ -99,6 +111,7 @@ impl LogThread {
         let record = Record {
             event: Box::new(event),
             context: CallerContext::current(),
+            backlog: Arc::clone(&self.backlog),
             done,
         };
         if self.enqueue(record) {
@@ -123,31 +136,40 @@ impl LogThread {
 
     /// Returns false if the record was not accepted.
     fn enqueue(&self, record: Record) -> bool {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        if queue.is_none() {
-            *queue = self.start();
-        }
-        let Some(queue) = &*queue else { return false };
+        let queue = started_queue();
+        let Some(queue) = queue.as_ref() else { return false };
         if *self.backlog.queued.borrow() >= QUEUED_MAX {
             return false;
         }
         self.backlog.queued.send_modify(|count| *count += 1);
-        queue.send(record).is_ok()
+        queue.records.send(record).is_ok()
     }
+}
 
-    fn start(&self) -> Option<Sender<Record>> {
-        let (queue, records) = channel();
-        let backlog = Arc::clone(&self.backlog);
+/// Starts the log thread now, so that it can later report that no other thread can start.
+pub fn start_early() {
+    drop(started_queue());
+}
+
+/// Returns the queue, after starting its thread if necessary. It is `None` if the thread cannot start.
+fn started_queue() -> MutexGuard<'static, Option<Queue>> {
+    let mut queue = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
+    let process_id = process::id();
+    if queue.as_ref().is_none_or(|queue| queue.process_id != process_id) {
+        let (records, receiver) = channel();
         let builder = thread::Builder::new().name("ticketlock-log".to_owned());
-        let started = builder.spawn(move || {
-            for Record { event, context, done } in records {
-                // Entering or closing a span also calls the subscriber, which may panic.
-                let _ = catch_unwind(AssertUnwindSafe(|| backlog.emit(event, context)));
-                backlog.queued.send_modify(|count| *count -= 1);
-                drop(done);
-            }
-        });
-        started.is_ok().then_some(queue)
+        let started = builder.spawn(move || receiver.into_iter().for_each(Record::emit));
+        *queue = started.is_ok().then_some(Queue { records, process_id });
+    }
+    queue
+}
+
+impl Record {
+    fn emit(self) {
+        // Entering or closing a span also calls the subscriber, which may panic.
+        let _ = catch_unwind(AssertUnwindSafe(|| self.backlog.emit(self.event, self.context)));
+        self.backlog.queued.send_modify(|count| *count -= 1);
+        drop(self.done);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Log threads. Code on the runtime that renews leases must log through one, so that a blocked subscriber delays neither
-//! renewals nor the loss signal.
+//! Handles to the process's log thread. Code on the runtime that renews leases must log through one, so that a blocked
+//! subscriber delays neither renewals nor the loss signal.
 
 use ticketlock_input::log_thread::LogThread;
 
