@@ -84,10 +84,14 @@ class DeploymentsTest(ManualTest):
         self.assertEqual(step.finish()[0], 1)
         self.check_free()
 
+    def test_a_step_without_the_token_file_is_red(self) -> None:
+        for script in DEPLOY, UNLOCK:
+            self.assertIn("lock.token", self.check_step(script, 1))
+
     def test_a_lock_across_steps(self) -> None:
         self.check_step(LOCK, 0)
         self.check_step(DEPLOY, 3, "exit 3")
-        self.check_step(UNLOCK.rstrip() + " --failed", 0)
+        self.check_step(UNLOCK.replace("--succeeded", "--failed"), 0)
         self.assertIn("from its first step", self.check_step(DEPLOY, 1))
         for version, is_deployed in ("v2", True), ("v1", False):
             self.output_of(f"git checkout {version}")
