@@ -1,7 +1,7 @@
 # The GitHub Action. docs/guides/github.md shows how to use it.
 #
 # Before it releases the lock, the action ends the processes that the steps after it have left behind. It also does that if the runner's
-# process dies. This has limits:
+# process dies, and if the lock is lost: see docs/reference/pipelines.md#lost-locks-on-github. This has limits:
 #
 # - It does not find processes that run under `sudo`, in another container, or on another host. It never ends those for which a step has
 #   changed RUNNER_TRACKING_ID.
@@ -33,7 +33,13 @@ inputs:
       succeeded. Use `commit` for the checkout's commit count, or `none` to disable ordering.
     default: none
   once:
-    description: A job ID, such as the date. The job is skipped if one with the same key and ID has already succeeded.
+    description: A job ID, such as the date, or `none`. The job is skipped if one with the same key and ID has already succeeded.
+    default: none
+  on-skip:
+    description: >-
+      What this step does if `sequence` or `once` skips the job. `fail` fails it, so that GitHub skips the remaining steps. `continue` lets
+      it pass, and every step that needs the lock must then check the `acquired` output.
+    default: fail
   wait:
     description: How long to wait for the lock before the step fails, such as 10m. By default, the step waits indefinitely.
   ttl:
@@ -48,7 +54,9 @@ inputs:
 
 outputs:
   acquired:
-    description: "`true` if the job acquired the lock, or `false` if it was skipped. Every step that needs the lock must check this output."
+    description: >-
+      `true` if the job acquired the lock, and otherwise `false`. Check it in `failure()` and `always()` steps that need the lock, and with
+      `on-skip: continue` in all steps that need it.
   fencing-token:
     description: The fencing token, which is higher than that of every previous holder of the key.
   member:

@@ -3,9 +3,11 @@
 import os
 import re
 import signal
+import subprocess
 import tempfile
 import unittest
 from pathlib import Path
+from typing import Any
 
 import cases
 import yaml
@@ -13,6 +15,7 @@ from cases import Changes
 from github_runs import (
     ACTION,
     ONE_JOB,
+    ROLLBACK,
     SEVERAL_JOBS,
     ActRun,
     GithubModelRun,
@@ -33,9 +36,125 @@ until [ -e up ]; do sleep 0.1; done
 """
 # Unlike bash, this program ends at SIGINT without waiting for its child, which saves 7.5 s.
 IMPATIENT = "exec perl -e 'fork ? wait : exec @ARGV' "
+RELAY = """const [port, target] = process.argv.slice(1).map(Number);
+net.createServer((client) => client.pipe(net.connect(target, "127.0.0.1")).pipe(client)).listen(port, "127.0.0.1")"""
+# Its post step takes a second, and then waits while the switch `hold-post` is set.
+OTHER_ACTION = {
+    "action.yml": "runs:\n  using: node24\n  main: main.js\n  post: 'post.js'\n",
+    "main.js": "",
+    "post.js": """require("child_process").execSync(`echo post starts >>SITE/events; sleep 1
+        while [ -e SITE/hold-post ]; do sleep 0.1; done; echo post ends >>SITE/events`)""",
+}
+# This step's shell would turn a SIGTERM into a success.
+FORGIVING = "trap 'exit 0' INT TERM\n./deploy.sh &\nwait"
+KILLED = "::error.*the lock was lost, so the action killed a step"
 
 
-class ActTest(cases.EmulatorCases):
+class ActionCases:
+    """A mixin for `act` and the model: no step that needs the lock runs after a skip or a loss."""
+
+    def recording(self, event: str, condition: str = "success()") -> dict[str, Any]:
+        """Returns a step that is slow enough to be killed before it records the event."""
+        return {"if": condition, "run": f"sleep 1; echo {event} >>{self.folder}/events"}
+
+    def other_action(self) -> dict[str, Any]:
+        """Adds an action with a post step to v3, and returns the step that uses it."""
+        folder = self.repository / "other"
+        folder.mkdir()
+        for name, text in OTHER_ACTION.items():
+            (folder / name).write_text(text.replace("SITE", str(self.folder)))
+        script = "git add .; git commit --message other; git tag --force v3"
+        output_of("sh", "-ec", script, cwd=self.repository)
+        return {"uses": "./other"}
+
+    def final_steps(self) -> list[dict[str, Any]]:
+        return [self.recording("next"), ROLLBACK, self.recording("always", "always()")]
+
+    def check_final_steps(self, *post: str) -> None:
+        events = [it for it in self.events() if "clean" not in it and it != "v3 starts"]
+        self.assertEqual(events, ["v3 is rolled back", "always", *post])
+
+    def lose_lock_between_steps(self, changes: Changes) -> Run:
+        """Adds an earlier step, after which the runner is suspended. The end of that step's leftover shows that the action has reacted."""
+        site = self.folder
+        script = f"""echo $$ >{site}/pids
+            true | perl -e 'print($pid), exit if $pid = fork; setpgrp; exec qw(sleep 600)' &>>{site}/pids
+            echo waits >>{site}/events
+            while [ -e {site}/hold-step ]; do sleep 0.1; done"""
+        changes.earlier_steps.append({"run": script})
+        self.set_switch("hold-step")
+        run = self.start("v3", changes)
+        self.wait_for_event(run, "waits")
+        (site / "events").write_text("")
+        shell, leftover = map(int, (site / "pids").read_text().split())
+
+        run.process.send_signal(signal.SIGSTOP)
+        self.clear_switch("hold-step")
+        wait_for("the end of the step", lambda: not read(shell, "cmdline"))
+        self.force_unlock()
+        wait_for("the end of its leftover", lambda: not read(leftover, "cmdline"))
+        run.process.send_signal(signal.SIGCONT)
+        return run
+
+    def test_a_skipped_job_neither_deploys_nor_rolls_back(self) -> None:
+        newer = self.start("v2")
+        self.check_green(newer)
+        for is_guarded in False, True:
+            changes = Changes(is_guarded=is_guarded, later_steps=[ROLLBACK])
+            skipped = self.start("v1", changes)
+            self.check_skipped(skipped, newer)
+            self.assertEqual(skipped.is_green(), is_guarded)
+        self.check_green(self.start("v3", Changes(is_guarded=True)))
+        self.assertEqual((self.folder / "migrations").read_text().split(), ["v2", "v3"])
+        self.assertNotIn("v1 is rolled back", self.events())
+        self.check_end("v2", "v3")
+
+    def test_a_loss_fails_a_step_that_traps_sigterm(self) -> None:
+        changes = Changes(command=FORGIVING, later_steps=self.final_steps())
+        changes.earlier_steps = [self.other_action()]
+        run = self.start_and_hold("v3", changes)
+        self.force_unlock()
+        self.check_red(run, KILLED)
+        self.check_final_steps("post starts", "post ends")
+        self.check_end()
+
+    def test_a_loss_between_steps_fails_only_the_next_one(self) -> None:
+        self.set_switch("hold-v3")
+        run = self.lose_lock_between_steps(Changes(later_steps=self.final_steps()))
+        self.check_red(run, KILLED)
+        self.check_final_steps()
+        self.check_end()
+
+    def test_a_loss_just_before_a_post_step_spares_it(self) -> None:
+        changes = Changes(earlier_steps=[self.other_action()], step={"if": "failure()"})
+        run = self.lose_lock_between_steps(changes)
+        self.check_red(run, "::error.*the lock was lost, so another job")
+        self.assertEqual(self.events(), ["post starts", "post ends"])
+
+    def test_a_loss_in_a_post_step_spares_it(self) -> None:
+        self.set_switch("hold-post")
+        run = self.start("v3", Changes(earlier_steps=[self.other_action()]))
+        self.wait_for_event(run, "post starts")
+        self.force_unlock()
+        self.clear_switch("hold-post")
+        self.check_red(run, "::error.*the lock was lost, so another job")
+        self.assertIn("post ends", self.events())
+
+    def test_the_loss_of_two_locks_fails_only_one_step(self) -> None:
+        changes = Changes(second_key="deploy/db", later_steps=self.final_steps())
+        waiting = f"echo waits >>{self.folder}/events; while [ -e {self.folder}/hold-step ]; do sleep 0.1; done; sleep 1"
+        changes.later_steps[1] = ROLLBACK | {"run": f"{waiting}\n{ROLLBACK['run']}"}
+        self.set_switch("hold-step")
+        run = self.start_and_hold("v3", changes)
+        self.force_unlock()
+        self.wait_for_event(run, "waits")
+        self.force_unlock("deploy/db")
+        self.clear_switch("hold-step")
+        self.check_red(run, KILLED)
+        self.assertEqual(self.events()[-2:], ["v3 is rolled back", "always"])
+
+
+class ActTest(cases.EmulatorCases, ActionCases):
     guide = cases.GITHUB_PAGE
 
     def start(self, version: str, changes: Changes | None = None) -> Run:
@@ -69,7 +188,7 @@ class ActTest(cases.EmulatorCases):
         self.check_end()
 
 
-class ModelTest(cases.SignalCases):
+class ModelTest(cases.SignalCases, ActionCases):
     def start(self, version: str, changes: Changes | None = None) -> GithubModelRun:
         return GithubModelRun(self, version, changes or Changes())
 
@@ -157,11 +276,44 @@ class ModelTest(cases.SignalCases):
         self.check_red(run, "stays locked until its lease expires")
         self.assertEqual(len(self.tickets("holders")), 1)
 
-    def test_an_unexpanded_id_gets_a_warning(self) -> None:
-        run = self.start("v1", Changes({"sequence": "none", "once": "$(date +%F)"}))
-        self.assertTrue(run.is_green(), run.log)
-        self.assertRegex(run.log, "::warning.*looks like an unexpanded template")
-        self.check_end("v1")
+    def test_unusual_ids_and_variables_are_accepted(self) -> None:
+        for job_id in cases.UNUSUAL_IDS:
+            changes = Changes({"once": job_id}, variables={"INPUT_FILE": job_id})
+            self.check_green(self.start("v1", changes))
+            self.check_skipped(self.start("v1", changes))
+
+    def test_a_partitioned_step_ends_before_the_next_holder_starts(self) -> None:
+        port = str(free_port())
+        target = self.listen.partition(":")[2]
+        relay = self.enterContext(subprocess.Popen(["node", "-e", RELAY, port, target]))
+        self.addCleanup(relay.kill)
+        inputs = {"endpoint": f"https://localhost:{port}", "ttl": "12s"}
+        self.set_switch("stubborn-v1")
+        first = self.start_and_hold("v1", self.without_invitation(inputs))
+        second = self.start_and_queue("v2")
+        relay.send_signal(signal.SIGSTOP)
+        self.check_green(second)
+        self.check_end("v2")
+        self.check_red(first, KILLED)
+
+    def test_a_revoked_step_ends_before_the_next_holder_starts(self) -> None:
+        self.set_switch("stubborn-v1")
+        first = self.start_and_hold("v1")
+        second = self.start_and_queue("v2")
+        self.operator(f"ticketlock revoke {KEY} --within 12s --reason test")
+        self.check_green(second)
+        self.check_end("v2")
+        self.check_red(first, KILLED)
+
+    def test_a_loss_lets_the_step_clean_up_and_spares_services(self) -> None:
+        """Only its parent shows that the deployment belongs to the step."""
+        deploy = 'cp version $TMPDIR; cd $TMPDIR; env -i "TEST_RUN=$TEST_RUN" "$OLDPWD/deploy.sh"\nexit'
+        changes = Changes(command=SERVICES + deploy, step={"env": EXEMPTION})
+        run = self.start_and_hold("v1", changes)
+        self.force_unlock()
+        self.check_red(run, KILLED)
+        self.assertIn("v1 has cleaned up", self.events())
+        wait_for("only the services", lambda: len(run.leftovers()) == 2)
 
     def test_a_killed_keeper_is_red(self) -> None:
         run = self.start_and_hold("v1")
@@ -221,7 +373,20 @@ class ModelTest(cases.SignalCases):
             ("sequence", ""),
             ("sequence", "-1"),
             ("sequence", str(2**53)),
+            ("key", "deploy/$GITHUB_REF_NAME"),
             ("once", "o" * 200),
+            ("once", ""),
+            ("once", "$(date +%F)"),
+            ("once", "`date`"),
+            ("once", "${TODAY}"),
+            ("once", "$GITHUB_SHA"),
+            ("once", "{{ github.sha }}"),
+            ("once", "report-%Y-%m-%d"),
+            ("once", "day"),
+            ("on-skip", "true"),
+            ("every", "day"),
+            ("sequnce", "commit"),
+            ("pool_member", "true"),
             ("wait", "soon"),
             ("ttl", "1ms"),
             ("pool-member", "yes"),
@@ -264,7 +429,7 @@ class ModelTest(cases.SignalCases):
         waiting.expect("is frozen until")
         waiting.expect("at position 1; held by")
         for line in (skipped.log + waiting.log).splitlines():
-            self.assertRegex(line, "^(Ticketlock: |::warning title=Ticketlock::)")
+            self.assertRegex(line, "^(Ticketlock: |::error title=Ticketlock::)")
             self.assertNotRegex(line, r"##\[|^::.*%0A")
 
 
@@ -281,10 +446,12 @@ class LintTest(unittest.TestCase):
         workflows.mkdir(parents=True)
         inputs = {"key": cases.matrix_key("matrix")}
         matrix = workflow_with(Changes(inputs, regions=["eu"], command="true"))
+        guarded = workflow_with(Changes(is_guarded=True, later_steps=[ROLLBACK]))
         texts = {
             "one": ONE_JOB,
             "several": SEVERAL_JOBS,
             "matrix": yaml.safe_dump(matrix),
+            "guarded": yaml.safe_dump(guarded),
         }
         for name, text in texts.items():
             (workflows / f"{name}.yml").write_text(text)

@@ -11,6 +11,13 @@ from support.paths import ROOT
 GITHUB_PAGE = "docs/guides/github.md"
 GITLAB_PAGE = "docs/guides/gitlab.md"
 SEVERAL_JOBS_PAGE = "docs/guides/multi-job-deployments.md"
+# These only look like mistakes.
+UNUSUAL_IDS = [
+    "$100-invoice.pdf",
+    "photo-%F0%9F.jpg",
+    "Outer$Inner.class",
+    "plan$(final).pdf",
+]
 
 
 def command_of_page(start: str) -> str:
@@ -51,6 +58,11 @@ class Changes:
     variables: dict[str, Any] = field(default_factory=dict)
     # Further keys of the step that deploys.
     step: dict[str, Any] = field(default_factory=dict)
+    # Further steps just before the one that deploys, and after it.
+    earlier_steps: list[dict[str, Any]] = field(default_factory=list)
+    later_steps: list[dict[str, Any]] = field(default_factory=list)
+    # The steps are those of the guide's example with `on-skip: continue`.
+    is_guarded: bool = False
     # The action takes this lock, too, in a second step.
     second_key: str | None = None
 
@@ -72,6 +84,10 @@ class Cases(ProjectTest):
         run = self.start(version, changes)
         self.wait_for_waiter(run)
         return run
+
+    def force_unlock(self, key: str = KEY) -> None:
+        token = self.tickets("holders", key)[0]["fencing_token"]
+        self.operator(f"ticketlock force-unlock {key} --token {token} --reason test")
 
     def failures(self) -> str:
         return self.operator(f"ticketlock history {KEY} --failed")
@@ -266,8 +282,7 @@ class EmulatorCases(SignalCases):
 
     def test_a_lost_lock_is_red(self) -> None:
         run = self.start_and_hold("v1")
-        token = self.tickets("holders")[0]["fencing_token"]
-        self.operator(f"ticketlock force-unlock {KEY} --token {token} --reason test")
+        self.force_unlock()
         self.clear_switch("hold-v1")
         self.check_red(run, "(?i)lost")
 

@@ -19,8 +19,6 @@ from typing import Any
 import yaml
 from project import kill_processes_with
 
-CONDITION = "steps.lock.outputs.acquired == 'true'"
-
 
 class Job:
     def __init__(self, folder: Path) -> None:
@@ -29,7 +27,6 @@ class Job:
         self.steps = description["steps"]
         self.expressions = description["expressions"]
         self.action_folder = Path(description["action"])
-        self.action = yaml.safe_load((self.action_folder / "action.yml").read_text())
         self.tracking_id = f"github_{folder.name}"
         self.variables = {
             **os.environ,
@@ -37,27 +34,38 @@ class Job:
             **description["env"],
         }
         self.status = "success"
+        self.is_acquired = False
         self.must_stop_step = False
         self.masks: list[str] = []
 
     def run(self) -> None:
-        is_acquired = False
         post_steps = []
         for step in self.steps:
-            assert step.get("if") in (None, CONDITION)
-            if self.status != "success" or ("if" in step and not is_acquired):
+            if not self.is_true(step.get("if", "success()")):
                 continue
             if "run" in step:
                 self.run_script(step)
                 continue
             files = self.run_action("main", step, {})
-            is_acquired = files["GITHUB_OUTPUT"].get("acquired") == "true"
+            if step.get("id") == "lock":
+                self.is_acquired = files["GITHUB_OUTPUT"].get("acquired") == "true"
             state = {f"STATE_{name}": it for name, it in files["GITHUB_STATE"].items()}
             post_steps.append((step, state))
 
         for step, state in reversed(post_steps):
             self.run_action("post", step, state)
         kill_processes_with("RUNNER_TRACKING_ID", self.tracking_id)
+
+    def is_true(self, condition: str) -> bool:
+        terms = {
+            "success()": self.status == "success",
+            "failure()": self.status == "failure",
+            "always()": True,
+            "steps.lock.outputs.acquired == 'true'": self.is_acquired,
+        }
+        if "()" not in condition:
+            condition += " && success()"
+        return all(terms[term] for term in condition.split(" && "))
 
     def cancel(self, *_: Any) -> None:
         self.status = "cancelled"
@@ -68,7 +76,9 @@ class Job:
 
     def run_script(self, step: dict[str, Any]) -> None:
         (self.folder / "step").write_text(step["run"])
-        self.run_process(["bash", "-e", self.folder / "step"], {})
+        # This model does not evaluate the expressions in a step's variables.
+        variables = {k: it for k, it in step.get("env", {}).items() if "${{" not in it}
+        self.run_process(["bash", "-e", self.folder / "step"], variables)
         if self.status == "failure" and step.get("continue-on-error"):
             self.status = "success"
 
@@ -76,10 +86,15 @@ class Job:
         self, stage: str, step: dict[str, Any], state: dict[str, str]
     ) -> dict[str, dict[str, str]]:
         """Returns the values that the action has written to each of the runner's files."""
+        is_local = step["uses"].startswith("./")
+        folder = Path(step["uses"]).absolute() if is_local else self.action_folder
+        action = yaml.safe_load((folder / "action.yml").read_text())
         variables = dict(state)
         expressions = self.expressions | {"job.status": self.status}
-        for name, definition in self.action["inputs"].items():
-            value = step["with"].get(name, definition.get("default", ""))
+        definitions = action.get("inputs", {})
+        defaults = {name: it.get("default", "") for name, it in definitions.items()}
+        # The runner only warns about an unknown input, and passes it on.
+        for name, value in (defaults | step.get("with", {})).items():
             if expression := re.fullmatch(r"\$\{\{ (.*) \}\}", value):
                 value = expressions[expression[1]]
             variables[f"INPUT_{name.upper()}"] = value
@@ -87,8 +102,7 @@ class Job:
         for name in names:
             (self.folder / name).write_text("")
             variables[name] = str(self.folder / name)
-        program = self.action_folder / self.action["runs"][stage]
-        self.run_process(["node", program], variables)
+        self.run_process(["node", folder / action["runs"][stage]], variables)
         self.variables.update(values_in(self.folder / "GITHUB_ENV"))
         return {name: values_in(self.folder / name) for name in names}
 

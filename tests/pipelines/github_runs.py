@@ -14,7 +14,8 @@ from project import ProjectTest, Run, output_of
 from support.paths import ROOT
 
 ACTION = ROOT / "pipelines/github"
-(ONE_JOB,) = blocks(GITHUB_PAGE, "yaml")
+ONE_JOB, ROLLBACK_STEPS, GUARDED_STEPS = blocks(GITHUB_PAGE, "yaml")
+(ROLLBACK,) = yaml.safe_load(ROLLBACK_STEPS)
 (SEVERAL_JOBS,) = blocks(SEVERAL_JOBS_PAGE, "yaml", "On GitHub")
 # Stands in for actions/checkout, which cannot be downloaded. It has the same default depth.
 CHECKOUT = """
@@ -36,6 +37,8 @@ def workflow_with(changes: Changes) -> dict[str, Any]:
     # The default loader would read the key `on` as true.
     workflow = yaml.load(ONE_JOB, yaml.BaseLoader)
     job = workflow["jobs"]["deploy"]
+    if changes.is_guarded:
+        job["steps"][1:] = yaml.safe_load(GUARDED_STEPS)
     checkout, lock, _, deploy = job["steps"]
     lock["with"].update(changes.inputs)
     if changes.second_key:
@@ -53,17 +56,36 @@ def workflow_with(changes: Changes) -> dict[str, Any]:
             "TICKETLOCK_FENCING_TOKEN": "${{ steps.lock.outputs.fencing-token }}",
         }
     deploy.update(changes.step)
+    job["steps"][-1:] = [*changes.earlier_steps, deploy, *changes.later_steps]
     if changes.before:
         job["steps"].insert(1, {"run": changes.before})
     if changes.is_bare:
         job["steps"].remove(lock)
-        del deploy["if"]
     checkout["with"]["fetch-depth"] = int(checkout["with"].get("fetch-depth", 1))
     workflow["on"]["workflow_dispatch"]["inputs"]["version"]["required"] = True
     return workflow
 
 
-class ActRun(Run):
+class GithubRun(Run):
+    def __init__(self, project: ProjectTest, changes: Changes) -> None:
+        super().__init__(project)
+        self.passes_if_skipped = changes.is_guarded
+
+    @property
+    def summary(self) -> str:
+        """`act` prints the summary to the log."""
+        return self.log
+
+    def is_skipped(self) -> bool:
+        level = "warning" if self.passes_if_skipped else "error"
+        annotation = f"::{level} title=Ticketlock::This job is skipped"
+        return annotation in self.log and "Skipped by Ticketlock" in self.summary
+
+    def cancel(self) -> None:
+        self.process.send_signal(signal.SIGINT)
+
+
+class ActRun(GithubRun):
     def __init__(
         self,
         project: ProjectTest,
@@ -71,7 +93,7 @@ class ActRun(Run):
         changes: Changes,
         example: str | None = None,
     ) -> None:
-        super().__init__(project)
+        super().__init__(project, changes)
         # `act` copies the whole repository of an action. These files are all that the action may need.
         action = self.folder / "ticketlock/pipelines/github"
         shutil.copytree(ACTION / "generated", action / "generated")
@@ -109,14 +131,8 @@ class ActRun(Run):
             cwd=project.repository,
         )
 
-    def has_skip_warning(self) -> bool:
-        return "::warning" in self.log and "Skipped by Ticketlock" in self.log
 
-    def cancel(self) -> None:
-        self.process.send_signal(signal.SIGINT)
-
-
-class GithubModelRun(Run):
+class GithubModelRun(GithubRun):
     def __init__(
         self,
         project: ProjectTest,
@@ -124,7 +140,7 @@ class GithubModelRun(Run):
         changes: Changes,
         prefix: tuple[str, ...] = (),
     ) -> None:
-        super().__init__(project)
+        super().__init__(project, changes)
         workspace = self.workspace
         output_of("git", "clone", "--branch", version, project.repository, workspace)
         job = {
@@ -157,12 +173,6 @@ class GithubModelRun(Run):
     @property
     def summary(self) -> str:
         return (self.folder / "summary").read_text()
-
-    def has_skip_warning(self) -> bool:
-        return "::warning" in self.log and "Skipped by Ticketlock" in self.summary
-
-    def cancel(self) -> None:
-        self.process.send_signal(signal.SIGINT)
 
     def time_out(self) -> None:
         self.process.send_signal(signal.SIGALRM)

@@ -97,7 +97,7 @@ class GitlabCiLocalRun(GitlabRun):
         # If a job has `allow_failure: exit_codes`, the emulator exits with 0 even after it has reported that job as failed.
         return super().is_green() and "\n FAIL " not in self.log
 
-    def has_skip_warning(self) -> bool:
+    def is_skipped(self) -> bool:
         return "\n WARN " in self.log and "Ticketlock: this job is skipped" in self.log
 
 
@@ -124,12 +124,12 @@ class GitlabModelRun(GitlabRun):
         self.executor.cancel(self.process, self.script)
 
     def is_green(self) -> bool:
-        is_green = super().is_green() or self.has_skip_warning()
+        is_green = super().is_green() or self.is_skipped()
         if isinstance(self.executor, Su):
             wait_for(
                 "the end of the processes that outlive su", lambda: not self.leftovers()
             )
         return is_green
 
-    def has_skip_warning(self) -> bool:
+    def is_skipped(self) -> bool:
         return self.process.returncode == self.job["allow_failure"]["exit_codes"]

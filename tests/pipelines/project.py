@@ -82,6 +82,8 @@ def kill_processes_with(variable: str, value: str) -> None:
 class Run:
     """A workflow run or a pipeline. All its processes inherit a variable, by which they are found."""
 
+    passes_if_skipped = True
+
     def __init__(self, project: "ProjectTest") -> None:
         self.folder = Path(tempfile.mkdtemp(dir=project.folder))
         self.id = str(next(project.run_ids))
@@ -123,7 +125,7 @@ class Run:
         """Waits for the end of the run."""
         return self.process.wait(JOB_SECONDS) == 0
 
-    def has_skip_warning(self) -> bool:
+    def is_skipped(self) -> bool:
         raise NotImplementedError
 
     def cancel(self) -> None:
@@ -157,6 +159,7 @@ class ProjectTest(unittest.TestCase):
         scripts = {
             "deploy.sh": DEPLOY,
             "migrate.sh": "#!/bin/sh\ncat version >>SITE/migrations\n",
+            "rollback.sh": '#!/bin/sh\nsleep 1\necho "$(cat version) is rolled back" >>SITE/events\n',
         }
         for name, text in scripts.items():
             (self.repository / name).write_text(text.replace("SITE", str(self.folder)))
@@ -234,11 +237,11 @@ class ProjectTest(unittest.TestCase):
 
     def check_green(self, run: Run) -> None:
         self.assertTrue(run.is_green(), run.log)
-        self.assertFalse(run.has_skip_warning(), run.log)
+        self.assertFalse(run.is_skipped(), run.log)
 
     def check_skipped(self, run: Run, newer: Run | None = None) -> None:
-        self.assertTrue(run.is_green(), run.log)
-        self.assertTrue(run.has_skip_warning(), run.log)
+        self.assertEqual(run.is_green(), run.passes_if_skipped, run.log)
+        self.assertTrue(run.is_skipped(), run.log)
         if newer:
             self.assertIn(f"/{newer.id}/", run.log.rpartition("waiting for")[2])
 

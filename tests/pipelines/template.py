@@ -112,6 +112,16 @@ class BashModelTest(cases.SignalCases):
         self.check_green(self.start("v1", changes))
         self.check_skipped(self.start("v1", changes))
 
+    def test_a_job_id_can_come_from_before_script(self) -> None:
+        for job_id in cases.UNUSUAL_IDS:
+            changes = Changes(before=f"export LOCK_ONCE='{job_id}'")
+            self.check_green(self.start("v1", changes))
+            self.check_skipped(self.start("v1", changes))
+
+    def test_none_is_no_job_id(self) -> None:
+        for _ in range(2):
+            self.check_green(self.start("v1", Changes({"once": "none"})))
+
     def test_the_program_needs_no_skip_file(self) -> None:
         changes = Changes(before=WITHOUT_SKIP_FILE, variables={"CI_PIPELINE_ID": "7"})
         self.operator(f"ticketlock freeze {KEY} --for 1h --reason test")
@@ -139,6 +149,13 @@ class BashModelTest(cases.SignalCases):
             ("key", "-h", "LOCK_KEY"),
             ("key", "k" * 600, "LOCK_KEY"),
             ("command", "", "LOCK_COMMAND"),
+            ("command", " \n", "LOCK_COMMAND"),
+            ("key", "deploy/$(hostname)", "LOCK_KEY: .*before_script"),
+            ("once", "", "LOCK_ONCE is empty"),
+            ("once", "$(date +%F)", "LOCK_ONCE: .*before_script"),
+            ("once", "`date +%F`", "LOCK_ONCE: .*before_script"),
+            ("once", "day", "LOCK_ONCE: .*before_script"),
+            ("every", "day", "LOCK_EVERY: .*before_script"),
             ("sequence", "", "LOCK_SEQUENCE"),
             ("sequence", "-1", "LOCK_SEQUENCE"),
             ("wait", "soon", "(?s)--wait.*LOCK_WAIT"),

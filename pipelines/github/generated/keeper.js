@@ -330,7 +330,10 @@ var unlockRequest = message({
   requestId: [4, bytes],
   outcome: [5, outcome],
   abandoned: [6, flag],
-  unlockId: [11, bytes]
+  maxHoldReached: [7, flag],
+  stoppedByRevoke: [10, flag],
+  unlockId: [11, bytes],
+  outcomeIsDefault: [12, flag]
 });
 var unlockResponse = message({
   result: [
@@ -344,7 +347,8 @@ var unlockResponse = message({
     )
   ],
   endedBy: [2, lostReason],
-  releasedBy: [5, enumeration("UNKNOWN", "OTHER")]
+  releasedBy: [5, enumeration("UNKNOWN", "OTHER")],
+  outcomeWasRequired: [6, flag]
 });
 var renewItem = message({
   key: [1, text],
@@ -557,18 +561,18 @@ function afterRunning(milliseconds, action) {
   step(milliseconds);
   return () => clearTimeout(timer);
 }
-function sleep(milliseconds, signal2) {
-  if (signal2?.aborted) {
+function sleep(milliseconds, signal) {
+  if (signal?.aborted) {
     return Promise.resolve();
   }
-  return new Promise((resolve2) => {
+  return new Promise((resolve3) => {
     const end = () => {
       cancelTimeout();
-      signal2?.removeEventListener("abort", end);
-      resolve2();
+      signal?.removeEventListener("abort", end);
+      resolve3();
     };
     const cancelTimeout = afterRunning(milliseconds, end);
-    signal2?.addEventListener("abort", end);
+    signal?.addEventListener("abort", end);
   });
 }
 
@@ -930,11 +934,11 @@ var Hostname = class {
     return found.sort((one, other) => rank(one) - rank(other));
   }
   changed() {
-    return new Promise((resolve2) => this.onChange.push(resolve2));
+    return new Promise((resolve3) => this.onChange.push(resolve3));
   }
   wakeWaiters() {
-    for (const resolve2 of this.onChange.splice(0)) {
-      resolve2();
+    for (const resolve3 of this.onChange.splice(0)) {
+      resolve3();
     }
   }
 };
@@ -1862,7 +1866,7 @@ var Transport = class {
   }
   /** Makes a unary call. If the server is unresponsive, closes the whole connection. */
   call(method, headers, request2) {
-    return new Promise((resolve2, reject) => {
+    return new Promise((resolve3, reject) => {
       const onTimeout = () => this.close(this.timeoutError());
       const onLongWait = () => {
         if (this.running.size > 0) {
@@ -1876,7 +1880,7 @@ var Transport = class {
       const onEnd = (error) => {
         cancel();
         if (response && !error) {
-          resolve2(response);
+          resolve3(response);
         } else {
           reject(error ?? endedEarly());
         }
@@ -1885,10 +1889,10 @@ var Transport = class {
         response = message2;
       };
       const isLast = true;
-      this.open(method, headers, { onMessage, onEnd }, (send) => {
+      this.open(method, headers, { onMessage, onEnd }, (send2) => {
         cancel();
         cancel = afterRunning(RESPONSE_TIMEOUT_MS, onTimeout);
-        send(request2, isLast);
+        send2(request2, isLast);
       });
     });
   }
@@ -2455,9 +2459,9 @@ function describeRejection(tokenProblem) {
   return `${tokenProblem}, and the server rejected the previous token`;
 }
 function within(milliseconds, result) {
-  return new Promise((resolve2) => {
-    const cancelTimeout = afterRunning(milliseconds, () => resolve2(LATE));
-    void result.finally(cancelTimeout).then(resolve2);
+  return new Promise((resolve3) => {
+    const cancelTimeout = afterRunning(milliseconds, () => resolve3(LATE));
+    void result.finally(cancelTimeout).then(resolve3);
   });
 }
 async function askForToken(supply) {
@@ -2505,7 +2509,7 @@ var Calls = class {
     if (this.running < CALLS_MAX) {
       this.running += 1;
     } else {
-      await new Promise((resolve2) => this.waiting.push(resolve2));
+      await new Promise((resolve3) => this.waiting.push(resolve3));
     }
     try {
       let since = Infinity;
@@ -2627,23 +2631,23 @@ function keepAlive(promise) {
   return promise.finally(unrefProcess);
 }
 function endsWithin(promise, milliseconds) {
-  const ended = new Promise((resolve2, reject) => {
-    const cancelTimeout = afterRunning(milliseconds, () => resolve2(false));
-    promise.finally(cancelTimeout).then(() => resolve2(true), reject);
+  const ended = new Promise((resolve3, reject) => {
+    const cancelTimeout = afterRunning(milliseconds, () => resolve3(false));
+    promise.finally(cancelTimeout).then(() => resolve3(true), reject);
   });
   return keepAlive(ended);
 }
-function keepAliveForListeners(signal2) {
+function keepAliveForListeners(signal) {
   let timer;
   let isOver = false;
   const check = () => {
     clearTimeout2(timer);
-    if (!isOver && getEventListeners(signal2, "abort").length > 0) {
+    if (!isOver && getEventListeners(signal, "abort").length > 0) {
       timer = setTimeout2(check, CHECK_MS);
     }
   };
-  const add = signal2.addEventListener.bind(signal2);
-  signal2.addEventListener = (...parameters) => {
+  const add = signal.addEventListener.bind(signal);
+  signal.addEventListener = (...parameters) => {
     add(...parameters);
     check();
   };
@@ -2661,7 +2665,7 @@ import { inspect as inspect3, isDeepStrictEqual } from "node:util";
 
 // ../../clients/typescript/src/margin.ts
 var TTL_MIN_MS = 3e3;
-var LEASE_PART = 1 / 6;
+var LIMIT_PART = 1 / 6;
 var MARGIN_MAX_MS = 5e3;
 var LAST_CHANCE_MAX_MS = 1e3;
 var LATE_MS = 100;
@@ -2670,9 +2674,13 @@ var Margin = class {
     this.lease = lease;
   }
   lease;
+  /** Set once the callback has been cancelled because of a known end. */
+  nearEnd;
+  /** The known end whose margin starts first. */
+  end;
   /** When `maxHoldMs` or a revocation ends the lock, regardless of renewals. */
   deadline = Infinity;
-  /** True once the server has shortened a lease because of `deadline`. */
+  /** True if the server has shortened the latest lease because of `deadline`. */
   isLeaseCut = false;
   /** Set while a last-chance renewal is pending. `end` is when the client gives up the lock. */
   lastChance;
@@ -2680,19 +2688,40 @@ var Margin = class {
   get lastChanceFrom() {
     return this.lease.heldUntil - this.marginMs - this.lastChanceMs;
   }
-  /** Resets the deadline. A request can be granted several times before its callback starts, each time with a new `maxHoldMs` deadline. */
-  onGranted(deadline) {
-    this.deadline = deadline;
+  /** When the margin of the known end starts. Infinite if there is none, or if the callback has already been cancelled for it. */
+  get stopAt() {
+    const { end } = this;
+    if (!end || this.nearEnd) {
+      return Infinity;
+    }
+    const at = this.isLastLease ? Math.min(end.at, this.lease.heldUntil) : end.at;
+    return at - marginOf(end.limitMs);
+  }
+  /** Forgets the known ends. A request can be granted several times before its callback starts, each time with a new deadline. */
+  onGranted() {
+    this.end = void 0;
+    this.deadline = Infinity;
     this.isLeaseCut = false;
   }
-  onRevokeRequested(deadline) {
-    this.deadline = Math.min(this.deadline, deadline);
+  /** The earliest stop time wins, so a request that the server repeats after a reconnect, with less time left, does not shorten the margin. */
+  onKnownEnd(end) {
+    this.deadline = Math.min(this.deadline, end.at);
+    const startOf = ({ at, limitMs }) => at - marginOf(limitMs);
+    if (!this.end || startOf(end) < startOf(this.end)) {
+      this.end = end;
+    }
+  }
+  /** Returns the known end if its margin has started, but only once. */
+  takeNearEnd(now) {
+    if (now < this.stopAt) {
+      return void 0;
+    }
+    this.nearEnd = this.end;
+    return this.nearEnd;
   }
   onConfirmed(leaseMs) {
     this.lastChance = void 0;
-    if (this.deadline < Infinity && leaseMs + CLOCK_MS < this.lease.ttlMs) {
-      this.isLeaseCut = true;
-    }
+    this.isLeaseCut = this.deadline < Infinity && leaseMs + CLOCK_MS < this.lease.ttlMs;
   }
   /** Shortens the delay before a renewal to make up for the margin, which would otherwise reduce the outage that the lock can survive. */
   shorten(delayMs3, heartbeatMs) {
@@ -2721,18 +2750,24 @@ var Margin = class {
     }
     return this.lastChance.end;
   }
+  get isLastLease() {
+    return this.isLeaseCut || this.lease.leaseEnd >= this.deadline;
+  }
+  /** The margin of the lease. No renewal can extend the last lease, so the margin of the known end applies to it instead. */
   get marginMs() {
-    const { ttlMs, leaseEnd } = this.lease;
-    const isLastLease = this.isLeaseCut || leaseEnd >= this.deadline;
-    if (isLastLease || ttlMs < TTL_MIN_MS) {
+    const { request: request2, ttlMs } = this.lease;
+    if (this.isLastLease || !request2.autoRenew || ttlMs < TTL_MIN_MS) {
       return 0;
     }
-    return Math.min(ttlMs * LEASE_PART, MARGIN_MAX_MS);
+    return marginOf(ttlMs);
   }
   get lastChanceMs() {
     return Math.min(this.marginMs / 2, LAST_CHANCE_MAX_MS);
   }
 };
+function marginOf(limitMs) {
+  return Math.min(limitMs * LIMIT_PART, MARGIN_MAX_MS);
+}
 
 // ../../clients/typescript/src/ticket.ts
 function dependsOnArrival({ message: message2 }) {
@@ -2758,7 +2793,7 @@ var Ticket = class {
     this.requestId = requestId;
     this.observer = observer;
     this.ttlMs = request2.message.ttl ?? 0;
-    if (request2.isForWork && request2.autoRenew) {
+    if (request2.isForWork) {
       this.margin = new Margin(this);
     }
   }
@@ -2810,7 +2845,7 @@ var Ticket = class {
   confirmedAfter = Infinity;
   expiryReason = "EXPIRED";
   unlock;
-  /** Only set for a `run`, `runMany` or `lead` lock that is renewed automatically. */
+  /** Only set for a `run`, `runMany` or `lead` lock. */
   margin;
   /** From this time on, too little of the lease is left to hand the lock to a caller. */
   get usableUntil() {
@@ -2871,26 +2906,124 @@ function toLockInfo({
 }
 
 // ../../clients/typescript/src/options.ts
-import { inspect as inspect2 } from "node:util";
+import { inspect as inspect2, types } from "node:util";
+
+// ../../clients/typescript/src/option-names.ts
+var OptionNames = class {
+  constructor(known, hints, allowsOthers = false) {
+    this.known = known;
+    this.hints = hints;
+    this.allowsOthers = allowsOthers;
+  }
+  known;
+  hints;
+  allowsOthers;
+  check(options) {
+    for (const name in options) {
+      if (!Object.hasOwn(this.known, name)) {
+        this.checkUnknown(name, options);
+      }
+    }
+  }
+  checkUnknown(name, options) {
+    if (Reflect.get(options, name) === void 0) {
+      return;
+    }
+    const names = Object.keys(this.known);
+    const meant = names.find((known) => stem(known) === stem(name)) ?? this.hints.get(stem(name));
+    if (meant) {
+      throw new TypeError(`${name}: unknown option; use ${meant}`);
+    }
+    if (!this.allowsOthers && isPlainObject(options)) {
+      throw new TypeError(
+        `${name}: unknown option; expected one of ${names.join(", ")}`
+      );
+    }
+  }
+};
+var LOCK_OPTIONS = new OptionNames(
+  {
+    waitTimeoutMs: true,
+    ttlMs: true,
+    metadata: true,
+    signal: true,
+    onQueued: true,
+    onWaitDetails: true,
+    autoRenew: true,
+    shared: true,
+    capacity: true,
+    permits: true,
+    minHoldMs: true,
+    maxHoldMs: true,
+    lockDelayMs: true,
+    newest: true,
+    once: true,
+    sequence: true,
+    recordRun: true,
+    onContended: true,
+    onReleaseRequested: true,
+    reentrant: true
+  },
+  /* @__PURE__ */ new Map([
+    ["wait", "waitTimeoutMs"],
+    [
+      "timeout",
+      "waitTimeoutMs, or `signal: AbortSignal.timeout(ms)` for the whole call"
+    ],
+    ["onlost", "`lock.signal`, which is aborted when the lock is lost"]
+  ])
+);
+var UNLOCK_OPTIONS = new OptionNames(
+  { success: true, note: true },
+  /* @__PURE__ */ new Map()
+);
+var FIRST_ARGUMENT = "the first argument, as in `new Client(url, options)`";
+var CLIENT_OPTIONS = new OptionNames(
+  {
+    owner: true,
+    timeoutMs: true,
+    followPartitions: true,
+    token: true,
+    tokenFile: true,
+    ca: true,
+    cert: true,
+    certKey: true,
+    tokenFunction: true,
+    tls: true,
+    headers: true
+  },
+  /* @__PURE__ */ new Map([
+    ["endpoint", FIRST_ARGUMENT],
+    ["endpoints", FIRST_ARGUMENT],
+    ["url", FIRST_ARGUMENT],
+    ["ttl", "the ttlMs option of each lock"],
+    ["waittimeout", "the waitTimeoutMs option of each lock"]
+  ]),
+  true
+);
+function stem(name) {
+  return name.toLowerCase().replace(/[-_]/g, "").replace(/(ms|millis|seconds|secs?)$/, "");
+}
+function isPlainObject(value) {
+  const prototype = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+// ../../clients/typescript/src/options.ts
 var DURATION_MAX_MS = 315576e9;
 var CALL_BYTES = 128;
 var JOB_BYTES = 20;
 var ENTRY_BYTES = 12;
 var NEGATIVE_TEXT = /^\s*(0|f|false|n|no|none|null|off|undefined)\s*$/i;
-var MISTAKES = /* @__PURE__ */ new Map([
-  ["ttl", "ttlMs"],
-  ["waitTimeout", "waitTimeoutMs"],
-  ["minHold", "minHoldMs"],
-  ["maxHold", "maxHoldMs"],
-  ["lockDelay", "lockDelayMs"],
-  ["timeout", "waitTimeoutMs"],
-  ["timeoutMs", "waitTimeoutMs"],
-  ["wait", "waitTimeoutMs"],
-  ["record_run", "recordRun"]
-]);
-var warnedKeyTypes = /* @__PURE__ */ new Set();
+var POSITIVE_TEXT = /^\s*(1|on|t|true|y|yes)\s*$/i;
+var TEMPLATE = /^\$(\(.+\)|[A-Z_][A-Z0-9_]*)$|(\$\(|`)\s*date\b|\$\{[A-Za-z_{].*\}|\{\{ .+ \}\}|%FT%|(?<![0-9])%[FGHVYdms](?![A-Za-z0-9])/;
 function toRequest(key, options, now, waitMode) {
-  checkNames(options);
+  if (options instanceof AbortSignal) {
+    throw new TypeError(
+      "options: expected an object, got an AbortSignal; pass { signal }"
+    );
+  }
+  LOCK_OPTIONS.check(options);
   const permits = toCount("permits", options.permits);
   const capacity = toCount("capacity", options.capacity);
   const isShared = toFlag("shared", options.shared);
@@ -2919,11 +3052,11 @@ function toRequest(key, options, now, waitMode) {
       `${condition ?? "recordRun"}: has no effect because the client handles a reentrant acquisition locally; remove \`reentrant\``
     );
   }
-  const { signal: signal2, onQueued, onWaitDetails, onContended } = options;
-  if (signal2 && typeof signal2.addEventListener !== "function") {
+  const { signal, onQueued, onWaitDetails, onContended } = options;
+  if (signal && typeof signal.addEventListener !== "function") {
     throw wrongType(
       "signal",
-      signal2,
+      signal,
       "an AbortSignal, such as `controller.signal`"
     );
   }
@@ -2994,11 +3127,15 @@ function toRequest(key, options, now, waitMode) {
   };
 }
 function toOutcome(options, isJob2 = false) {
-  const isDefault = !isJob2 && Boolean(options) && typeof options !== "object";
-  const { success, note } = toObject(
-    "options",
-    isDefault ? void 0 : options
-  );
+  const isDefault = !isJob2 && options === true;
+  const checked2 = toObject("options", isDefault ? void 0 : options);
+  if (isError(checked2)) {
+    throw new TypeError(
+      "options: expected an object, got an error; pass { success: false }"
+    );
+  }
+  UNLOCK_OPTIONS.check(checked2);
+  const { success, note } = checked2;
   const isSuccess = toSuccess(success, isJob2);
   let status;
   if (isSuccess !== void 0) {
@@ -3009,13 +3146,21 @@ function toOutcome(options, isJob2 = false) {
   return { status, note: note ? String(note) : void 0 };
 }
 function toSuccess(value, isJob2) {
-  if (value === void 0) {
-    return void 0;
+  if (value === void 0 || typeof value === "boolean") {
+    return value;
   }
-  if (typeof value === "object" && !(value instanceof Promise) && !isJob2) {
-    return value !== null;
+  const isNegative = typeof value === "string" && NEGATIVE_TEXT.test(value);
+  const isNoResult = isError(value) || types.isPromise(value) || typeof value === "function";
+  if (value !== null && (isJob2 || isNegative || isNoResult)) {
+    const type = isError(value) ? "an error" : typeof value;
+    throw new TypeError(
+      `success: expected true or false, got ${type}; pass a condition, such as { success: error === undefined }`
+    );
   }
-  return toFlag("success", value) ?? false;
+  return Boolean(value);
+}
+function isError(value) {
+  return value instanceof Error || types.isNativeError(value);
 }
 function toObject(name, value) {
   if (typeof (value ?? {}) !== "object" || Array.isArray(value)) {
@@ -3037,23 +3182,27 @@ function toText(name, value) {
   return text2;
 }
 function toKey(value) {
-  const key = toText("key", value);
-  const type = Array.isArray(value) ? "array" : typeof value;
-  if (type !== "string" && !warnedKeyTypes.has(type)) {
-    warnedKeyTypes.add(type);
-    process.emitWarning(
-      `key: the ${type} that you passed was converted to the single key ${JSON.stringify(key)}; pass a string, or use runMany to lock several keys`,
-      { code: "TICKETLOCK_KEY_TYPE" }
+  if (typeof value === "string") {
+    return value;
+  }
+  if (Array.isArray(value) || types.isSet(value)) {
+    throw new TypeError(
+      "key: expected a string, got a list; use runMany to lock several keys"
     );
   }
-  return key;
+  const isInteger = Number.isSafeInteger(value) || typeof value === "bigint";
+  const isId = typeof value === "object" && !types.isDate(value) && !types.isNativeError(value);
+  if (!isInteger && !isId) {
+    throw wrongType("key", value, "a string");
+  }
+  return toText("key", value);
 }
 function toFlag(name, value) {
   if (value === void 0 || value === null || value === "") {
     return void 0;
   }
-  const isAmbiguous = typeof value === "string" && NEGATIVE_TEXT.test(value);
-  if (isAmbiguous || typeof value === "object" || typeof value === "function") {
+  const isPositive = typeof value === "string" && POSITIVE_TEXT.test(value);
+  if (!isPositive && typeof value !== "boolean" && typeof value !== "number") {
     throw wrongType(name, value, "true or false");
   }
   return Boolean(value);
@@ -3095,19 +3244,6 @@ function toWaitMs(value) {
   }
   return toLimit("waitTimeoutMs", value, "INVALID_WAIT_TIMEOUT") ?? Infinity;
 }
-function checkNames(options) {
-  for (const name in options) {
-    const meant = MISTAKES.get(name);
-    if (meant && !(meant in options)) {
-      MISTAKES.delete(name);
-      const alternative = name.startsWith("timeout") ? ", or `signal: AbortSignal.timeout(ms)` for the whole call" : "";
-      process.emitWarning(
-        `${name}: ignoring this unknown lock option; use ${meant}${alternative}`,
-        { code: "TICKETLOCK_UNKNOWN_OPTION" }
-      );
-    }
-  }
-}
 function toOnce(value) {
   if (value === void 0 || value === null) {
     return void 0;
@@ -3118,10 +3254,9 @@ function toOnce(value) {
       'the job ID as a non-empty string, such as "2026-12-24"'
     );
   }
-  if (value.includes("$(") || value.includes("%F")) {
-    process.emitWarning(
-      `once: the ID ${JSON.stringify(value)} looks like an unexpanded template, so the job will be skipped after its first success; pass the actual date`,
-      { code: "TICKETLOCK_UNEXPANDED_ID" }
+  if (TEMPLATE.test(value)) {
+    throw new TypeError(
+      `once: the ID ${JSON.stringify(value)} is an unexpanded template, so the job would be skipped forever after its first success; pass the actual value, such as "2026-12-24", or percent-encode an ID that is meant literally`
     );
   }
   return value;
@@ -3217,12 +3352,12 @@ var Scope = class {
   get hasEnded() {
     return !this.signal && this.holds.every(({ users }) => users === 0);
   }
-  add(hold) {
-    this.holds.push(hold);
+  add(hold2) {
+    this.holds.push(hold2);
   }
   find(key) {
     this.holdsByKey ??= new Map(
-      this.holds.map((hold) => [hold.lock.key, hold])
+      this.holds.map((hold2) => [hold2.lock.key, hold2])
     );
     return this.holdsByKey.get(key);
   }
@@ -3237,9 +3372,9 @@ function currentScope() {
 }
 function findHold(client, key) {
   for (let scope = currentScope(); scope; scope = scope.outer) {
-    const hold = scope.find(key);
-    if (scope.client === client && hold && hold.users > 0) {
-      return hold;
+    const hold2 = scope.find(key);
+    if (scope.client === client && hold2 && hold2.users > 0) {
+      return hold2;
     }
   }
   return void 0;
@@ -3314,8 +3449,8 @@ var UNLOCK_REPORT = /* @__PURE__ */ Symbol("unlockReport");
 var Pending = class {
   resolve;
   reject;
-  promise = new Promise((resolve2, reject) => {
-    this.resolve = resolve2;
+  promise = new Promise((resolve3, reject) => {
+    this.resolve = resolve3;
     this.reject = reject;
   });
 };
@@ -3353,8 +3488,12 @@ var Lock = class {
   guards;
   /** Set if the client was closed, but the lock stays held because it has guards. Only the signal reports this error. */
   closeNotice;
+  /** The loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
+  nearEnd;
   /** True if the lock was released without reporting success or failure. */
   lacksOutcome = false;
+  /** True if the first unlock explicitly reported a success. */
+  isExplicitSuccess = false;
   /** True if the job's own callback exited while a re-entry was still running. The unlock then reports a failure. */
   hasJobFailed = false;
   /** Created lazily by the `signal` getter, because it costs more than the rest of a lock. */
@@ -3375,10 +3514,10 @@ var Lock = class {
     this.connection = connection;
     this.options = keptOptions(options);
     this.ticket = sent ?? new Ticket(request2, newRequestId(), this);
-    const { signal: signal2 } = options;
-    if (signal2 !== void 0 && signal2 !== null) {
-      this.cancel = () => this.giveUp(signal2.reason);
-      signal2.addEventListener("abort", this.cancel);
+    const { signal } = options;
+    if (signal !== void 0 && signal !== null) {
+      this.cancel = () => this.giveUp(signal.reason);
+      signal.addEventListener("abort", this.cancel);
     }
     owner.locks.add(this);
     refProcess();
@@ -3394,6 +3533,10 @@ var Lock = class {
   /** @internal */
   get isJob() {
     return isJob(this.ticket.request.message);
+  }
+  /** @internal */
+  get hasReportedSuccess() {
+    return this.isExplicitSuccess;
   }
   /** @internal */
   get [UNLOCK_REPORT]() {
@@ -3431,13 +3574,14 @@ var Lock = class {
     return Math.max(0, this.ticket.heldUntil - clock());
   }
   /**
-   * A signal that is aborted with a `LockLost` error when the lock is lost or the client is closed. Pass it to operations that must not
-   * outlive the lock, such as `fetch`. While the lock is held, a listener on this signal keeps the Node.js event loop alive.
+   * A signal that is aborted with a `LockLost` error when the lock is lost or the client is closed. In `run`, it is also aborted one
+   * margin before `maxHoldMs` or a revoke deadline. Pass it to operations that must not outlive the lock, such as `fetch`. While the lock is
+   * held, a listener on this signal keeps the Node.js event loop alive.
    */
   get signal() {
     if (!this.controller) {
       this.controller = new AbortController();
-      const reason = this.closeNotice ?? this.loss;
+      const reason = this.closeNotice ?? this.loss ?? this.nearEnd;
       if (reason) {
         this.controller.abort(reason);
       } else if (this.state === "held") {
@@ -3454,7 +3598,11 @@ var Lock = class {
    */
   unlock(options) {
     try {
-      return this.finish(toOutcome(options, this.isJob));
+      const outcome2 = toOutcome(options, this.isJob);
+      if (this.state === "held" && options?.success) {
+        this.isExplicitSuccess = true;
+      }
+      return this.finish(outcome2);
     } catch (error) {
       return this.finish(void 0).then(() => Promise.reject(error));
     }
@@ -3602,6 +3750,8 @@ var Lock = class {
     this.guards.add(guard);
     if (this.loss) {
       guard.onLost(this.loss, this.key);
+    } else if (this.nearEnd) {
+      guard.onNearEnd(this.nearEnd);
     }
   }
   /** @internal */
@@ -3711,6 +3861,8 @@ var Lock = class {
       case "unlocked":
       case "lost":
         return this.onEnded(notification.error);
+      case "nearEnd":
+        return this.onNearEnd(notification.error);
       case "queued":
         return this.onQueued(notification.ahead, notification.details);
       case "full":
@@ -3754,6 +3906,13 @@ var Lock = class {
   onReleaseRequested(request2) {
     this.guards?.forEach((guard) => guard.onReleaseRequested(request2));
     this.options.onReleaseRequested?.(request2);
+  }
+  onNearEnd(loss) {
+    if (this.state === "held") {
+      this.nearEnd = loss;
+      this.guards?.forEach((guard) => guard.onNearEnd(loss));
+      outsideOfScopes(() => this.controller?.abort(loss));
+    }
   }
   onGranted() {
     if (this.state !== "waiting") {
@@ -3842,8 +4001,8 @@ var Lock = class {
   /** Keeps the process alive until a server has confirmed the unlock, detach or cancellation, for at most `LEAVE_MS`. */
   leaveInBackground() {
     this.connection.wake();
-    const left = new Promise((resolve2) => {
-      this.onLeft = resolve2;
+    const left = new Promise((resolve3) => {
+      this.onLeft = resolve3;
     });
     void endsWithin(left, LEAVE_MS);
   }
@@ -3873,9 +4032,9 @@ function keptOptions(options) {
       (value) => outsideOfScopes(() => callback.call(options, value))
     );
   };
-  const { signal: signal2, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
+  const { signal, onQueued, onWaitDetails, onContended, onReleaseRequested } = options;
   return {
-    signal: signal2,
+    signal,
     onQueued: bind(onQueued),
     onWaitDetails: bind(onWaitDetails),
     onContended: bind(onContended),
@@ -3892,6 +4051,86 @@ function newRequestId() {
   const start = randomUsed;
   randomUsed += REQUEST_ID_BYTES;
   return randomPool.subarray(start, randomUsed);
+}
+
+// ../../clients/typescript/src/work/ending.ts
+var STOP_TEXTS = {
+  CANCELLED: "the call was cancelled",
+  CLOSED: "the client was closed"
+};
+function judgeRelease(key, loss, unlockError, { endedBy, earlyLoss } = {}) {
+  if (loss) {
+    return { kind: "lost", key, loss };
+  }
+  const reported = unlockError instanceof LockLost ? unlockError : earlyLoss;
+  if (reported && !comesAfterLease(endedBy)) {
+    return { kind: "lost", key, loss: reported };
+  }
+  if (unlockError === void 0) {
+    return { kind: "held", key };
+  }
+  return { kind: "unconfirmed", key, cause: unlockError };
+}
+function isCutShort(signals) {
+  const wasCancelled = Boolean(signals.stop ?? signals.revocation);
+  const isInDoubt = wasCancelled && signals.isSkippable || Boolean(signals.nearEnd);
+  return isInDoubt && !signals.hasReportedSuccess;
+}
+function conclude({
+  result,
+  signals,
+  releases,
+  isJob: isJob2
+}) {
+  const { stop, revocation } = signals;
+  if (result.kind === "refused") {
+    throw result.error;
+  }
+  const { key } = releases[0];
+  const loss = firstLoss(releases) ?? (isCutShort(signals) ? signals.nearEnd : void 0);
+  if (loss) {
+    const cause = result.kind === "threw" ? result.error : loss;
+    const text2 = `callback for lock ${key} was interrupted: ${messageOf(loss)}`;
+    throw new WorkInterrupted(loss.reason, text2, { cause });
+  }
+  if (result.kind === "threw") {
+    const cause = result.error;
+    if (stop) {
+      const text2 = `callback for lock ${key} was interrupted: ${STOP_TEXTS[stop]}; it threw: ${messageOf(cause)}`;
+      throw new WorkInterrupted(stop, text2, { cause });
+    }
+    if (cause instanceof TicketlockError) {
+      const text2 = `callback for lock ${key} was interrupted: it threw: ${messageOf(cause)}`;
+      throw new WorkInterrupted(cause.reason, text2, { cause });
+    }
+    throw cause;
+  }
+  if (isCutShort(signals)) {
+    const why = stop ? STOP_TEXTS[stop] : messageOf(revocation);
+    const text2 = `callback for lock ${key} was interrupted: ${why}, so the job is not recorded as successful; if it can finish after its signal is aborted, await lock.unlock({ success: true }) before returning`;
+    throw new WorkInterrupted(stop ?? "REVOKED", text2);
+  }
+  const { value } = result;
+  const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
+  if (isJob2 && unconfirmed) {
+    const { cause } = unconfirmed;
+    const text2 = `callback finished, but no server acknowledged its success (${messageOf(cause)}); the job may run again`;
+    throw new WorkUnconfirmed("UNCONFIRMED", text2, { cause, value });
+  }
+  return value;
+}
+function queuesAgain(ending) {
+  const { stop, revocation, nearEnd } = ending.signals;
+  if (stop || ending.isReentry) {
+    return false;
+  }
+  if (ending.result.kind === "refused") {
+    return isRetryable(ending.result.error);
+  }
+  return Boolean(revocation ?? nearEnd ?? firstLoss(ending.releases));
+}
+function firstLoss(releases) {
+  return releases.find((it) => it.kind === "lost")?.loss;
 }
 
 // ../../clients/typescript/src/work/group.ts
@@ -3983,66 +4222,6 @@ var Hold = class {
     }
   }
 };
-
-// ../../clients/typescript/src/work/ending.ts
-function judgeRelease(key, loss, unlockError, { endedBy, earlyLoss } = {}) {
-  if (loss) {
-    return { kind: "lost", key, loss };
-  }
-  const reported = unlockError instanceof LockLost ? unlockError : earlyLoss;
-  if (reported && !comesAfterLease(endedBy)) {
-    return { kind: "lost", key, loss: reported };
-  }
-  if (unlockError === void 0) {
-    return { kind: "held", key };
-  }
-  return { kind: "unconfirmed", key, cause: unlockError };
-}
-function conclude({ result, stop, releases, isJob: isJob2 }) {
-  if (result.kind === "refused") {
-    throw result.error;
-  }
-  const { key } = releases[0];
-  const loss = firstLoss(releases);
-  if (loss) {
-    const cause = result.kind === "threw" ? result.error : loss;
-    const text2 = `callback for lock ${key} was interrupted: ${messageOf(loss)}`;
-    throw new WorkInterrupted(loss.reason, text2, { cause });
-  }
-  if (result.kind === "threw") {
-    const cause = result.error;
-    if (stop) {
-      const why = stop === "CLOSED" ? "the client was closed" : "the call was cancelled";
-      const text2 = `callback for lock ${key} was interrupted: ${why}; it threw: ${messageOf(cause)}`;
-      throw new WorkInterrupted(stop, text2, { cause });
-    }
-    if (cause instanceof TicketlockError) {
-      const text2 = `callback for lock ${key} was interrupted: it threw: ${messageOf(cause)}`;
-      throw new WorkInterrupted(cause.reason, text2, { cause });
-    }
-    throw cause;
-  }
-  const { value } = result;
-  const unconfirmed = releases.find((it) => it.kind === "unconfirmed");
-  if (isJob2 && unconfirmed) {
-    const { cause } = unconfirmed;
-    const text2 = `callback finished, but no server acknowledged its success (${messageOf(cause)}); the job may run again`;
-    throw new WorkUnconfirmed("UNCONFIRMED", text2, { cause, value });
-  }
-  return value;
-}
-function queuesAgain(ending) {
-  if (ending.stop || ending.isReentry) {
-    return false;
-  }
-  if (ending.result.kind === "refused") {
-    return isRetryable(ending.result.error);
-  }
-  return Boolean(ending.revocation ?? firstLoss(ending.releases));
-}
-function firstLoss(releases) {
-  return releases.find((it) => it.kind === "lost")?.loss;
-}
 
 // ../../clients/typescript/src/chain.ts
 var CONFIRMING_REASONS = [
@@ -4198,8 +4377,8 @@ var Chain = class {
     }
   }
   nextChange() {
-    return new Promise((resolve2) => {
-      this.onChange = resolve2;
+    return new Promise((resolve3) => {
+      this.onChange = resolve3;
     });
   }
   throwIfFailed() {
@@ -4519,8 +4698,18 @@ function toSessionCall(id, { ticket, outcome: outcome2, isAbandoned, isDetach })
   if (isDetach) {
     return { id, renew: { key, fencingToken, detach: true } };
   }
-  const abandoned = isAbandoned || void 0;
-  return { id, unlock: { key, fencingToken, requestId, outcome: outcome2, abandoned } };
+  const isStopped = !isAbandoned && outcome2?.status !== "SUCCESS";
+  const stoppedBy = isStopped ? ticket.margin?.nearEnd?.reason : void 0;
+  const unlock = {
+    key,
+    fencingToken,
+    requestId,
+    outcome: outcome2,
+    abandoned: isAbandoned || void 0,
+    maxHoldReached: stoppedBy === "MAX_HOLD" || void 0,
+    stoppedByRevoke: stoppedBy === "REVOKED" || void 0
+  };
+  return { id, unlock };
 }
 function waitTimeoutMs(waitEnd, now) {
   if (waitEnd === Infinity) {
@@ -4617,16 +4806,23 @@ var LockGroup = class {
     this.plan = plan;
     this.stop = stop;
     this.isJob = plan.requests.some(({ message: message2 }) => isJob(message2));
+    this.isSkippable = plan.requests[0].message.mode === "EXCLUSIVE_JOB";
   }
   plan;
   stop;
   /** True if the call is reentrant and the task already holds one of the keys. */
   isReentry = false;
   isJob;
+  /** True if the job has `once` or `sequence`, so that a success makes others skip it. */
+  isSkippable;
   /** The locks acquired so far. Unlike `Scope.holds`, this includes re-entered locks. */
   holds = [];
   multiKey;
   waitLimit;
+  /** True if the callback itself has unlocked all its locks with `{ success: true }`. */
+  get hasReportedSuccess() {
+    return this.holds.every(({ lock }) => lock.hasReportedSuccess);
+  }
   get locks() {
     return this.holds.map(({ lock }) => lock);
   }
@@ -4638,12 +4834,12 @@ var LockGroup = class {
   }
   /** Re-enters the task's existing lock on this key. Returns false if the lock has to be requested instead. */
   reenter(request2) {
-    const hold = this.holdToReenter(request2);
-    if (hold) {
-      hold.reenter(request2);
-      this.guard(hold);
+    const hold2 = this.holdToReenter(request2);
+    if (hold2) {
+      hold2.reenter(request2);
+      this.guard(hold2);
     }
-    return hold !== void 0;
+    return hold2 !== void 0;
   }
   /** Acquires the plan's next lock, which the caller must pass to `add`. */
   request(request2) {
@@ -4658,9 +4854,9 @@ var LockGroup = class {
     });
   }
   add(request2, lock) {
-    const hold = new Hold(lock, request2);
-    this.stop.scope.add(hold);
-    this.guard(hold);
+    const hold2 = new Hold(lock, request2);
+    this.stop.scope.add(hold2);
+    this.guard(hold2);
   }
   /** Reports any lease that has expired during a stall, because its timer may not have fired yet. */
   checkLeases() {
@@ -4674,13 +4870,13 @@ var LockGroup = class {
     return left && endsWithin(left, UNLOCK_WAIT_MS);
   }
   /** Starts all unlocks concurrently. The returned promises never reject. */
-  release(result) {
+  release(result, isCutShort2) {
     const { loss } = this.stop;
-    return this.holds.map((hold) => {
-      const { key } = hold.lock;
-      const unlock = this.leave(hold, result);
-      hold.lock.removeGuard(this.stop);
-      const judge = (error) => judgeRelease(key, loss, error, hold.lock[UNLOCK_REPORT]);
+    return this.holds.map((hold2) => {
+      const { key } = hold2.lock;
+      const unlock = this.leave(hold2, result, isCutShort2);
+      hold2.lock.removeGuard(this.stop);
+      const judge = (error) => judgeRelease(key, loss, error, hold2.lock[UNLOCK_REPORT]);
       return unlock.then(() => judge(), judge);
     });
   }
@@ -4697,22 +4893,22 @@ var LockGroup = class {
   }
   holdToReenter({ key }) {
     const { client, isReentrant } = this.plan;
-    const hold = isReentrant ? findHold(client, key) : void 0;
-    this.isReentry ||= hold !== void 0;
-    return hold;
+    const hold2 = isReentrant ? findHold(client, key) : void 0;
+    this.isReentry ||= hold2 !== void 0;
+    return hold2;
   }
-  guard(hold) {
-    this.holds.push(hold);
-    hold.lock.addGuard(this.stop);
+  guard(hold2) {
+    this.holds.push(hold2);
+    hold2.lock.addGuard(this.stop);
   }
-  leave(hold, result) {
+  leave(hold2, result, isCutShort2) {
     if (result.kind === "refused") {
-      return hold.leaveWithoutOutcome();
+      return hold2.leaveWithoutOutcome();
     }
-    if (result.kind === "threw" || this.stop.loss) {
-      return hold.leaveWithFailure(this.isJob);
+    if (result.kind === "threw" || this.stop.loss || isCutShort2) {
+      return hold2.leaveWithFailure(this.isJob);
     }
-    return hold.leaveWithSuccess(this.isJob);
+    return hold2.leaveWithSuccess(this.isJob);
   }
   /** Adds the key to a server error, whose message does not say which of the keys it refers to. */
   withKey(error, key) {
@@ -4735,6 +4931,8 @@ var Stop = class {
   plan;
   /** The first loss of any of the attempt's locks. */
   loss;
+  /** The first loss by `maxHoldMs` or a revoke deadline that is at most one margin away. */
+  nearEnd;
   revocation;
   requested;
   /** Exposes the signal to nested calls while the callback is running. */
@@ -4758,9 +4956,9 @@ var Stop = class {
     }
   }
   beginWork(work) {
-    const { scope, signal: signal2 } = this;
-    scope.signal = signal2;
-    return inScope(scope, () => work(signal2));
+    const { scope, signal } = this;
+    scope.signal = signal;
+    return inScope(scope, () => work(signal));
   }
   endWork() {
     this.scope.signal = void 0;
@@ -4775,6 +4973,10 @@ var Stop = class {
     if (isWorking) {
       this.overrunTimer ??= setTimeout4(warnOfOverrun, OVERRUN_MS, key).unref();
     }
+    this.abort(loss);
+  }
+  onNearEnd(loss) {
+    this.nearEnd ??= loss;
     this.abort(loss);
   }
   onReleaseRequested({ by, message: message2 }) {
@@ -4814,7 +5016,7 @@ async function attempt(plan, cancellation) {
     stop.throwIfAborted();
     beganAt = clock();
     const value = await stop.beginWork(
-      (signal2) => plan.work(group.locks, signal2)
+      (signal) => plan.work(group.locks, signal)
     );
     result = { kind: "returned", value };
   } catch (error) {
@@ -4826,7 +5028,13 @@ async function attempt(plan, cancellation) {
     workMs = clock() - beganAt;
     group.checkLeases();
   }
-  const { cause } = cancellation;
+  const signals = {
+    stop: cancellation.cause?.reason,
+    revocation: stop.revocation,
+    nearEnd: stop.nearEnd,
+    isSkippable: group.isSkippable,
+    hasReportedSuccess: group.hasReportedSuccess
+  };
   const limitWaitIfUrgent = () => {
     if (cancellation.isUrgent || result.kind === "refused") {
       group.limitWait();
@@ -4836,7 +5044,7 @@ async function attempt(plan, cancellation) {
   limitWaitIfUrgent();
   const leavingChain = group.leaveChain();
   const releases = [];
-  for (const release2 of group.release(result)) {
+  for (const release2 of group.release(result, isCutShort(signals))) {
     releases.push(await release2);
   }
   if (leavingChain) {
@@ -4846,8 +5054,7 @@ async function attempt(plan, cancellation) {
   group.clearWaitLimit();
   return {
     result,
-    stop: cause?.reason,
-    revocation: stop.revocation,
+    signals,
     releases,
     isJob: group.isJob,
     isReentry: group.isReentry,
@@ -4865,9 +5072,9 @@ var Cancellation = class {
   onCause;
   unsubscribes = [];
   onDisposed;
-  constructor(signal2) {
-    if (signal2) {
-      this.follow(signal2, () => signal2.reason);
+  constructor(signal) {
+    if (signal) {
+      this.follow(signal, () => signal.reason);
     }
     for (const enclosing of enclosingSignals()) {
       this.follow(enclosing, () => stoppedByEnclosingWork(enclosing.reason));
@@ -4884,8 +5091,8 @@ var Cancellation = class {
   }
   /** Resolves when the call has finished. It supports a single waiter, because only `close` needs it. */
   disposed() {
-    return new Promise((resolve2) => {
-      this.onDisposed = resolve2;
+    return new Promise((resolve3) => {
+      this.onDisposed = resolve3;
     });
   }
   /** Unsubscribes from the signals and resolves `disposed`. Call this when the call has finished. */
@@ -4895,16 +5102,16 @@ var Cancellation = class {
     }
     this.onDisposed?.();
   }
-  follow(signal2, toError) {
+  follow(signal, toError) {
     const cancel = () => {
       this.isUrgent = true;
       this.cause ??= { reason: "CANCELLED", error: toError() };
       this.onCause?.(this.cause);
     };
-    if (signal2.aborted) {
+    if (signal.aborted) {
       cancel();
     } else {
-      this.unsubscribes.push(subscribe(signal2, cancel));
+      this.unsubscribes.push(subscribe(signal, cancel));
     }
   }
 };
@@ -4924,18 +5131,18 @@ var Subscribers = class {
   };
 };
 var subscribersBySignal = /* @__PURE__ */ new WeakMap();
-function subscribe(signal2, callback) {
-  const subscribers = subscribersBySignal.get(signal2) ?? new Subscribers();
+function subscribe(signal, callback) {
+  const subscribers = subscribersBySignal.get(signal) ?? new Subscribers();
   const { callbacks, listener } = subscribers;
   if (callbacks.size === 0) {
-    subscribersBySignal.set(signal2, subscribers);
-    signal2.addEventListener("abort", listener);
+    subscribersBySignal.set(signal, subscribers);
+    signal.addEventListener("abort", listener);
   }
   callbacks.add(callback);
   return () => {
     callbacks.delete(callback);
     if (callbacks.size === 0) {
-      signal2.removeEventListener("abort", listener);
+      signal.removeEventListener("abort", listener);
     }
   };
 }
@@ -4953,7 +5160,7 @@ async function lead(plan, cancellation) {
       return ending;
     }
     const isRefused = ending.result.kind === "refused";
-    if (!isRefused || !wasRefused || ending.revocation) {
+    if (!isRefused || !wasRefused || ending.signals.revocation) {
       warn(plan.requests[0].key, describe2(ending));
     }
     wasRefused = isRefused;
@@ -4981,9 +5188,9 @@ async function backOff(milliseconds, cancellation) {
 function describe2(ending) {
   try {
     conclude(ending);
-    return messageOf(ending.revocation);
+    return messageOf(ending.signals.revocation ?? ending.signals.nearEnd);
   } catch (error) {
-    return describeError(error, ending.revocation);
+    return describeError(error, ending.signals.revocation);
   }
 }
 function describeError(error, revocation) {
@@ -4993,7 +5200,7 @@ function describeError(error, revocation) {
     return hasOnlyStopped ? text3 : `${text3}; then: ${describeError(error)}`;
   }
   let text2 = messageOf(error);
-  if (error instanceof WorkInterrupted && !text2.endsWith(messageOf(error.cause))) {
+  if (error instanceof WorkInterrupted && error.cause !== void 0 && !text2.endsWith(messageOf(error.cause))) {
     text2 += `; it threw: ${messageOf(error.cause)}`;
   }
   return text2;
@@ -5096,8 +5303,8 @@ var Dispatcher = class {
           request2.message.queuesAgain = void 0;
           continue;
         }
-        const signal2 = wait?.signal ?? options.signal;
-        await this.follow(key, partition, error, hops, signal2);
+        const signal = wait?.signal ?? options.signal;
+        await this.follow(key, partition, error, hops, signal);
         hops += 1;
       }
     }
@@ -5136,7 +5343,7 @@ var Dispatcher = class {
     return this.closing;
   }
   /** Follows a `WRONG_PARTITION` redirect, so that the caller can retry. Throws if there is no redirect that the client may follow. */
-  async follow(key, from, error, hops, signal2) {
+  async follow(key, from, error, hops, signal) {
     if (!this.followsPartitions || !(error instanceof TicketlockError) || error.reason !== "WRONG_PARTITION" || hops >= HOPS_MAX) {
       throw error;
     }
@@ -5145,7 +5352,7 @@ var Dispatcher = class {
     }
     this.partitions.follow(key, from, error);
     if (hops > 0) {
-      await keepAlive(sleep(RETRY_MS, signal2));
+      await keepAlive(sleep(RETRY_MS, signal));
     }
   }
 };
@@ -5241,11 +5448,11 @@ function checkRecord(name, value) {
 }
 
 // ../../clients/typescript/src/leases.ts
-var LEASE_PART2 = 0.98;
+var LEASE_PART = 0.98;
 var RENEW_MS = 50;
 var UNSENT = Infinity;
 function certainUntil(sentAt, leaseMs) {
-  return sentAt + leaseMs * LEASE_PART2 - CLOCK_MS;
+  return sentAt + leaseMs * LEASE_PART - CLOCK_MS;
 }
 var Leases = class {
   constructor(outbox) {
@@ -5259,7 +5466,7 @@ var Leases = class {
   quietMs = 0;
   /** Records a lease that the server has confirmed, and schedules its renewal. Never shortens the current lease. */
   extend(ticket, sentAt, leaseMs, now) {
-    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART2) {
+    if (ticket.request.message.maxHold && leaseMs < ticket.ttlMs * LEASE_PART) {
       ticket.expiryReason = "MAX_HOLD";
     }
     ticket.heldUntil = Math.max(
@@ -5274,6 +5481,11 @@ var Leases = class {
       ticket.renewAt = sentAt + delayMs3;
     }
     this.checkAt = Math.min(this.checkAt, ticket.renewAt, ticket.heldUntil);
+    this.watchKnownEnd(ticket);
+  }
+  /** Schedules a check for the margin of the lock's known end. */
+  watchKnownEnd({ margin }) {
+    this.checkAt = Math.min(this.checkAt, margin?.stopAt ?? Infinity);
   }
   /** Returns the delay from the start of a lease until its renewal. */
   delayMs({ margin }, leaseMs) {
@@ -5319,7 +5531,7 @@ var Leases = class {
         expired.push(ticket);
         continue;
       }
-      next = Math.min(next, endCheckAt);
+      next = Math.min(next, endCheckAt, ticket.margin?.stopAt ?? Infinity);
       if (now < ticket.renewFrom) {
         next = Math.min(next, ticket.renewAt);
       } else if (ticket.attachment === "granted" || ticket.isAwaitingRetry) {
@@ -5377,7 +5589,7 @@ var Leases = class {
   }
 };
 function isKeptByHeartbeats(ticket) {
-  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART2;
+  return ticket.request.autoRenew && ticket.confirmedAfter < Infinity && ticket.grantedMs >= ticket.ttlMs * LEASE_PART;
 }
 
 // ../../clients/typescript/src/metadata.ts
@@ -5448,7 +5660,7 @@ import { clearTimeout as clearTimeout5, setImmediate as setImmediate4, setTimeou
 // ../../clients/typescript/src/stalls.ts
 var STALL_MIN_MS = 30;
 var STALLS_MAX = 16;
-var LEASE_PART3 = 1 / 3;
+var LEASE_PART2 = 1 / 3;
 var Stalls = class {
   recent = [];
   dueAt = Infinity;
@@ -5467,7 +5679,7 @@ var Stalls = class {
     const current = { start: this.dueAt, end: now };
     for (const { start, end } of [current, ...this.recent]) {
       const overlapMs = Math.min(end, lease.end) - Math.max(start, lease.start);
-      if (overlapMs >= (lease.end - lease.start) * LEASE_PART3) {
+      if (overlapMs >= (lease.end - lease.start) * LEASE_PART2) {
         return end - start;
       }
     }
@@ -5520,7 +5732,7 @@ var Connection = class {
   /** Waits until the session has no requests, locks or pending unlocks. */
   emptied() {
     this.wake();
-    return new Promise((resolve2) => this.onEmpty.push(resolve2));
+    return new Promise((resolve3) => this.onEmpty.push(resolve3));
   }
   close() {
     this.session.close();
@@ -5576,8 +5788,8 @@ var Connection = class {
       notifications.forEach(notify);
     }
     if (this.onEmpty.length > 0 && this.session.isEmpty) {
-      for (const resolve2 of this.onEmpty.splice(0)) {
-        resolve2();
+      for (const resolve3 of this.onEmpty.splice(0)) {
+        resolve3();
       }
     }
   }
@@ -5676,8 +5888,8 @@ var Connection = class {
       onMessage: (response) => this.onMessage(stream, response),
       onEnd: (error = endedEarly()) => this.fail(stream, error)
     };
-    transport.open(SESSION, headers, listener, (send) => {
-      stream.send = send;
+    transport.open(SESSION, headers, listener, (send2) => {
+      stream.send = send2;
       stream.awaitingSince = this.session.runMs;
       this.session.onStreamOpened();
       this.wake();
@@ -6207,6 +6419,7 @@ var Session = class {
     this.tickedAt = now;
     this.outbox.runRetries(now);
     if (now >= this.leases.checkAt) {
+      this.announceEnds(now);
       const expired = this.leases.check(this.tickets, now);
       for (const ticket of expired) {
         this.expire(ticket, now);
@@ -6257,6 +6470,7 @@ var Session = class {
       return void 0;
     }
     if (now >= this.leases.checkAt) {
+      this.announceEnds(now);
       this.leases.check(this.tickets, now);
     }
     const calls = this.outbox.take(now);
@@ -6311,6 +6525,17 @@ var Session = class {
       }
     }
     this.hasProgress = false;
+  }
+  /** Notifies the holders whose locks have reached the margin of a known end. */
+  announceEnds(now) {
+    for (const ticket of this.tickets) {
+      const end = ticket.phase === "held" && ticket.margin?.takeNearEnd(now);
+      if (end) {
+        const text2 = `lock ${ticket.request.key} is about to ${end.text}`;
+        const error = new LockLost(end.reason, text2);
+        this.notify(ticket, { kind: "nearEnd", error });
+      }
+    }
   }
   startTimeout({ unlock }) {
     if (unlock) {
@@ -6439,7 +6664,13 @@ var Session = class {
       });
     } else if (revokeRequested) {
       const { by = "", reason = "", timeLeft = 0 } = revokeRequested;
-      ticket.margin?.onRevokeRequested(now + timeLeft);
+      ticket.margin?.onKnownEnd({
+        reason: "REVOKED",
+        text: `be revoked by ${by}: ${reason}`,
+        at: now + timeLeft,
+        limitMs: timeLeft
+      });
+      this.leases.watchKnownEnd(ticket);
       this.notify(ticket, {
         kind: "releaseRequested",
         request: { by, message: reason, withinMs: timeLeft }
@@ -6472,7 +6703,7 @@ var Session = class {
     lowestValid = 0,
     previousOutcome,
     ttl = 0,
-    maxHoldLeft = Infinity,
+    maxHoldLeft,
     slot,
     member,
     members
@@ -6486,7 +6717,15 @@ var Session = class {
       ticket.slot = slot;
       ticket.members = members ?? (member ? [member] : []);
       ticket.heldUntil = 0;
-      ticket.margin?.onGranted(now + maxHoldLeft);
+      ticket.margin?.onGranted();
+      if (maxHoldLeft !== void 0) {
+        ticket.margin?.onKnownEnd({
+          reason: "MAX_HOLD",
+          text: "reach its maximum hold time",
+          at: now + maxHoldLeft,
+          limitMs: ticket.request.message.maxHold ?? maxHoldLeft
+        });
+      }
       if (finalAsOf !== void 0) {
         this.onFinalGrant(ticket, finalAsOf, now);
         return;
@@ -6867,6 +7106,7 @@ var Client = class {
   [DISPATCHER];
   constructor(endpoints, options) {
     options = toObject("options", options);
+    CLIENT_OPTIONS.check(options);
     checkCredentials(options);
     const urls = listEndpoints(endpoints);
     this.owner = toText(
@@ -6897,11 +7137,11 @@ var Client = class {
   }
   run(key, second, third) {
     try {
-      const { options, work } = toRunArguments(second, third);
+      const { options, work } = toArguments(second, third);
       const plan = this[DISPATCHER].plan(
         [toKey(key)],
         options,
-        ([lock], signal2) => work(lock, signal2)
+        ([lock], signal) => work(lock, signal)
       );
       return this[DISPATCHER].execute(plan);
     } catch (error) {
@@ -6909,19 +7149,19 @@ var Client = class {
     }
   }
   async runMany(keys, second, third) {
-    const { options, work } = toRunArguments(second, third);
+    const { options, work } = toArguments(second, third);
     const plan = this[DISPATCHER].plan(
       toSortedKeys(keys),
       options,
-      (locks, signal2) => {
+      (locks, signal) => {
         const locksByKey = new Map(locks.map((lock) => [lock.key, lock]));
-        return work(locksByKey, signal2);
+        return work(locksByKey, signal);
       }
     );
     return this[DISPATCHER].execute(plan);
   }
   async lead(key, second, third) {
-    const { options, work } = toRunArguments(
+    const { options, work } = toArguments(
       second,
       third
     );
@@ -6933,7 +7173,7 @@ var Client = class {
     const plan = this[DISPATCHER].plan(
       [toKey(key)],
       options,
-      ([lock], signal2) => work(lock, signal2)
+      ([lock], signal) => work(lock, signal)
     );
     return this[DISPATCHER].execute({ ...plan, isLeader: true });
   }
@@ -6969,28 +7209,28 @@ var Client = class {
     const { options, work } = toArguments(second, third);
     const request2 = toRequest(toKey(key), options, clock(), "wait");
     const isReentrant = toFlag("reentrant", options.reentrant);
-    let hold = isReentrant ? findHold(this[DISPATCHER], request2.key) : void 0;
+    let hold2 = isReentrant ? findHold(this[DISPATCHER], request2.key) : void 0;
     let scope = currentScope();
-    if (hold) {
-      hold.reenter(request2);
+    if (hold2) {
+      hold2.reenter(request2);
     } else {
-      hold = new Hold(
+      hold2 = new Hold(
         await this[DISPATCHER].acquire(request2, options),
         request2
       );
       scope = new Scope(this[DISPATCHER]);
-      scope.add(hold);
+      scope.add(hold2);
     }
-    const { lock } = hold;
+    const { lock } = hold2;
     let result;
     try {
       result = await inScope(scope, () => work(lock));
     } catch (error) {
-      await hold.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
+      await hold2.leaveWithFailure(isJob(request2.message)).catch(() => void 0);
       throw error;
     }
-    let release2 = hold.leaveWithSuccess(isJob(request2.message));
-    if (hold.users === 0 && !isJob(request2.message)) {
+    let release2 = hold2.leaveWithSuccess(isJob(request2.message));
+    if (hold2.users === 0 && !isJob(request2.message)) {
       release2 = release2.catch(ignoreUnavailable);
     }
     await release2;
@@ -7027,18 +7267,25 @@ var Client = class {
    * Releases a lock, given its key and fencing token. Use it for a lock that another process passed to you with `Lock.handOver`. Returns
    * false if the lock was already released or lost.
    *
-   * Reports that the critical section succeeded, unless you pass `{ success: false }`. If the lock was acquired with `once`, `sequence` or
-   * `recordRun`, the server records that as the job's result.
+   * Reports that the critical section succeeded, unless you pass `{ success: false }`. A job with `once` or `sequence` requires `success`.
+   * Without it, the call releases the lock, records a failure and throws a `TypeError`.
    */
   async unlockToken(key, fencingToken, options) {
+    const { status, note } = toOutcome(options, true);
     const request2 = {
       key: toKey(key),
       fencingToken: toFencingToken(fencingToken),
-      outcome: toOutcome(options),
+      outcome: { status: status ?? "SUCCESS", note },
+      outcomeIsDefault: status === void 0 || void 0,
       // With this ID, the server gives a retry the same response as the first attempt.
       unlockId: newRequestId()
     };
     const response = await this[DISPATCHER].call(request2.key, UNLOCK, request2);
+    if (response.outcomeWasRequired) {
+      throw new TypeError(
+        `lock ${request2.key} was released, but its job is recorded as failed because unlockToken had no outcome; pass { success: true } or { success: false }`
+      );
+    }
     return response.result === "RELEASED";
   }
   /**
@@ -7076,22 +7323,16 @@ function checkRequest(key, options, waitMode) {
   return toRequest(toKey(key), options, clock(), waitMode);
 }
 function toArguments(second, third) {
-  if (typeof second === "function" && !third) {
-    return { options: {}, work: second };
-  }
-  const options = toObject("options", second);
-  checkCallback("work", third || "nothing");
-  return { options, work: third };
-}
-function toRunArguments(second, third) {
-  const checked2 = toArguments(second, third);
-  const tag = Object.prototype.toString.call(checked2.work);
-  if (tag.includes("GeneratorFunction")) {
+  const hasOptions = typeof second !== "function" || Boolean(third);
+  const options = hasOptions ? toObject("options", second) : {};
+  const work = hasOptions ? third : second;
+  checkCallback("work", work || "nothing");
+  if (Object.prototype.toString.call(work).includes("GeneratorFunction")) {
     throw new TypeError(
       "work: the body of a generator function would not run under the lock; pass a plain or async function"
     );
   }
-  return checked2;
+  return { options, work };
 }
 
 // src/acquire.ts
@@ -7153,6 +7394,7 @@ function invalid(name, problem) {
 var { GITHUB_SERVER_URL, GITHUB_REPOSITORY, GITHUB_RUN_ID } = process.env;
 var RUN = `github/${GITHUB_REPOSITORY}/${GITHUB_RUN_ID}/`;
 var RUN_URL = `${GITHUB_SERVER_URL}/${GITHUB_REPOSITORY}/actions/runs/${GITHUB_RUN_ID}`;
+var LEASE_POLL_MS = 250;
 var INPUTS_BY_REASON = {
   UNAUTHENTICATED: "token",
   PERMISSION_DENIED: "token",
@@ -7176,13 +7418,14 @@ function newClient({ inputs, folder }) {
     followPartitions: true
   });
 }
-function acquire(client, inputs, signal2, show) {
+function runLocked(client, inputs, signal, show, work) {
   const { key, sequence } = inputs;
   const number = sequence === void 0 ? "" : ` with sequence number ${sequence}`;
   show(`requesting ${key}${number} as ${client.owner}`);
   let shown = Promise.resolve();
-  return client.lock(key, {
-    signal: signal2,
+  let revokedAt = Infinity;
+  const options = {
+    signal,
     sequence,
     once: inputs.once,
     waitTimeoutMs: inputs.waitMs,
@@ -7198,7 +7441,20 @@ function acquire(client, inputs, signal2, show) {
     },
     onWaitDetails(details) {
       describeDetails(key, details).forEach(show);
+    },
+    onReleaseRequested({ withinMs }) {
+      revokedAt = Math.min(revokedAt, performance.now() + withinMs);
     }
+  };
+  return client.run(key, options, (lock, lost) => {
+    let validUntil = performance.now() + lock.validForMs;
+    setInterval(() => {
+      if (lock.isHeld) {
+        validUntil = performance.now() + lock.validForMs;
+      }
+    }, LEASE_POLL_MS);
+    const leaseEnd = () => Math.min(validUntil, revokedAt);
+    return work({ lock, lost, leaseEnd });
   });
 }
 function toRefusal(error) {
@@ -7253,14 +7509,14 @@ function describeDetails(key, { freeze: freeze2, promotion: promotion2 }) {
   return lines;
 }
 
-// src/messages.ts
-import { basename, join as join2 } from "node:path";
-function socketIn(folder) {
-  if (process.platform === "win32") {
-    return join2("\\\\.\\pipe", basename(folder));
-  }
-  return join2(folder, "socket");
-}
+// src/interruption.ts
+import { existsSync as existsSync2, writeFileSync as writeFileSync2 } from "node:fs";
+import { dirname as dirname2, join as join2 } from "node:path";
+import { setTimeout as sleep3 } from "node:timers/promises";
+
+// src/manifest.ts
+import { readFileSync as readFileSync4 } from "node:fs";
+import { dirname, isAbsolute, resolve as resolve2 } from "node:path";
 
 // src/processes.ts
 import { readdirSync, readFileSync as readFileSync3, readlinkSync } from "node:fs";
@@ -7271,9 +7527,21 @@ function allProcesses() {
   const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
   return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
+function send(pid, signal) {
+  try {
+    return process.kill(pid, signal);
+  } catch {
+    return false;
+  }
+}
+function argumentsOf(pid) {
+  return readProcessFile(pid, "cmdline").split("\0").filter(Boolean);
+}
+function environmentOf(pid) {
+  return readProcessFile(pid, "environ").split("\0");
+}
 function variableOf(pid, name) {
-  const entries2 = readProcessFile(pid, "environ").split("\0");
-  const entry = entries2.find((entry2) => entry2.startsWith(`${name}=`));
+  const entry = environmentOf(pid).find((it) => it.startsWith(`${name}=`));
   return entry?.slice(name.length + 1);
 }
 function pathOf(pid, name) {
@@ -7308,13 +7576,42 @@ function statusOf(pid) {
     name,
     parent: Number(parent),
     session: Number(session),
+    isSuspended: state === "T",
     startTicks: Number(fields[19]),
     ignoredSignals: Number(fields[30])
   };
 }
 function readProcessFile(pid, name) {
   try {
-    return readFileSync3(`/proc/${pid}/${name}`, "latin1");
+    return readFileSync3(`/proc/${pid}/${name}`, "utf8");
+  } catch {
+    return "";
+  }
+}
+
+// src/manifest.ts
+function isPostStep(pid) {
+  const script = argumentsOf(pid).at(-1) ?? "";
+  if (!isAbsolute(script)) {
+    return false;
+  }
+  for (let path = script; path !== "/"; path = dirname(path)) {
+    const folder = dirname(path);
+    if (scriptsFor("post", folder).includes(resolve2(script))) {
+      const isMain = scriptsFor("main", folder).includes(resolve2(script));
+      return !isMain || environmentOf(pid).some((it) => it.startsWith("STATE_"));
+    }
+  }
+  return false;
+}
+function scriptsFor(stage, folder) {
+  const manifest = read2(`${folder}/action.yml`) || read2(`${folder}/action.yaml`);
+  const entry = new RegExp(`\\b${stage}["']?:[ \\t]*["']?([^\\s"',}]+)`, "g");
+  return [...manifest.matchAll(entry)].map(([, path]) => resolve2(folder, path));
+}
+function read2(file) {
+  try {
+    return readFileSync4(file, "utf8");
   } catch {
     return "";
   }
@@ -7325,8 +7622,22 @@ import { setTimeout as sleep2 } from "node:timers/promises";
 var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
 var TRACKING_ID = "RUNNER_TRACKING_ID";
 var GRACE_MS = 1e4;
-var POLL_MS = 100;
+var POLL_MS = 50;
 var BACKGROUND_MASKS = [1, 6];
+function isStep(status, steps) {
+  const { pid, parent } = status;
+  if (parent !== steps.parent) {
+    return false;
+  }
+  const command = argumentsOf(pid).join(" ");
+  if (command === "" || command === argumentsOf(parent).join(" ")) {
+    return false;
+  }
+  return lockIdsOf(pid).includes(steps.lockId) || mayHaveLostMark(status, steps);
+}
+function lockIdsOf(pid) {
+  return variableOf(pid, LOCK_IDS)?.split(",") ?? [];
+}
 function findLeftovers(steps) {
   const own = ancestry().map(({ pid }) => pid);
   const candidates = allProcesses().filter(
@@ -7347,21 +7658,20 @@ function findLeftovers(steps) {
   }));
   return leftovers.filter((it) => it.isTracked || it.isInForeground);
 }
-async function endAll(find) {
-  let remaining = find();
-  signal(remaining, "SIGTERM");
-  const killAt = performance.now() + GRACE_MS;
+async function endAll(find, graceMs = GRACE_MS) {
+  const killAt = performance.now() + graceMs;
+  const signalAll = (signal) => {
+    const pids = new Set(find().map(({ pid }) => pid));
+    return [...pids].filter((pid) => send(pid, signal));
+  };
+  let remaining = signalAll("SIGTERM");
   while (remaining.length > 0) {
     await sleep2(POLL_MS);
-    remaining = find();
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
+    remaining = signalAll(performance.now() >= killAt ? "SIGKILL" : 0);
   }
 }
 function isMarked({ pid }, { lockId }) {
-  const lockIds = variableOf(pid, LOCK_IDS)?.split(",") ?? [];
-  return lockIds.includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
+  return lockIdsOf(pid).includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
 }
 function mayHaveLostMark({ pid, session, startTicks }, steps) {
   return session === steps.session && startTicks > steps.startTicks && `${pathOf(pid, "cwd")}/`.startsWith(`${steps.workspace}/`) && variableOf(pid, LOCK_IDS) === void 0 && variableOf(pid, TRACKING_ID) === void 0;
@@ -7379,13 +7689,122 @@ function isInBackground(status, steps) {
   );
   return hasLeftSession || hasLostInput || ignoresTerminal;
 }
-function signal(leftovers, name) {
-  for (const { pid } of leftovers) {
-    try {
-      process.kill(pid, name);
-    } catch {
+
+// src/interruption.ts
+var POLL_MS2 = 5;
+var SUSPEND_MS = 100;
+var GRACE_MAX_MS = 4e3;
+var KILLED = "step-killed";
+var Interruption = class {
+  constructor(steps, folder) {
+    this.steps = steps;
+    this.folder = folder;
+  }
+  steps;
+  folder;
+  /** The step that this keeper has killed, and the processes that the step was waiting for. */
+  killed = [];
+  /** Whether this keeper, or that of another lock in the job, has killed a step that ran under this lock. */
+  get hasKilledStep() {
+    return existsSync2(join2(this.folder, KILLED));
+  }
+  /**
+   * Kills a step, and ends the processes of the steps so far before `leaseEnd`, a time from `performance.now`. Stops
+   * looking for a step when `jobEnded` is aborted.
+   */
+  async run(leaseEnd, jobEnded) {
+    if (await this.tryKillStep()) {
+      return this.endProcesses(leaseEnd);
+    }
+    const earlier = this.endProcesses(leaseEnd);
+    while (!jobEnded.aborted && !await this.tryKillStep()) {
+      await sleep3(POLL_MS2);
+    }
+    await earlier;
+    await this.endProcesses(leaseEnd);
+  }
+  /** Returns false if a step that needs the lock can still start. */
+  async tryKillStep() {
+    const step = allProcesses().find((it) => isStep(it, this.steps));
+    if (this.hasKilledStep) {
+      return true;
+    }
+    if (!step) {
+      return false;
+    }
+    if (!await suspend(step)) {
+      return false;
+    }
+    if (isPostStep(step.pid)) {
+      send(step.pid, "SIGCONT");
+      return true;
+    }
+    this.killed.push(...this.withChildren([step], allProcesses()));
+    this.markKilled(step);
+    send(step.pid, "SIGKILL");
+    return true;
+  }
+  /** Tells the keepers of all the step's locks. In an outage, each of them would otherwise kill a step. */
+  markKilled({ pid }) {
+    for (const lockId of [this.steps.lockId, ...lockIdsOf(pid)]) {
+      try {
+        writeFileSync2(join2(dirname2(this.folder), lockId, KILLED), "");
+      } catch {
+      }
     }
   }
+  endProcesses(leaseEnd) {
+    const leftMs = leaseEnd - performance.now();
+    const graceMs = Math.min(
+      Math.max(leftMs / 2, leftMs - 1e3),
+      GRACE_MAX_MS
+    );
+    return endAll(() => this.findProcesses(), graceMs);
+  }
+  /** Returns the processes of the killed step and of earlier steps. Those of later steps must keep running. */
+  findProcesses() {
+    const leftovers = findLeftovers(this.steps).map(({ pid }) => pid);
+    const processes = allProcesses();
+    const wasKilled = ({ pid, startTicks }) => this.killed.some((it) => it.pid === pid && it.startTicks === startTicks);
+    const isInRunningStep = (status) => {
+      if (isStep(status, this.steps)) {
+        return !wasKilled(status);
+      }
+      const parent = processes.find(({ pid }) => pid === status.parent);
+      return parent !== void 0 && isInRunningStep(parent);
+    };
+    const roots = processes.filter(
+      (status) => wasKilled(status) || leftovers.includes(status.pid) && !isInRunningStep(status)
+    );
+    return this.withChildren(roots, processes);
+  }
+  /** Adds the descendants that run in the foreground. This finds them regardless of their environment. */
+  withChildren(roots, processes) {
+    const family = new Set(roots);
+    for (const { pid } of family) {
+      processes.filter((it) => it.parent === pid && !isInBackground(it, this.steps)).forEach((child) => family.add(child));
+    }
+    return [...family];
+  }
+};
+async function suspend({ pid }) {
+  send(pid, "SIGSTOP");
+  const deadline = performance.now() + SUSPEND_MS;
+  let status = statusOf(pid);
+  while (status && !status.isSuspended && performance.now() < deadline) {
+    await sleep3(1);
+    status = statusOf(pid);
+  }
+  return status !== void 0;
+}
+
+// src/messages.ts
+import { basename, join as join3 } from "node:path";
+function socketIn(folder) {
+  if (process.platform === "win32") {
+    return join3("\\\\.\\pipe", basename(folder));
+  }
+  return join3(folder, "socket");
 }
 
 // src/keeper.ts
@@ -7394,9 +7813,13 @@ async function keep(order) {
   const server = createServer().listen(socketIn(order.folder));
   const ending = Promise.race([postStep(server), abandonment(order)]);
   const waiting = new AbortController();
-  const giveUp = () => waiting.abort(
-    new Error("the job finished or was cancelled while waiting for the lock")
-  );
+  let isAcquired = false;
+  const giveUp = () => {
+    if (!isAcquired) {
+      const text2 = "the job finished or was cancelled while waiting for the lock";
+      waiting.abort(new Error(text2));
+    }
+  };
   process.once("disconnect", giveUp);
   void ending.then(giveUp);
   if (!process.connected) {
@@ -7405,52 +7828,84 @@ async function keep(order) {
   process.on("warning", ({ message: message2 }) => {
     void report({ kind: "warning", text: message2 });
   });
+  const show = (text2) => void report({ kind: "progress", text: text2 });
   let client;
-  let lock;
+  let result;
   try {
     await once2(server, "listening");
     client = newClient(order);
-    lock = await acquire(client, order.inputs, waiting.signal, (text2) => {
-      void report({ kind: "progress", text: text2 });
-    });
+    await runLocked(
+      client,
+      order.inputs,
+      waiting.signal,
+      show,
+      async (held) => {
+        isAcquired = true;
+        const { end, hasKilledStep } = await hold(order, held, ending);
+        end.isSuccess &&= !hasKilledStep;
+        result = await release(held, end, hasKilledStep);
+        if (!end.haveStepsEnded) {
+          await exit(order, await ending, result);
+        }
+        if (!end.isSuccess || result.hasFailed) {
+          throw new Error(result.text);
+        }
+      }
+    );
   } catch (error) {
-    await client?.close();
-    await report(toRefusal(error));
-    return;
+    if (!result) {
+      await client?.close();
+      await report(toRefusal(error));
+      return exit(order);
+    }
   }
+  await client?.close();
+  await exit(order, await ending, result);
+}
+async function hold({ steps, folder }, { lock, lost, leaseEnd }, ending) {
+  const interruption = steps && new Interruption(steps, folder);
+  const jobEnded = new AbortController();
+  let interrupted;
+  lost.addEventListener("abort", () => {
+    interrupted = interruption?.run(leaseEnd(), jobEnded.signal);
+  });
   const { fencingToken, member } = lock;
   await report({ kind: "acquired", fencingToken, member });
-  const { end, post } = await ending;
-  const result = await release(lock, end);
-  if (end.haveStepsEnded) {
-    await client.close();
-  }
+  const { end } = await ending;
+  jobEnded.abort();
+  await interrupted;
+  return { end, hasKilledStep: interruption?.hasKilledStep ?? false };
+}
+async function exit({ folder }, ending, result) {
+  const post = ending?.post;
   if (post) {
-    await new Promise((resolve2) => {
-      post.end(JSON.stringify(result), resolve2);
+    await new Promise((resolve3) => {
+      post.end(JSON.stringify(result), resolve3);
     });
   }
+  rmSync(folder, { recursive: true, force: true });
+  process.exit();
 }
 function report(message2) {
-  return new Promise((resolve2) => {
-    process.send?.(message2, () => resolve2());
+  return new Promise((resolve3) => {
+    process.send?.(message2, () => resolve3());
   });
 }
 function postStep(server) {
-  return new Promise((resolve2) => {
+  return new Promise((resolve3) => {
     server.on("connection", (post) => {
       const lines = createInterface(post);
       lines.on("error", () => void 0);
-      lines.once("line", (line) => resolve2({ end: JSON.parse(line), post }));
+      lines.once("line", (line) => resolve3({ end: JSON.parse(line), post }));
     });
   });
 }
 async function abandonment({ runner, steps }) {
-  const note = await new Promise((resolve2) => {
-    process.on("SIGTERM", () => resolve2("the job was terminated"));
+  const note = await new Promise((resolve3) => {
+    process.on("SIGTERM", () => resolve3("the job was terminated"));
     setInterval(() => {
       if (runner && !isAlive(runner)) {
-        resolve2("the runner process died");
+        resolve3("the runner process died");
       }
     }, RUNNER_POLL_MS);
   });
@@ -7460,8 +7915,9 @@ async function abandonment({ runner, steps }) {
   const haveStepsEnded = steps !== void 0;
   return { end: { isSuccess: false, note, haveStepsEnded } };
 }
-async function release(lock, end) {
+async function release({ lock, lost }, end, hasKilledStep) {
   try {
+    lost.throwIfAborted();
     if (!end.haveStepsEnded) {
       lock.checkHeld();
       const text2 = `${lock.key} stays locked until its lease expires; the lock was not released because a step may still be running`;
@@ -7471,12 +7927,13 @@ async function release(lock, end) {
     return { hasFailed: false, text: `released ${lock.key} (${end.note})` };
   } catch (error) {
     const { message: message2 } = error;
-    const text2 = error instanceof LockLost ? `the lock was lost, so another job may have run at the same time; check which version is deployed (${message2})` : `no server acknowledged this job's outcome; rerun the job (${message2})`;
+    if (!(error instanceof LockLost) && !lost.aborted) {
+      const text3 = `no server acknowledged this job's outcome; rerun the job (${message2})`;
+      return { hasFailed: true, text: text3 };
+    }
+    const consequence = hasKilledStep ? "the action killed a step, which reports exit code 137" : "another job may have run at the same time";
+    const text2 = `the lock was lost, so ${consequence}; check which version is deployed (${message2})`;
     return { hasFailed: true, text: text2 };
   }
 }
-process.once("message", async (order) => {
-  await keep(order);
-  rmSync(order.folder, { recursive: true, force: true });
-  process.exit();
-});
+process.once("message", keep);

@@ -2,10 +2,9 @@
 
 // src/main.ts
 import { fork } from "node:child_process";
-import { randomUUID as randomUUID2 } from "node:crypto";
 import { mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 
 // src/inputs.ts
 import { X509Certificate as X509Certificate2 } from "node:crypto";
@@ -72,6 +71,56 @@ function decode(content) {
     ca: certificates2.join("") || void 0,
     expires: expires ?? void 0
   };
+}
+
+// src/mistakes.ts
+var SILENT_INPUTS = ["sequence", "once", "pool-member"];
+var CLI_OPTIONS = [
+  "every",
+  "newest",
+  "shared",
+  "permits",
+  "max-hold",
+  "min-hold",
+  "no-wait"
+];
+var TEMPLATES = [
+  /^\$\(.+\)$|^`.+`$/,
+  /(\$\( *|`)(date|git|cat|hostname)\b.*[)`]/,
+  /\$\{[A-Za-z_{].*\}/,
+  /\{\{ .+ \}\}/
+];
+function findShellSyntax(text) {
+  const substitution = TEMPLATES.map((it) => it.exec(text)).find(Boolean);
+  const variable = [...text.matchAll(/\$([A-Za-z]\w*)/g)].find(
+    ([, name]) => name in process.env
+  );
+  return (substitution ?? variable)?.[0];
+}
+function isPeriod(id) {
+  const isName = /^(hour|day|week|month|hourly|daily|weekly|monthly)$/.test(id);
+  return isName || /(?<!\d)%[YGFmdHVs](?![\da-zA-F])/.test(id);
+}
+function findUnknownInput() {
+  const names = Object.keys(process.env).filter((variable) => variable.startsWith("INPUT_")).map((variable) => variable.slice("INPUT_".length).toLowerCase());
+  for (const name of names) {
+    const meant = SILENT_INPUTS.find((known) => isTypo(name, known));
+    if (meant) {
+      return { name, fix: `rename it to \`${meant}\`` };
+    }
+    if (CLI_OPTIONS.includes(name)) {
+      const fix = `remove it, or run \`ticketlock lock --${name}\` in a step instead of using this action`;
+      return { name, fix };
+    }
+  }
+  return void 0;
+}
+function isTypo(name, known) {
+  const variants = (text) => [
+    text,
+    ...[...text].map((_, at) => text.slice(0, at) + text.slice(at + 1))
+  ];
+  return name !== known && variants(name).some((it) => variants(known).includes(it));
 }
 
 // src/runner.ts
@@ -150,16 +199,21 @@ function input(name) {
 }
 function readInputs() {
   const invited = invitation();
+  const unknown = findUnknownInput();
+  if (unknown) {
+    throw invalid(unknown.name, `the action has no such input; ${unknown.fix}`);
+  }
   const inputs = {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
     ca: certificates() ?? invited?.ca,
-    key: required("key", "the key to lock, such as deploy/web"),
+    key: key(),
     sequence: sequence(),
-    once: input("once") || void 0,
+    once: jobId(),
     waitMs: durationMs("wait"),
     ttlMs: durationMs("ttl"),
-    takesMember: flag("pool-member")
+    takesMember: choice("pool-member", "true", "false") === "true",
+    continuesOnSkip: choice("on-skip", "fail", "continue") === "continue"
   };
   const isJob = inputs.sequence !== void 0 || inputs.once !== void 0;
   if (inputs.takesMember && isJob) {
@@ -232,12 +286,46 @@ function certificates() {
   }
   return text;
 }
-function flag(name) {
-  const text = input(name);
-  if (!["", "true", "false"].includes(text)) {
-    throw invalid(name, `expected true or false, got "${text}"`);
+function key() {
+  const text = required("key", "the key to lock, such as deploy/web");
+  rejectShellSyntax("key", text);
+  return text;
+}
+function jobId() {
+  const text = process.env.INPUT_ONCE?.trim() ?? "none";
+  if (text === "none") {
+    return void 0;
   }
-  return text === "true";
+  if (!text) {
+    throw invalid(
+      "once",
+      "the job ID is empty, so the job would run every time; check its expression, or use `none` for a job without an ID"
+    );
+  }
+  rejectShellSyntax("once", text);
+  if (isPeriod(text)) {
+    throw invalid(
+      "once",
+      `the job ID "${text}" never changes, so the job would be skipped forever after its first success; compute the date in an earlier step, and pass that step's output`
+    );
+  }
+  return text;
+}
+function rejectShellSyntax(name, text) {
+  const syntax = findShellSyntax(text);
+  if (syntax) {
+    throw invalid(
+      name,
+      `GitHub does not expand ${syntax} in an input, so every run would use that literal text; use an expression such as \${{ env.NAME }}, or the output of an earlier step`
+    );
+  }
+}
+function choice(name, ...choices) {
+  const text = input(name);
+  if (text && !choices.includes(text)) {
+    throw invalid(name, `expected ${choices.join(" or ")}, got "${text}"`);
+  }
+  return text;
 }
 function durationMs(name) {
   const text = input(name);
@@ -328,13 +416,14 @@ function statusOf(pid) {
     name,
     parent: Number(parent),
     session: Number(session),
+    isSuspended: state === "T",
     startTicks: Number(fields[19]),
     ignoredSignals: Number(fields[30])
   };
 }
 function readProcessFile(pid, name) {
   try {
-    return readFileSync(`/proc/${pid}/${name}`, "latin1");
+    return readFileSync(`/proc/${pid}/${name}`, "utf8");
   } catch {
     return "";
   }
@@ -351,6 +440,7 @@ function describeSteps(lockId) {
   const inherited = statusOf(own.parent)?.ignoredSignals ?? 0;
   return {
     lockId,
+    parent: own.parent,
     startTicks: own.startTicks,
     workspace: pathOf(own.pid, "cwd"),
     session: own.session === own.pid ? void 0 : own.session,
@@ -368,7 +458,7 @@ async function main() {
   setOutput("acquired", "false");
   const inputs = readInputs();
   const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));
-  const lockId = randomUUID2();
+  const lockId = basename(folder);
   const steps = describeSteps(lockId);
   saveState("folder", folder);
   saveState("steps", JSON.stringify(steps ?? null));
@@ -378,8 +468,14 @@ async function main() {
     throw new Error(result.text);
   }
   if (result.kind === "skipped") {
-    annotate("warning", `This job is skipped. ${result.text}`);
     addSummary("Skipped by Ticketlock", result.text);
+    if (!inputs.continuesOnSkip) {
+      log(
+        "failing this step, so that the remaining steps do not run without the lock; to let a skipped job pass, set `on-skip: continue` and make each of those steps check the `acquired` output"
+      );
+      throw new Error(`This job is skipped. ${result.text}`);
+    }
+    annotate("warning", `This job is skipped. ${result.text}`);
     return;
   }
   const lockIds = [process.env[LOCK_IDS], lockId].filter(Boolean);
@@ -392,6 +488,11 @@ async function main() {
   log(
     `acquired ${inputs.key} with fencing token ${result.fencingToken}${member}`
   );
+  if (!steps) {
+    log(
+      "this runner has no /proc, so the steps will keep running if the lock is lost"
+    );
+  }
 }
 async function startKeeper(order) {
   const keeper = fork(new URL("keeper.js", import.meta.url), {

@@ -54,9 +54,18 @@ function allProcesses() {
   const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
   return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
+function send(pid, signal) {
+  try {
+    return process.kill(pid, signal);
+  } catch {
+    return false;
+  }
+}
+function environmentOf(pid) {
+  return readProcessFile(pid, "environ").split("\0");
+}
 function variableOf(pid, name) {
-  const entries = readProcessFile(pid, "environ").split("\0");
-  const entry = entries.find((entry2) => entry2.startsWith(`${name}=`));
+  const entry = environmentOf(pid).find((it) => it.startsWith(`${name}=`));
   return entry?.slice(name.length + 1);
 }
 function pathOf(pid, name) {
@@ -91,13 +100,14 @@ function statusOf(pid) {
     name,
     parent: Number(parent),
     session: Number(session),
+    isSuspended: state === "T",
     startTicks: Number(fields[19]),
     ignoredSignals: Number(fields[30])
   };
 }
 function readProcessFile(pid, name) {
   try {
-    return readFileSync(`/proc/${pid}/${name}`, "latin1");
+    return readFileSync(`/proc/${pid}/${name}`, "utf8");
   } catch {
     return "";
   }
@@ -107,8 +117,11 @@ function readProcessFile(pid, name) {
 var LOCK_IDS = "TICKETLOCK_ACTION_IDS";
 var TRACKING_ID = "RUNNER_TRACKING_ID";
 var GRACE_MS = 1e4;
-var POLL_MS = 100;
+var POLL_MS = 50;
 var BACKGROUND_MASKS = [1, 6];
+function lockIdsOf(pid) {
+  return variableOf(pid, LOCK_IDS)?.split(",") ?? [];
+}
 function findLeftovers(steps) {
   const own = ancestry().map(({ pid }) => pid);
   const candidates = allProcesses().filter(
@@ -129,21 +142,20 @@ function findLeftovers(steps) {
   }));
   return leftovers.filter((it) => it.isTracked || it.isInForeground);
 }
-async function endAll(find) {
-  let remaining = find();
-  signal(remaining, "SIGTERM");
-  const killAt = performance.now() + GRACE_MS;
+async function endAll(find, graceMs = GRACE_MS) {
+  const killAt = performance.now() + graceMs;
+  const signalAll = (signal) => {
+    const pids = new Set(find().map(({ pid }) => pid));
+    return [...pids].filter((pid) => send(pid, signal));
+  };
+  let remaining = signalAll("SIGTERM");
   while (remaining.length > 0) {
     await sleep(POLL_MS);
-    remaining = find();
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
+    remaining = signalAll(performance.now() >= killAt ? "SIGKILL" : 0);
   }
 }
 function isMarked({ pid }, { lockId }) {
-  const lockIds = variableOf(pid, LOCK_IDS)?.split(",") ?? [];
-  return lockIds.includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
+  return lockIdsOf(pid).includes(lockId) && variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID];
 }
 function mayHaveLostMark({ pid, session, startTicks }, steps) {
   return session === steps.session && startTicks > steps.startTicks && `${pathOf(pid, "cwd")}/`.startsWith(`${steps.workspace}/`) && variableOf(pid, LOCK_IDS) === void 0 && variableOf(pid, TRACKING_ID) === void 0;
@@ -160,14 +172,6 @@ function isInBackground(status, steps) {
     (mask2) => (ignored & mask2) === mask2
   );
   return hasLeftSession || hasLostInput || ignoresTerminal;
-}
-function signal(leftovers, name) {
-  for (const { pid } of leftovers) {
-    try {
-      process.kill(pid, name);
-    } catch {
-    }
-  }
 }
 
 // src/post.ts

@@ -11,6 +11,7 @@ import {
   Unavailable,
   type Holder,
   type Lock,
+  type LockOptions,
   type WaitDetails,
 } from "../../../clients/typescript/src/index.js";
 import { describeVersion } from "./checkout.js";
@@ -21,6 +22,7 @@ const { GITHUB_SERVER_URL, GITHUB_REPOSITORY, GITHUB_RUN_ID } = process.env;
 /** The owner prefix that all jobs in this workflow run share. */
 const RUN = `github/${GITHUB_REPOSITORY}/${GITHUB_RUN_ID}/`;
 const RUN_URL = `${GITHUB_SERVER_URL}/${GITHUB_REPOSITORY}/actions/runs/${GITHUB_RUN_ID}`;
+const LEASE_POLL_MS = 250;
 
 /** Maps a server error reason to the action input that causes it. */
 const INPUTS_BY_REASON: Record<string, string> = {
@@ -51,19 +53,31 @@ export function newClient({ inputs, folder }: Order): Client {
   });
 }
 
-export function acquire(
+/** A lock while the job holds it. */
+export interface Held {
+  lock: Lock;
+  /** Aborted when the lock is lost. If the client can foresee that, it does so one margin earlier. */
+  lost: AbortSignal;
+  /** Returns the time from `performance.now` at which the next holder can start, as last known before `lost`. */
+  leaseEnd: () => number;
+}
+
+/** Acquires the lock, and holds it until `work` has finished. `signal` cancels the request. */
+export function runLocked(
   client: Client,
   inputs: Inputs,
   signal: AbortSignal,
   show: (text: string) => void,
-): Promise<Lock> {
+  work: (held: Held) => Promise<void>,
+): Promise<void> {
   const { key, sequence } = inputs;
   const number =
     sequence === undefined ? "" : ` with sequence number ${sequence}`;
   show(`requesting ${key}${number} as ${client.owner}`);
   // Chain the holder lookups, so that lines are printed in the order of the events.
   let shown = Promise.resolve();
-  return client.lock(key, {
+  let revokedAt = Infinity;
+  const options: LockOptions = {
     signal,
     sequence,
     once: inputs.once,
@@ -81,6 +95,21 @@ export function acquire(
     onWaitDetails(details) {
       describeDetails(key, details).forEach(show);
     },
+    onReleaseRequested({ withinMs }) {
+      revokedAt = Math.min(revokedAt, performance.now() + withinMs);
+    },
+  };
+
+  return client.run(key, options, (lock, lost) => {
+    // Sample the lease, because `validForMs` is 0 once the lock has been given up.
+    let validUntil = performance.now() + lock.validForMs;
+    setInterval(() => {
+      if (lock.isHeld) {
+        validUntil = performance.now() + lock.validForMs;
+      }
+    }, LEASE_POLL_MS);
+    const leaseEnd = () => Math.min(validUntil, revokedAt);
+    return work({ lock, lost, leaseEnd });
   });
 }
 

@@ -4,6 +4,7 @@ import { X509Certificate } from "node:crypto";
 
 import { git } from "./checkout.js";
 import { type Invitation, parseInvitation } from "./invitation.js";
+import { findShellSyntax, findUnknownInput, isPeriod } from "./mistakes.js";
 import { mask } from "./runner.js";
 
 export interface Inputs {
@@ -17,6 +18,7 @@ export interface Inputs {
   waitMs: number | undefined;
   ttlMs: number | undefined;
   takesMember: boolean;
+  continuesOnSkip: boolean;
 }
 
 const UNITS_MS: Record<string, number> = {
@@ -33,16 +35,22 @@ export function input(name: string): string {
 /** Throws for the first input that is wrong. */
 export function readInputs(): Inputs {
   const invited = invitation();
+  const unknown = findUnknownInput();
+  if (unknown) {
+    throw invalid(unknown.name, `the action has no such input; ${unknown.fix}`);
+  }
+
   const inputs = {
     endpoint: endpoint(invited),
     token: input("token") || invited?.token,
     ca: certificates() ?? invited?.ca,
-    key: required("key", "the key to lock, such as deploy/web"),
+    key: key(),
     sequence: sequence(),
-    once: input("once") || undefined,
+    once: jobId(),
     waitMs: durationMs("wait"),
     ttlMs: durationMs("ttl"),
-    takesMember: flag("pool-member"),
+    takesMember: choice("pool-member", "true", "false") === "true",
+    continuesOnSkip: choice("on-skip", "fail", "continue") === "continue",
   };
   const isJob = inputs.sequence !== undefined || inputs.once !== undefined;
   if (inputs.takesMember && isJob) {
@@ -125,12 +133,50 @@ function certificates(): string | undefined {
   return text;
 }
 
-function flag(name: string): boolean {
-  const text = input(name);
-  if (!["", "true", "false"].includes(text)) {
-    throw invalid(name, `expected true or false, got "${text}"`);
+function key(): string {
+  const text = required("key", "the key to lock, such as deploy/web");
+  rejectShellSyntax("key", text);
+  return text;
+}
+
+function jobId(): string | undefined {
+  const text = process.env.INPUT_ONCE?.trim() ?? "none";
+  if (text === "none") {
+    return undefined;
   }
-  return text === "true";
+  // An empty text usually comes from an expression with a wrong name.
+  if (!text) {
+    throw invalid(
+      "once",
+      "the job ID is empty, so the job would run every time; check its expression, or use `none` for a job without an ID",
+    );
+  }
+  rejectShellSyntax("once", text);
+  if (isPeriod(text)) {
+    throw invalid(
+      "once",
+      `the job ID "${text}" never changes, so the job would be skipped forever after its first success; compute the date in an earlier step, and pass that step's output`,
+    );
+  }
+  return text;
+}
+
+function rejectShellSyntax(name: string, text: string): void {
+  const syntax = findShellSyntax(text);
+  if (syntax) {
+    throw invalid(
+      name,
+      `GitHub does not expand ${syntax} in an input, so every run would use that literal text; use an expression such as \${{ env.NAME }}, or the output of an earlier step`,
+    );
+  }
+}
+
+function choice(name: string, ...choices: string[]): string {
+  const text = input(name);
+  if (text && !choices.includes(text)) {
+    throw invalid(name, `expected ${choices.join(" or ")}, got "${text}"`);
+  }
+  return text;
 }
 
 function durationMs(name: string): number | undefined {

@@ -1,4 +1,5 @@
 // The keeper: a background process that waits for the lock, renews it during the steps of the job, and releases it.
+// If the lock is lost, the keeper interrupts the job.
 //
 // It exits when the post step tells it to, when the main step exits during the wait, when the runner dies, and on
 // SIGTERM. If the keeper itself is killed, the lock expires with its lease.
@@ -11,9 +12,9 @@ import { createInterface } from "node:readline";
 import {
   LockLost,
   type Client,
-  type Lock,
 } from "../../../clients/typescript/src/index.js";
-import { acquire, newClient, toRefusal } from "./acquire.js";
+import { newClient, runLocked, toRefusal, type Held } from "./acquire.js";
+import { Interruption } from "./interruption.js";
 import {
   socketIn,
   type JobEnd,
@@ -36,10 +37,14 @@ async function keep(order: Order): Promise<void> {
   const server = createServer().listen(socketIn(order.folder));
   const ending = Promise.race([postStep(server), abandonment(order)]);
   const waiting = new AbortController();
-  const giveUp = () =>
-    waiting.abort(
-      new Error("the job finished or was cancelled while waiting for the lock"),
-    );
+  let isAcquired = false;
+  const giveUp = () => {
+    if (!isAcquired) {
+      const text =
+        "the job finished or was cancelled while waiting for the lock";
+      waiting.abort(new Error(text));
+    }
+  };
   process.once("disconnect", giveUp);
   void ending.then(giveUp);
   if (!process.connected) {
@@ -50,35 +55,80 @@ async function keep(order: Order): Promise<void> {
   process.on("warning", ({ message }) => {
     void report({ kind: "warning", text: message });
   });
+  const show = (text: string) => void report({ kind: "progress", text });
 
   let client: Client | undefined;
-  let lock: Lock;
+  let result: Release | undefined;
   try {
     await once(server, "listening");
     client = newClient(order);
-    lock = await acquire(client, order.inputs, waiting.signal, (text) => {
-      void report({ kind: "progress", text });
-    });
+    await runLocked(
+      client,
+      order.inputs,
+      waiting.signal,
+      show,
+      async (held) => {
+        isAcquired = true;
+        const { end, hasKilledStep } = await hold(order, held, ending);
+        // With `continue-on-error`, the job can pass although the keeper of another lock has killed a step.
+        end.isSuccess &&= !hasKilledStep;
+        result = await release(held, end, hasKilledStep);
+        if (!end.haveStepsEnded) {
+          // Leaving this callback would release the lock. Renewals stop when this process exits.
+          await exit(order, await ending, result);
+        }
+        // The client takes a normal return for a success.
+        if (!end.isSuccess || result.hasFailed) {
+          throw new Error(result.text);
+        }
+      },
+    );
   } catch (error) {
-    await client?.close();
-    await report(toRefusal(error as Error));
-    return;
+    if (!result) {
+      await client?.close();
+      await report(toRefusal(error as Error));
+      return exit(order);
+    }
   }
+  await client?.close();
+  await exit(order, await ending, result);
+}
+
+/** Lets the steps run until the job ends, and interrupts them if the lock is lost. */
+async function hold(
+  { steps, folder }: Order,
+  { lock, lost, leaseEnd }: Held,
+  ending: Promise<Ending>,
+): Promise<{ end: JobEnd; hasKilledStep: boolean }> {
+  const interruption = steps && new Interruption(steps, folder);
+  const jobEnded = new AbortController();
+  let interrupted: Promise<void> | undefined;
+  lost.addEventListener("abort", () => {
+    interrupted = interruption?.run(leaseEnd(), jobEnded.signal);
+  });
+
   const { fencingToken, member } = lock;
   await report({ kind: "acquired", fencingToken, member });
+  const { end } = await ending;
+  jobEnded.abort();
+  await interrupted;
+  return { end, hasKilledStep: interruption?.hasKilledStep ?? false };
+}
 
-  const { end, post } = await ending;
-  const result = await release(lock, end);
-  // `close` would release the lock, so skip it if a step may still be running. Renewals then stop when this process
-  // exits.
-  if (end.haveStepsEnded) {
-    await client.close();
-  }
+/** Replies to the post step, if it is waiting, and exits. */
+async function exit(
+  { folder }: Order,
+  ending?: Ending,
+  result?: Release,
+): Promise<never> {
+  const post = ending?.post;
   if (post) {
     await new Promise<void>((resolve) => {
       post.end(JSON.stringify(result), resolve);
     });
   }
+  rmSync(folder, { recursive: true, force: true });
+  process.exit();
 }
 
 /** Sends a report to the main step, unless that has already exited. */
@@ -119,8 +169,13 @@ async function abandonment({ runner, steps }: Order): Promise<Ending> {
   return { end: { isSuccess: false, note, haveStepsEnded } };
 }
 
-async function release(lock: Lock, end: JobEnd): Promise<Release> {
+async function release(
+  { lock, lost }: Held,
+  end: JobEnd,
+  hasKilledStep: boolean,
+): Promise<Release> {
   try {
+    lost.throwIfAborted();
     if (!end.haveStepsEnded) {
       lock.checkHeld();
       const text = `${lock.key} stays locked until its lease expires; the lock was not released because a step may still be running`;
@@ -130,16 +185,16 @@ async function release(lock: Lock, end: JobEnd): Promise<Release> {
     return { hasFailed: false, text: `released ${lock.key} (${end.note})` };
   } catch (error) {
     const { message } = error as Error;
-    const text =
-      error instanceof LockLost
-        ? `the lock was lost, so another job may have run at the same time; check which version is deployed (${message})`
-        : `no server acknowledged this job's outcome; rerun the job (${message})`;
+    if (!(error instanceof LockLost) && !lost.aborted) {
+      const text = `no server acknowledged this job's outcome; rerun the job (${message})`;
+      return { hasFailed: true, text };
+    }
+    const consequence = hasKilledStep
+      ? "the action killed a step, which reports exit code 137"
+      : "another job may have run at the same time";
+    const text = `the lock was lost, so ${consequence}; check which version is deployed (${message})`;
     return { hasFailed: true, text };
   }
 }
 
-process.once("message", async (order: Order) => {
-  await keep(order);
-  rmSync(order.folder, { recursive: true, force: true });
-  process.exit();
-});
+process.once("message", keep);

@@ -3,10 +3,9 @@
 // Cancelling the job terminates this process immediately. The keeper notices that, and cancels its request.
 
 import { fork } from "node:child_process";
-import { randomUUID } from "node:crypto";
 import { mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 
 import { input, readInputs } from "./inputs.js";
 import type { Order, Report } from "./messages.js";
@@ -23,7 +22,7 @@ async function main(): Promise<void> {
   const inputs = readInputs();
   // The path of RUNNER_TEMP can be too long for a socket.
   const folder = mkdtempSync(join(tmpdir(), "ticketlock-"));
-  const lockId = randomUUID();
+  const lockId = basename(folder);
   const steps = describeSteps(lockId);
   runner.saveState("folder", folder);
   runner.saveState("steps", JSON.stringify(steps ?? null));
@@ -34,10 +33,17 @@ async function main(): Promise<void> {
     throw new Error(result.text);
   }
   if (result.kind === "skipped") {
-    runner.annotate("warning", `This job is skipped. ${result.text}`);
     runner.addSummary("Skipped by Ticketlock", result.text);
+    if (!inputs.continuesOnSkip) {
+      runner.log(
+        "failing this step, so that the remaining steps do not run without the lock; to let a skipped job pass, set `on-skip: continue` and make each of those steps check the `acquired` output",
+      );
+      throw new Error(`This job is skipped. ${result.text}`);
+    }
+    runner.annotate("warning", `This job is skipped. ${result.text}`);
     return;
   }
+
   const lockIds = [process.env[LOCK_IDS], lockId].filter(Boolean);
   runner.exportVariable(LOCK_IDS, lockIds.join(","));
   runner.setOutput("fencing-token", String(result.fencingToken));
@@ -48,6 +54,11 @@ async function main(): Promise<void> {
   runner.log(
     `acquired ${inputs.key} with fencing token ${result.fencingToken}${member}`,
   );
+  if (!steps) {
+    runner.log(
+      "this runner has no /proc, so the steps will keep running if the lock is lost",
+    );
+  }
 }
 
 /** Returns when the keeper has the lock, or has given up. */

@@ -1,4 +1,4 @@
-// Reads processes, and finds the runner among them. This needs the /proc of Linux.
+// Reads and signals processes, and finds the runner among them. This needs the /proc of Linux.
 
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 
@@ -15,6 +15,7 @@ export interface Status extends ProcessId {
   name: string;
   parent: number;
   session: number;
+  isSuspended: boolean;
   /** A bit mask, whose lowest bit stands for signal 1. */
   ignoredSignals: number;
 }
@@ -32,10 +33,27 @@ export function allProcesses(): Status[] {
   return pids.flatMap((pid) => statusOf(pid) ?? []);
 }
 
-/** Returns a variable from the environment with which the process was started. */
+/** Returns false if the process has exited, or belongs to another user. The signal 0 only checks that. */
+export function send(pid: number, signal: NodeJS.Signals | 0): boolean {
+  try {
+    return process.kill(pid, signal);
+  } catch {
+    return false;
+  }
+}
+
+/** Returns the command line, starting with the program. It is empty while the process is loading a program. */
+export function argumentsOf(pid: number): string[] {
+  return readProcessFile(pid, "cmdline").split("\0").filter(Boolean);
+}
+
+/** Returns the `NAME=VALUE` entries of the environment with which the process was started. */
+export function environmentOf(pid: number): string[] {
+  return readProcessFile(pid, "environ").split("\0");
+}
+
 export function variableOf(pid: number, name: string): string | undefined {
-  const entries = readProcessFile(pid, "environ").split("\0");
-  const entry = entries.find((entry) => entry.startsWith(`${name}=`));
+  const entry = environmentOf(pid).find((it) => it.startsWith(`${name}=`));
   return entry?.slice(name.length + 1);
 }
 
@@ -76,6 +94,7 @@ export function statusOf(pid: number): Status | undefined {
     name,
     parent: Number(parent),
     session: Number(session),
+    isSuspended: state === "T",
     startTicks: Number(fields[19]),
     ignoredSignals: Number(fields[30]),
   };
@@ -84,7 +103,7 @@ export function statusOf(pid: number): Status | undefined {
 /** Returns an empty text if the process has ended, or belongs to another user. */
 function readProcessFile(pid: number, name: string): string {
   try {
-    return readFileSync(`/proc/${pid}/${name}`, "latin1");
+    return readFileSync(`/proc/${pid}/${name}`, "utf8");
   } catch {
     return "";
   }

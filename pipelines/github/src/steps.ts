@@ -10,7 +10,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 import {
   allProcesses,
   ancestry,
+  argumentsOf,
   pathOf,
+  send,
   statusOf,
   variableOf,
   type Status,
@@ -25,13 +27,16 @@ export const LOCK_IDS = "TICKETLOCK_ACTION_IDS";
 const TRACKING_ID = "RUNNER_TRACKING_ID";
 /** The time between SIGTERM and SIGKILL. */
 const GRACE_MS = 10_000;
-const POLL_MS = 100;
+const POLL_MS = 50;
 /** The masks of the signals that are ignored after `nohup` (SIGHUP), and after `&` (SIGINT and SIGQUIT). */
 const BACKGROUND_MASKS = [0b001, 0b110];
 
 /** Properties of the main step that later steps share, and by which their processes are recognized. */
 export interface Steps {
+  /** The name of the keeper's folder. */
   lockId: string;
+  /** The parent of each step's process: the runner, or 0 in a container. */
+  parent: number;
   startTicks: number;
   workspace: string;
   /** The POSIX session of the steps. Absent if each step has its own session, as in a container. */
@@ -62,6 +67,7 @@ export function describeSteps(lockId: string): Steps | undefined {
   const inherited = statusOf(own.parent)?.ignoredSignals ?? 0;
   return {
     lockId,
+    parent: own.parent,
     startTicks: own.startTicks,
     workspace: pathOf(own.pid, "cwd"),
     session: own.session === own.pid ? undefined : own.session,
@@ -70,6 +76,26 @@ export function describeSteps(lockId: string): Steps | undefined {
     // step.
     ignoredSignals: hasInput ? inherited : 0,
   };
+}
+
+/** Returns true for the process that the runner has started for a step under the lock. That is usually a shell. */
+export function isStep(status: Status, steps: Steps): boolean {
+  const { pid, parent } = status;
+  if (parent !== steps.parent) {
+    return false;
+  }
+  // Order: read the arguments first. Until a new process has its own, it also lacks the step's environment.
+  const command = argumentsOf(pid).join(" ");
+  if (command === "" || command === argumentsOf(parent).join(" ")) {
+    return false;
+  }
+  return (
+    lockIdsOf(pid).includes(steps.lockId) || mayHaveLostMark(status, steps)
+  );
+}
+
+export function lockIdsOf(pid: number): string[] {
+  return variableOf(pid, LOCK_IDS)?.split(",") ?? [];
 }
 
 /** Returns the processes of the steps, except for services that are meant to outlive the job. */
@@ -102,26 +128,28 @@ export function findLeftovers(steps: Steps): Leftover[] {
 }
 
 /** Terminates processes until `find` returns none: first with SIGTERM, then with SIGKILL after the grace period. */
-export async function endAll(find: () => Leftover[]): Promise<void> {
-  let remaining = find();
-  // Send SIGTERM only once, so that it does not hit the processes that a script starts for its cleanup.
-  signal(remaining, "SIGTERM");
+export async function endAll(
+  find: () => { pid: number }[],
+  graceMs = GRACE_MS,
+): Promise<void> {
+  const killAt = performance.now() + graceMs;
+  const signalAll = (signal: NodeJS.Signals | 0): number[] => {
+    const pids = new Set(find().map(({ pid }) => pid));
+    return [...pids].filter((pid) => send(pid, signal));
+  };
 
-  const killAt = performance.now() + GRACE_MS;
+  // Send SIGTERM only once, so that it does not hit the processes that a script starts for its cleanup.
+  let remaining = signalAll("SIGTERM");
   while (remaining.length > 0) {
     await sleep(POLL_MS);
-    remaining = find();
-    if (performance.now() >= killAt) {
-      signal(remaining, "SIGKILL");
-    }
+    remaining = signalAll(performance.now() >= killAt ? "SIGKILL" : 0);
   }
 }
 
 /** Returns true if a step under the lock started the process, and did not exempt it by changing RUNNER_TRACKING_ID. */
 function isMarked({ pid }: Status, { lockId }: Steps): boolean {
-  const lockIds = variableOf(pid, LOCK_IDS)?.split(",") ?? [];
   return (
-    lockIds.includes(lockId) &&
+    lockIdsOf(pid).includes(lockId) &&
     variableOf(pid, TRACKING_ID) === process.env[TRACKING_ID]
   );
 }
@@ -148,7 +176,7 @@ function isOrphan({ parent, session }: Status): boolean {
 }
 
 /** Returns true if the process was started with `&`, `nohup` or `setsid`, or has made itself a daemon. */
-function isInBackground(status: Status, steps: Steps): boolean {
+export function isInBackground(status: Status, steps: Steps): boolean {
   // In a container, a step's shell is a session leader too, but its parent is outside the container and appears as PID
   // 0.
   const isDaemon = status.session === status.pid && status.parent !== 0;
@@ -161,14 +189,4 @@ function isInBackground(status: Status, steps: Steps): boolean {
     (mask) => (ignored & mask) === mask,
   );
   return hasLeftSession || hasLostInput || ignoresTerminal;
-}
-
-function signal(leftovers: Leftover[], name: NodeJS.Signals): void {
-  for (const { pid } of leftovers) {
-    try {
-      process.kill(pid, name);
-    } catch {
-      // The process has just ended.
-    }
-  }
 }
